@@ -29,6 +29,8 @@ VALID = {
     "Sequence": [],
     "Collection": [],
     "Callable": print,
+    "DeadLetters": client.DeadLetters("dead"),
+    "Producer": client.Producer("localhost:9092"),
 }
 """A value for a required parameter, by the first word of its annotation."""
 

@@ -24,6 +24,7 @@ RECOVERY_SECONDS = 10 * MINUTE
 class World:
     def __init__(self, seed, *, settings=None, is_traced=False):
         """`settings` replaces the broker settings that the seed would choose, and keeps the real thresholds."""
+        self.seed = seed
         self.random = Random(seed)
         self.hang_random = Random(f"hangs {seed}")
         """Separate, so that a run without a hang does not depend on how hangs are chosen."""

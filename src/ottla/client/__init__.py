@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from ottla.client.metrics import ConsumerCollector
     from ottla.client.partitioner import Partitioner
     from ottla.client.producer.delivery import Delivery, RecordMetadata, Written
+    from ottla.client.producer.new_record import NewRecord
     from ottla.client.producer.producer import Producer, ProducerSettings
     from ottla.client.properties import ClientProperties
     from ottla.client.serializers import Deserializer, Serializer
@@ -57,6 +58,7 @@ __all__ = [
     "GroupSettings",
     "IsolationLevel",
     "MemberIdentity",
+    "NewRecord",
     "OffsetAndMetadata",
     "OffsetAndTimestamp",
     "PartitionInfo",
@@ -96,6 +98,7 @@ _MODULES: Final = {
     "GroupMetadata": "group.offsets",
     "GroupSettings": "group.membership",
     "MemberIdentity": "group.offsets",
+    "NewRecord": "producer.new_record",
     "OffsetAndMetadata": "group.offsets",
     "OffsetAndTimestamp": "list_offsets",
     "PartitionInfo": "metadata",

@@ -12,6 +12,10 @@ ReadT = TypeVar("ReadT", covariant=True, default=Any)
 ReadKeyT = TypeVar("ReadKeyT", covariant=True, default=Any)
 ReadValueT = TypeVar("ReadValueT", covariant=True, default=Any)
 
+NewKeyT = TypeVar("NewKeyT", covariant=True, default=Any)
+"""The key of an output of `transform`, before it is serialized."""
+NewValueT = TypeVar("NewValueT", covariant=True, default=Any)
+
 SentT = TypeVar("SentT", contravariant=True, default=Any)
 """What a serializer accepts."""
 SentKeyT = TypeVar("SentKeyT", contravariant=True, default=Any)

@@ -2,12 +2,13 @@
 
 import pytest
 
-from ottla.client.consumer.commit_limit import CommitFacts, commit_limit
+from ottla.client.consumer.commit_limit import NOTHING, CommitFacts, commit_limit
 from ottla.model import NO_OFFSET
 
 PROCESSING = CommitFacts(
     event=None,
     is_processing=True,
+    is_transforming=False,
     is_abandoned=False,
     is_assigned=True,
     own_record=NO_OFFSET,
@@ -31,6 +32,12 @@ PROCESSING = CommitFacts(
         ({"is_processing": False, "event": "revoked"}, 30),
         ({"event": "assigned"}, NO_OFFSET),
         ({"is_processing": False}, NO_OFFSET),
+        ({"is_transforming": True, "own_record": 10}, NOTHING),
+        ({"is_transforming": True, "is_abandoned": True, "is_processing": False}, NOTHING),
+        ({"is_transforming": True, "is_processing": False, "event": "revoked"}, NOTHING),
+        ({"is_transforming": True, "is_processing": False, "event": "revoked", "ended_at": NO_OFFSET}, NO_OFFSET),
+        ({"is_transforming": True, "event": "assigned"}, NO_OFFSET),
+        ({"is_transforming": True, "is_processing": False}, NO_OFFSET),
     ],
     ids=str,
 )

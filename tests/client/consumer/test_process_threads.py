@@ -8,7 +8,17 @@ from collections import defaultdict
 
 import pytest
 
-from ottla.client import DeadLetters, GroupSettings, RebalanceListener, Retry, Skip, TopicPartition, sync
+from ottla.client import (
+    DeadLetters,
+    GroupSettings,
+    NewRecord,
+    ProducerSettings,
+    RebalanceListener,
+    Retry,
+    Skip,
+    TopicPartition,
+    sync,
+)
 from ottla.testing.cluster import broker_in_thread
 from tests.support.polling import wait_until
 
@@ -209,3 +219,31 @@ def test_a_key_waits_for_its_abandoned_handler_when_the_partition_returns(addres
     assert events[:4] == [0, "the first handler ends", 0, KEYS]
     assert others.count(1) == 1
     assert committed() == COUNT
+
+
+@pytest.mark.parametrize("kind", [sync.Producer, sync.LazyProducer])
+def test_transform_and_its_replay_serialize_on_the_handlers_threads(address, topic, committed, kind):
+    def serialize(number):
+        threads.add(threading.current_thread().name.rpartition("-")[0])
+        return str(number)
+
+    def double(record):
+        if record.value in bad:
+            raise ArithmeticError
+        return [NewRecord(f"{topic}.out", 2 * record.value, key=record.key)]
+
+    threads, bad, letters = set(), {7}, DeadLetters(f"{topic}.dead", bad=ArithmeticError)
+    options = {"auto_offset_reset": "earliest", "isolation_level": "read_committed", "value_deserializer": int}
+    with (
+        kind(address, settings=ProducerSettings(transactional_id=topic), value_serializer=serialize) as producer,
+        sync.Consumer(address, group=topic, **options) as consumer,
+        sync.Consumer(address, **options) as reader,
+    ):
+        consumer.subscribe(topic)
+        consumer.transform(double, producer, concurrency=KEYS, on_error=letters, until_end=True)
+        bad.clear()
+        assert consumer.replay(double, letters, producer=producer) == (1, 0)
+        reader.assign_topics(f"{topic}.out")
+        outputs = [reader.next_record(PATIENCE_SECONDS * 1000).value for _ in range(COUNT)]
+    assert outputs == [2 * number for number in range(COUNT) if number != 7] + [14]
+    assert (threads, committed()) == ({"ottla-handler"}, COUNT)

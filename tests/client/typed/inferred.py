@@ -6,7 +6,7 @@ from typing import Annotated, Any, Literal, assert_type
 from google.protobuf.timestamp_pb2 import Timestamp
 from pydantic import BaseModel, Field
 
-from ottla.client import Consumer, ConsumerRecord, Producer, ShareConsumer, ShareRecord, sync
+from ottla.client import Consumer, ConsumerRecord, NewRecord, Producer, ShareConsumer, ShareRecord, sync
 from ottla.client.registry import RegistryClient, RegistryDeserializer, RegistrySerializer, Schema
 from ottla.client.serializers import deserialize_text, serialize_json, serialize_text
 
@@ -28,6 +28,40 @@ def count(record: ConsumerRecord[str, int]) -> None: ...
 
 
 def log(record: ConsumerRecord) -> None: ...
+
+
+async def copy(record: ConsumerRecord[str, Order]) -> list[NewRecord[str, Order]]:
+    return [NewRecord("copies", record.value, key=record.key, headers={"copied": "yes"})]
+
+
+def copy_some(record: ConsumerRecord[str, Order]) -> NewRecord[str, Order] | None:
+    return NewRecord("copies", record.value) if record.value.quantity else None
+
+
+async def quantify(record: ConsumerRecord[str, Order]) -> list[NewRecord[str, int]]:
+    return [NewRecord("quantities", record.value)]  # wrong
+
+
+def renumber(record: ConsumerRecord[str, Order]) -> list[NewRecord[int, Order]]:
+    return [NewRecord("copies", record.value, key=record.offset)]
+
+
+async def transform(orders: Consumer[str, Order], numbers: Consumer[str, int], producer: Producer[str, Order]) -> None:
+    await orders.transform(copy, producer, concurrency=64)
+    await orders.transform(copy_some, producer)
+    await orders.transform(ship, producer)
+    await orders.transform(quantify, Producer("", value_serializer=json.dumps))
+    await orders.transform(quantify, producer)  # wrong
+    await orders.transform(renumber, producer)  # wrong
+    await numbers.transform(copy, producer)  # wrong
+
+
+def transform_blocking(orders: sync.Consumer[str, Order], producer: sync.Producer[str, Order]) -> None:
+    orders.transform(copy_some, producer)
+    orders.transform(lambda record: [NewRecord("copies", record.value, key=record.key)], producer)
+    orders.transform(renumber, sync.Producer(""))
+    orders.transform(renumber, producer)  # wrong
+    orders.transform(copy, producer)  # wrong
 
 
 async def consume() -> None:

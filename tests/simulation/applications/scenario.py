@@ -3,6 +3,7 @@
 import asyncio
 import math
 from functools import partial
+from random import Random
 
 from tests.simulation.applications import cluster, network
 from tests.simulation.applications.members import Group, Loner, Member
@@ -11,6 +12,7 @@ from tests.simulation.applications.process import Service
 from tests.simulation.applications.processors import DEAD, Processor, Workshop
 from tests.simulation.applications.producers import TransactionalWriter, Writer
 from tests.simulation.applications.stage import FICKLE, LATE, STEADY, Stage
+from tests.simulation.applications.stages import MAX_MESSAGE_BYTES, OUTPUT, Line, Transformer
 from tests.simulation.applications.topics import Operator
 from tests.simulation.applications.workers import Queue, Worker
 from tests.simulation.faults import Faults
@@ -31,6 +33,8 @@ class Scenario:
         self.network_faults = [name for name in network.KINDS if world.chance(0.5) and name not in excluded]
         self.kind = self.random.choice(KINDS)
         self.cluster = self.stage.network.cluster = self._choose_cluster(excluded)
+        if self.kind == "pipeline" and Random(f"line {world.seed}").random() < 0.75:  # leaves other seeds as they are
+            self.kind = "line"
         if not self.cluster and world.chance(0.3):
             world.settings["max.incremental.fetch.session.cache.slots"] = 0
         self.writers, self.readers, self.groups, self.queues = [], [], [], []
@@ -87,6 +91,12 @@ class Scenario:
             self.groups.append(Group(stage, kind, [STEADY]))
             create, count = partial(Loner, self.groups[-1]), 1
             self._choose_versions(self.groups[-1])
+        elif kind == "line":
+            for name in (OUTPUT, DEAD):
+                await self.operator.create(name, 1, {"retention.ms": -1, "max.message.bytes": MAX_MESSAGE_BYTES})
+                del self.world.model.topics[name]
+            self.groups.append(Line(stage, kind, random.choice(SUBSCRIPTIONS[:2])))
+            create = partial(Transformer, self.groups[-1])
         elif kind == "pipeline":
             (output,) = (await self.operator.create("output", 1, {"retention.ms": -1})).partitions
             self.groups.append(Pipeline(stage, kind, random.choice(SUBSCRIPTIONS[:3]), output))
@@ -190,5 +200,9 @@ class Scenario:
         for group in self.groups:
             if isinstance(group, Workshop):
                 await group.check_dead_letters(self.stage)
+            if isinstance(group, Line):
+                inputs = [one for name in group.topics for one in self.world.model.partitions(name)]
+                read = partial(self.operator.must, self.operator.committed_offset, group.name)
+                await group.check_results(self.stage, {one: await read(one) for one in inputs})
             if isinstance(group, Pipeline):
                 group.check_output([one for name in group.topics for one in self.world.model.partitions(name)])

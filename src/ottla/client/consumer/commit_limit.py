@@ -4,6 +4,7 @@ The handlers of `process` end in any order, so one that commits the offset after
 
 | Who commits | Highest offset |
 |---|---|
+| Anyone during `transform`, or in `on_revoked` while closing after it; `on_assigned` excepted | None |
 | A handler whose record is the first unfinished one | The offset after that record |
 | Anyone else during `process` | The first unfinished record |
 | The same for a partition that is gone, or an abandoned handler | Where it was given up |
@@ -13,9 +14,12 @@ The handlers of `process` end in any order, so one that commits the offset after
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from ottla.model import NO_OFFSET
+
+NOTHING: Final = -2
+"""The limit if only the transactions of `transform` may commit."""
 
 
 class CommitFacts(NamedTuple):
@@ -24,6 +28,8 @@ class CommitFacts(NamedTuple):
     event: str | None
     """While the listener runs for the partition: "assigned", "revoked" or "lost"."""
     is_processing: bool
+    is_transforming: bool
+    """The running call is one of `transform`, or the last one was. For an abandoned handler, its own call."""
     is_abandoned: bool
     """The caller is a handler that has outlived its call of `process`."""
     is_assigned: bool
@@ -41,9 +47,13 @@ def commit_limit(facts: CommitFacts) -> int:
     """Return the highest offset that may be committed, or `NO_OFFSET` for any. The first matching case applies."""
     match facts:
         case CommitFacts(is_abandoned=True):
-            return facts.given_up
+            return NOTHING if facts.is_transforming else facts.given_up
         case CommitFacts(event="assigned"):  # no record has been read yet, and the listener may choose where to start
             return NO_OFFSET
+        case CommitFacts(is_transforming=True) if facts.is_processing or (
+            facts.event == "revoked" and facts.ended_at != NO_OFFSET
+        ):
+            return NOTHING
         case CommitFacts(is_processing=True, is_assigned=False):
             return facts.given_up
         case CommitFacts(is_processing=True):

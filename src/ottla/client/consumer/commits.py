@@ -18,13 +18,14 @@ from typing import NamedTuple, Protocol
 from weakref import WeakSet
 
 from ottla.client.consumer import finished_list
-from ottla.client.consumer.commit_limit import CommitFacts, commit_limit
+from ottla.client.consumer.commit_limit import NOTHING, CommitFacts, commit_limit
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.gate import PollGate
 from ottla.client.group.membership import REMOVALS, Committed, GroupMembership, GroupSettings, Partitions
 from ottla.client.group.offsets import (
     NON_MEMBER,
+    GroupMetadata,
     GroupMetadataWithEpochs,
     MemberIdentity,
     OffsetAndMetadata,
@@ -79,6 +80,8 @@ class HandlerProgress(Protocol):
     """`Consumer.process` as the group sees it. Its positions run ahead of the finished records."""
 
     given_up: dict[TopicPartition, int]
+    is_transform: bool
+    """Whether transactions commit the offsets, so that no other commit may."""
 
     @property
     def is_in_handler(self) -> bool:
@@ -145,7 +148,9 @@ class Commits:
         """The length of the shortest list of finished records that the broker has refused."""
         self._sending: tuple[Commit, float] | None = None
         """The commit that is under way, and the loop time at which it began."""
-        self._has_warned_of_transaction = False
+        self._has_warned_of_transaction = self._has_warned_of_transform = False
+        self._is_transforming = False
+        """Whether the running call is one of `transform`, or the last one was."""
         self.committed_at: float | None = None
         """The loop time of the last commit that succeeded."""
         self.is_due = False
@@ -178,6 +183,8 @@ class Commits:
         if self.progress is not None:
             self._ended.add(self.progress)
         self.progress = progress
+        if progress is not None:
+            self._is_transforming = progress.is_transform
         for state in self._subscription.states.values():
             state.held_commit = None
         if not self._settings.enable_auto_commit:
@@ -250,6 +257,47 @@ class Commits:
         metadata.cluster_id = self._cluster.cluster_id
         return metadata
 
+    # ---- the transactions of `transform`
+
+    def can_commit(self, state: PartitionState) -> bool:
+        """Return False if the member has been removed, or if the position belongs to an earlier topic of its name."""
+        membership = self._member.membership
+        return (membership is None or membership.removal is None) and not self._is_replaced(state)
+
+    def stored_offset(self, state: PartitionState) -> int:
+        """Return the committed offset, or without one the position at which the partition has started."""
+        if (stored := self._stored.get(state.partition)) is not None:
+            return stored.offset
+        return NO_OFFSET if state.initial_offset is None else state.initial_offset
+
+    def identity_in_transaction(self) -> GroupMetadata:
+        return GroupMetadata(self._settings.group_id, self._committer)
+
+    def offset_in_transaction(self, state: PartitionState, offset: int) -> OffsetAndMetadata:
+        return self._with_epoch(state.partition, OffsetAndMetadata(offset, self._epoch_at(state, offset)))
+
+    def note_transaction(self, state: PartitionState, offset: int) -> None:
+        """Note that a transaction has committed this offset."""
+        self._stored[state.partition] = self.offset_in_transaction(state, offset)
+        state.commit_outage = None
+        self.committed_at = asyncio.get_running_loop().time()
+
+    def _is_left_to_transactions(self, state: PartitionState) -> bool:
+        """Return whether `transform` runs, or the position has not moved since it ended.
+
+        That position may lie before the offset of a transaction whose outcome is unknown.
+        """
+        return self._is_transforming and (self.progress is not None or state.position == state.processed_to)
+
+    def _without_forbidden(self, offsets: Committed) -> Committed:
+        allowed = {key: one for key, one in offsets.items() if commit_limit(self._facts(key)) != NOTHING}
+        if len(allowed) < len(offsets) and not self._has_warned_of_transform:
+            self._has_warned_of_transform = True
+            _log.warning(
+                "a commit is ignored, because `transform` commits each offset in the transaction of its outputs"
+            )
+        return allowed
+
     # ---- holding back the application's offsets
 
     def _facts(self, partition: TopicPartition, *, only_own: bool = True) -> CommitFacts:
@@ -262,6 +310,7 @@ class Commits:
         return CommitFacts(
             event=self._member.notifying.get(partition),
             is_processing=self.progress is not None,
+            is_transforming=self._is_transforming if progress is None else progress.is_transform,
             is_abandoned=abandoned_by is not None,
             is_assigned=state is not None,
             own_record=own_record,
@@ -293,6 +342,7 @@ class Commits:
         A handler may leave its transaction to another task or thread. So whoever sends exactly the offset after the
         first unfinished record, while that is running, counts as its handler.
         """
+        offsets = self._without_forbidden(offsets)
         allowed = dict(offsets)
         for partition, wanted in offsets.items():
             facts = self._facts(partition, only_own=False)
@@ -369,7 +419,7 @@ class Commits:
         if offsets is None:
             await self._commit_now(self._positions(list(self._subscription.states), only_changed=False))
             return
-        allowed = self._allowed(offsets)
+        allowed = self._allowed(self._without_forbidden(offsets))
         claims = self._claim(allowed, only_own=True)
         try:
             await self._commit_now(allowed)
@@ -398,7 +448,7 @@ class Commits:
         """Commit these partitions. Raises an error that may pass, and only logs one that will not."""
         seek_counts = {state: state.seek_count for state in states}
         try:
-            await self._commit_now(self._positions([state.partition for state in states]))
+            await self._commit_now(self._positions([state.partition for state in states], is_start=True))
         except KafkaError as error:
             if error.retriable and not isinstance(error, UnknownTopicOrPartition | UnknownTopicId):
                 raise
@@ -536,7 +586,9 @@ class Commits:
                 membership.reject(error)
         return {partition: error for partition, error in results.items() if error is not None}
 
-    def _positions(self, partitions: Sequence[TopicPartition], *, only_changed: bool = True) -> Committed:
+    def _positions(
+        self, partitions: Sequence[TopicPartition], *, only_changed: bool = True, is_start: bool = False
+    ) -> Committed:
         """Return the positions to commit.
 
         Automatic commits omit unchanged ones, so an idle member sends none. The application's own commit includes
@@ -548,20 +600,23 @@ class Commits:
             if not state.has_position or self._is_replaced(state):
                 continue
             offset, metadata = self._to_commit(state)
-            if state.is_claimed(offset):
+            if state.is_claimed(offset) or (self._is_left_to_transactions(state) and not is_start):
                 continue
-            leader_epoch = state.epochs.before(offset) if offset != state.bare_offset else -1
             held = state.held_commit
             if held is not None and held.offset == offset and held.metadata:
                 metadata = held.metadata
             elif len(metadata) >= self._refused_length:
                 metadata = ""
-            position = OffsetAndMetadata(offset, leader_epoch, metadata)
+            position = OffsetAndMetadata(offset, self._epoch_at(state, offset), metadata)
             if not self._is_stored(state, position):
                 positions[partition] = self._with_epoch(partition, position)
             elif not only_changed:
                 positions[partition] = self._stored[partition]  # keeps its metadata
         return positions
+
+    @staticmethod
+    def _epoch_at(state: PartitionState, offset: int) -> int:
+        return state.epochs.before(offset) if offset != state.bare_offset else -1
 
     def _is_stored(self, state: PartitionState, position: OffsetAndMetadata) -> bool:
         """Return whether the group already has this position as its committed offset.

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from asyncio import current_task
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import partial
@@ -45,8 +45,10 @@ from ottla.client.generics import Generic
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, topic_id_of, with_metadata
 from ottla.client.list_offsets import OffsetAndTimestamp, require_offsets
+from ottla.client.producer.new_record import Outputs
+from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.client.serializers import Deserializer, PreparedDeserializer
-from ottla.client.type_variables import ReadKeyT, ReadValueT
+from ottla.client.type_variables import NewKeyT, NewValueT, ReadKeyT, ReadValueT
 from ottla.client.validation import checked_arguments, conform, hot_path
 from ottla.clock import Clock, SystemClock
 from ottla.config.offset_reset import NO_RESET, OffsetReset
@@ -59,7 +61,6 @@ if TYPE_CHECKING:
     from ottla.client.consumer.group_consumer import GroupConsumer
     from ottla.client.consumer.processing import Processing, ProcessOptions
     from ottla.client.consumer.replay import Replay
-    from ottla.client.producer.producer import Producer, ProducerSettings
 
 
 @checked_arguments
@@ -770,11 +771,61 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         if error is not None:
             raise error
 
+    async def transform(
+        self,
+        handler: Callable[
+            [ConsumerRecord[ReadKeyT, ReadValueT]],
+            Awaitable[Outputs[NewKeyT, NewValueT]] | Outputs[NewKeyT, NewValueT],
+        ],
+        producer: Producer[NewKeyT, NewValueT],
+        *,
+        concurrency: int = 1,
+        order: str = "key",
+        until_end: bool = False,
+        on_error: Callable[[FailedRecord], Any] | DeadLetters | None = None,
+        max_pending_records: int = 10_000,
+        drain_timeout_ms: float = 30_000,
+        stop_on_signal: bool = False,
+    ) -> None:
+        """Like `process`, but write the records that the handler returns exactly once, in the order of their inputs.
+
+        Each transaction takes the outputs and dead letters of every partition's unbroken run of finished records, and
+        the offset after that run. No other commit is made, except that of a starting position. A handler may run again
+        after a crash or a rebalance, so its effects outside the cluster can be repeated.
+
+        Args:
+            handler: Takes a record, and returns a list of `NewRecord`, a single one, or None.
+            producer: A producer with a `transactional_id` that no other process uses. Do not use it meanwhile.
+            concurrency: As for `process`.
+            order: As for `process`.
+            until_end: As for `process`.
+            on_error: As for `process`. It also gets the error of an output that cannot be serialized or is refused.
+            max_pending_records: As for `process`. A record is pending, with its outputs, until it is committed.
+            drain_timeout_ms: As for `process`.
+            stop_on_signal: As for `process`.
+
+        Raises:
+            Exception: As for `process`.
+            ProducerFenced: A newer producer has the transactional id.
+            ValueError: The producer has no `transactional_id`, or the consumer has no `group` or an `isolation_level`
+                other than "read_committed".
+        """
+        from ottla.client.consumer.processing import ProcessOptions  # imported lazily, to keep startup fast
+
+        options = ProcessOptions(
+            handler, concurrency, order, until_end, on_error, max_pending_records, drain_timeout_ms, producer=producer
+        )
+        with closing_on_signal(self, asyncio.get_running_loop()) if stop_on_signal else nullcontext():
+            error = await run_transform(self, options)
+        if error is not None:
+            raise error
+
     async def replay(
         self,
         handler: Callable[[ConsumerRecord[ReadKeyT, ReadValueT]], Any],
         dead_letters: DeadLetters,
         *,
+        producer: Producer | None = None,
         concurrency: int = 1,
         order: str = "key",
         max_pending_records: int = 10_000,
@@ -789,6 +840,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Args:
             handler: As for `process`. Its record has the topic, partition, offset and timestamp of the one that failed.
             dead_letters: The workers' `on_error`. Other failures are retried as by `process` with `until_end`.
+            producer: For the letters of `transform`, a transactional producer. The outputs that the handler returns are
+                then written in one transaction with the letter's receipt.
             concurrency: As for `process`.
             order: As for `process`, within the partitions of the dead-letter topic.
             max_pending_records: As for `process`.
@@ -805,7 +858,9 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         """
         from ottla.client.consumer.processing import ProcessOptions  # imported lazily, to keep startup fast
 
-        options = ProcessOptions(handler, concurrency, order, True, dead_letters, max_pending_records, drain_timeout_ms)
+        options = ProcessOptions(
+            handler, concurrency, order, True, dead_letters, max_pending_records, drain_timeout_ms, producer=producer
+        )
         with closing_on_signal(self, asyncio.get_running_loop()) if stop_on_signal else nullcontext():
             outcome = await run_replay(self, options)
         if isinstance(outcome, BaseException):
@@ -813,7 +868,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         return outcome
 
     def _open_dead_letters(self, policy: DeadLetters) -> DeadLetterWriter:
-        from ottla.client.consumer.dead_letter_writer import DeadLetterWriter  # imported lazily, with the producer
+        from ottla.client.consumer.dead_letter_writer import DeadLetterWriter  # imported lazily, with `process`
 
         return DeadLetterWriter(policy, self._new_producer, self._group_id, self._letters)
 
@@ -822,8 +877,6 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         return None if self._group_settings is None else self._group_settings.group_id
 
     def _new_producer(self, *, settings: ProducerSettings) -> Producer:
-        from ottla.client.producer.producer import Producer
-
         return Producer(self._bootstrap, settings=settings, cluster=self._cluster.settings, clock=self._clock)
 
     def _new_reader(self, isolation_level: IsolationLevel) -> Consumer:
@@ -954,6 +1007,7 @@ async def partitions_of_topics(consumer: Consumer, topics: Iterable[Topics]) -> 
 async def run_process(consumer: Consumer, options: ProcessOptions) -> BaseException | None:
     """Run `process` for either consumer. It returns the error, since a coroutine cannot raise every kind unchanged."""
     from ottla.client.consumer.processing import Processing
+    from ottla.client.consumer.transforming import Transforming
 
     consumer._cluster.check_loop()
     if consumer._poller.is_closed:  # a stop signal may precede the call
@@ -962,7 +1016,8 @@ async def run_process(consumer: Consumer, options: ProcessOptions) -> BaseExcept
         raise RuntimeError("`process` is already running on this consumer; raise its concurrency instead")
     if consumer._group_settings is not None:
         consumer._require_group()
-    consumer._processing = Processing(
+    kind = Processing if options.producer is None else Transforming
+    consumer._processing = kind(
         options,
         consumer._poller,
         consumer._subscription,
@@ -984,6 +1039,26 @@ async def run_process(consumer: Consumer, options: ProcessOptions) -> BaseExcept
     if consumer._deferred_close is not None:  # a handler, the listener or a signal has closed the consumer
         await asyncio.shield(consumer._deferred_close)
     return error
+
+
+async def run_transform(consumer: Consumer, options: ProcessOptions) -> BaseException | None:
+    """Run `transform` for either consumer, as `run_process` does."""
+    from ottla.client.producer.outputs import check_transactional, cluster_id_of
+
+    assert options.producer is not None
+    check_transactional(options.producer)
+    if consumer._settings.isolation_level is not IsolationLevel.READ_COMMITTED:
+        raise ValueError(
+            'isolation_level is "read_uncommitted", so `transform` would also copy aborted records; '
+            'use Consumer(..., isolation_level="read_committed")'
+        )
+    consumer._require_group()
+    own, other = consumer._cluster.cluster_id, cluster_id_of(options.producer)
+    if own and other and own != other:
+        raise ValueError(
+            f"the consumer reads cluster {own} and the producer writes to {other}, but a transaction cannot span two"
+        )
+    return await run_process(consumer, options)
 
 
 async def run_replay(consumer: Consumer, options: ProcessOptions) -> ReplayResult | BaseException:

@@ -14,6 +14,7 @@ from ottla.client.consumer import letter_format
 from ottla.client.consumer.dead_letters import DeadLetters, ErrorTypes
 from ottla.client.consumer.failures import FailedRecord, Retry, Skip
 from ottla.client.consumer.health import LetterTally
+from ottla.client.consumer.output_keeper import OutputKeeper
 from ottla.client.consumer.outside_failures import causes, is_bug, is_outside_failure
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.errors import ClientClosed
@@ -53,6 +54,8 @@ class DeadLetterWriter:
     ) -> None:
         self.bug_seconds = math.inf
         """How long a record is retried while its errors show a bug."""
+        self.keeper: OutputKeeper | None = None
+        """For `transform`, where a letter waits for the transaction of its record."""
         self._policy = policy
         self._new_producer = new_producer
         self._group_id = group_id
@@ -89,13 +92,24 @@ class DeadLetterWriter:
         try:
             await self._store(record, letter_format.letter_headers(record, topic, self._group_id, reason))
         except KafkaError as error:
-            is_large = isinstance(error, MessageTooLarge | RecordListTooLarge)
-            remedy = "; raise that topic's max.message.bytes" if is_large else ""
-            self._warn(error, "cannot store bad record %s in %s, so it is retried: %s%s", origin, topic, error, remedy)
-            return _retry(failed)
-        self._tally.add(failed.error)
+            return self.note_unstored(record, error, failed.attempts)
+        self._tally.add(failed.error, is_stored=self.keeper is None)
         self._warn(failed.error, "bad record %s is stored in %s: %r", origin, topic, reason)
         return Skip()
+
+    def note_unstored(self, record: ConsumerRecord, error: Exception, attempts: int) -> Retry:
+        """Warn that a record's letter cannot be stored, and return when to try the record again."""
+        origin, topic, remedy = letter_format.place_of(record), self._policy.topic, ""
+        if isinstance(error, MessageTooLarge | RecordListTooLarge):
+            remedy = "; raise that topic's max.message.bytes"
+            if self.keeper is not None:
+                remedy += " and the producer's max_request_size"
+        self._warn(error, "cannot store bad record %s in %s, so it is retried: %s%s", origin, topic, error, remedy)
+        return Retry(round(1000 * self.delay_seconds(attempts)))
+
+    def count_stored(self, count: int) -> None:
+        """Count the letters that a transaction has committed."""
+        self._tally.total += count
 
     def _retry_or_give_up(self, failed: FailedRecord, origin: str, reason: str) -> Retry | None:
         """Give up once every attempt for `bug_seconds` has shown a bug. Any other error starts that time again."""
@@ -137,12 +151,15 @@ class DeadLetterWriter:
         """An error that follows from another kind, such as a refused connection, may pass with that."""
         if isinstance(error, BaseExceptionGroup):
             return any(map(self._shows_bug, error.exceptions))
-        return all(map(is_bug, self._causes(error)))
+        return getattr(error, "is_of_output", False) or all(map(is_bug, self._causes(error)))
 
     def _causes(self, error: BaseException) -> list[BaseException]:
         return [one for one in causes(error) if id(one) not in self._earlier_errors]
 
     async def _store(self, record: ConsumerRecord, headers: Headers) -> None:
+        if self.keeper is not None:
+            await self.keeper.keep_letter(self._policy.topic, record, headers)
+            return
         try:
             await self._send(PLAIN, record, headers)
         except (MessageTooLarge, RecordListTooLarge):
@@ -188,10 +205,6 @@ def _consists_of(error: BaseException, types: ErrorTypes) -> bool:
     if isinstance(error, types):
         return True
     return isinstance(error, ExceptionGroup) and all(_consists_of(one, types) for one in error.exceptions)
-
-
-def _retry(failed: FailedRecord) -> Retry:
-    return Retry(round(1000 * DeadLetterWriter.delay_seconds(failed.attempts)))
 
 
 def _describe(error: Exception) -> str:

@@ -27,8 +27,10 @@ class LetterTally:
     """Those since a handler last returned."""
     last_error: str = ""
 
-    def add(self, error: Exception) -> None:
-        self.total += 1
+    def add(self, error: Exception, *, is_stored: bool = True) -> None:
+        """A letter that waits for a transaction is not stored yet."""
+        if is_stored:
+            self.total += 1
         self.run += 1
         self.last_error = type(error).__name__  # its text may quote the record
 

@@ -40,6 +40,8 @@ from ottla.model import NO_OFFSET, TopicPartition
 
 if TYPE_CHECKING:
     from ottla.client.consumer.dead_letter_writer import DeadLetterWriter
+    from ottla.client.consumer.output_keeper import Receipts
+    from ottla.client.producer.producer import Producer
 
 _log = client_logger(__name__)
 
@@ -70,6 +72,9 @@ class ProcessOptions(NamedTuple):
     uses_threads: bool = False
     admits: Callable[[ConsumerRecord], bool] | None = None
     """For `replay`, which raw records the handler gets."""
+    producer: Producer | None = None
+    """For `transform`, and the replay of its letters."""
+    receipts: Receipts | None = None
 
     def check(self) -> None:
         if self.order not in ORDERS:
@@ -81,6 +86,8 @@ class ProcessOptions(NamedTuple):
 
 class Processing:
     """Feeds one consumer's records to a handler."""
+
+    is_transform = False
 
     def __init__(
         self,
@@ -107,7 +114,13 @@ class Processing:
         self._max_bytes = max_bytes
         is_owner = (lambda: True) if poller.group is None else poller.group.lease.is_valid
         self._schedule = Schedule(
-            options.order, options.concurrency, options.max_pending_records, max_bytes, self._notify, is_owner
+            options.order,
+            options.concurrency,
+            options.max_pending_records,
+            max_bytes,
+            self._notify,
+            is_owner,
+            keeps_finished=self.is_transform,
         )
         on_error = options.on_error
         admits: Callable[[ConsumerRecord], bool] = is_no_receipt
@@ -432,7 +445,7 @@ class Processing:
         earlier, self._oldest = self._oldest, {}
         for window in self._windows.values():
             job = self._schedule.oldest(window)
-            if job is None or not job.attempts or window.parked is not None:
+            if job is None or job.is_finished or not job.attempts or window.parked is not None:
                 continue
             earlier_job, since = earlier.get(window, (job, now))
             if earlier_job is not job:
@@ -492,7 +505,7 @@ class Processing:
         """Describe a record that keeps failing and holds back its partition's commit, if there is one."""
         for window in self._windows.values():
             job = self._schedule.oldest(window)
-            if job is None or job.attempts < FAILING_ATTEMPTS or window.parked is not None:
+            if job is None or job.is_finished or job.attempts < FAILING_ATTEMPTS or window.parked is not None:
                 continue
             if job.outage is not None and job.outage.is_lasting:
                 seconds = self._loop.time() - job.outage.began_at

@@ -6,6 +6,9 @@ week. A receipt follows its letter in the same partition, so retention never del
 The topic is read twice, by consumers that have no group and so disturb no worker. The first collects the receipts. It
 reads uncommitted records, or an open transaction would hide the receipts behind it, and their letters would be handled
 again. The second runs `process` on the committed letters.
+
+With a producer, the second runs `transform` instead, and a receipt is one more output of its letter. It can then be
+aborted, so the replay waits for the open transactions and collects only committed receipts.
 """
 
 from __future__ import annotations
@@ -23,13 +26,17 @@ from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.consumer.workers import NOT_RUN
 from ottla.client.errors import ClientClosed
 from ottla.client.logs import client_logger
+from ottla.client.producer.new_record import NewRecord
+from ottla.client.producer.outputs import check_transactional
 from ottla.client.producer.producer import Producer, ProducerSettings
-from ottla.errors import KafkaError, UnknownTopicOrPartition
+from ottla.errors import KafkaError, RequestTimedOut, UnknownTopicOrPartition
 from ottla.model import IsolationLevel, TopicPartition
 
 _log = client_logger(__name__)
 
 RECEIPT_SETTINGS: Final = ProducerSettings(linger_ms=0)
+OPEN_TRANSACTION_SECONDS: Final = 90.0
+"""By default, the coordinator aborts a transaction within 70 s."""
 Place = tuple[int, int]
 """A letter's partition and offset."""
 
@@ -46,6 +53,8 @@ class Replay:
     ) -> None:
         options.check()
         assert isinstance(options.on_error, DeadLetters)
+        if options.producer is not None:
+            check_transactional(options.producer)
         self._options = options
         self._topic = options.on_error.topic
         self._group_id = group_id
@@ -62,7 +71,7 @@ class Replay:
         self._has_other_groups = False
         self._stranger: str | None = None
         """The place of a record that is neither a letter nor a receipt."""
-        self._receipt_error: KafkaError | None = None
+        self._receipt_error: Exception | None = None
         self._is_stopping = False
         self._ended = asyncio.Event()
 
@@ -108,22 +117,48 @@ class Replay:
         except UnknownTopicOrPartition:  # it may be created with the first letter
             _log.warning("there is nothing to replay, because the topic %r does not exist", self._topic)
             return None
-        await self._read_receipts(partitions)
+        options = self._options._replace(admits=self._admits)
+        if options.producer is None:
+            await self._read_receipts(self._receipt_reader, partitions)
+            options = options._replace(handler=self._handle_on_thread if options.uses_threads else self._handle)
+        else:
+            await options.producer.start()  # aborts the transaction of a replay that was killed
+            await self._wait_for_transactions(partitions)
+            await self._read_receipts(self._letter_reader, partitions)
+            options = options._replace(handler=self._call, receipts=self)
+        await self._receipt_reader.close()
         await self._letter_reader.assign(partitions)
-        handler = self._handle_on_thread if self._options.uses_threads else self._handle
-        error = await run_process(self._letter_reader, self._options._replace(handler=handler, admits=self._admits))
+        self._letter_reader.seek_to_beginning()
+        error = await run_process(self._letter_reader, options)
         if self._stranger is not None:
             _log.warning("the replay leaves out records that `DeadLetters` has not written, such as %s", self._stranger)
         if self._group_id is None and self._has_other_groups and not self._claims:
             _log.warning("the replay leaves out the letters of groups; give the consumer the workers' group")
         return error or self._receipt_error
 
-    async def _read_receipts(self, partitions: list[TopicPartition]) -> None:
+    async def _read_receipts(self, reader: Consumer, partitions: list[TopicPartition]) -> None:
         """A stop cuts this short, but it also closes the reader of the letters."""
-        await self._receipt_reader.assign(partitions)
-        async for batch in self._receipt_reader.batches(join_batches=True, until_end=True):
+        await reader.assign(partitions)
+        async for batch in reader.batches(join_batches=True, until_end=True):
             self._receipts.update(dict(record.headers).get(letter_format.REPLAYED) for record in batch.records)
-        await self._receipt_reader.close()
+
+    async def _wait_for_transactions(self, partitions: list[TopicPartition]) -> None:
+        """Wait until no open transaction hides a receipt that is in the topic now."""
+        ends = await self._receipt_reader.end_offsets(partitions)
+        deadline = self._loop.time() + OPEN_TRANSACTION_SECONDS
+        while not self._is_stopping:
+            stable_ends = await self._letter_reader.end_offsets(partitions)
+            if all(stable_ends[partition] >= end for partition, end in ends.items()):
+                return
+            if self._loop.time() >= deadline:
+                raise RequestTimedOut(
+                    f"a transaction has been open in {self._topic} for {OPEN_TRANSACTION_SECONDS:.0f} s, and may hide "
+                    "receipts; see `ottla transactions list`"
+                )
+            await asyncio.sleep(0.1)
+
+    def note_stored(self, letter: ConsumerRecord) -> None:
+        del self._unfinished[letter.partition, letter.offset]
 
     # ---- called by workers, which may be threads
 
@@ -142,12 +177,20 @@ class Replay:
         self._unfinished[place] = letter_id
         return True
 
+    def receipt_of(self, letter: ConsumerRecord) -> NewRecord[bytes, bytes]:
+        """A compacted topic needs a key, and would drop a record without a value."""
+        letter_id = self._unfinished[letter.partition, letter.offset]
+        return NewRecord(self._topic, b"", letter_id, letter.partition, [(letter_format.REPLAYED, letter_id)])
+
+    def _call(self, letter: ConsumerRecord) -> object:
+        return self._options.handler(letter_format.as_original(letter))
+
     async def _handle(self, letter: ConsumerRecord) -> object:
-        result = self._options.handler(letter_format.as_original(letter))
+        result = self._call(letter)
         if inspect.isawaitable(result):
             result = await result
         if not isinstance(result, NOT_RUN) and not self._is_handler_cancelled():
-            await self._store_receipt(letter)
+            await self._store_receipt(letter, result)
         return result
 
     def _is_handler_cancelled(self) -> bool:
@@ -157,18 +200,20 @@ class Replay:
         return is_ending and task is not None and task.cancelling() > 0
 
     def _handle_on_thread(self, letter: ConsumerRecord) -> object:
-        result = self._options.handler(letter_format.as_original(letter))
+        result = self._call(letter)
         if not isinstance(result, NOT_RUN) and not inspect.isawaitable(result):
-            asyncio.run_coroutine_threadsafe(self._store_receipt(letter), self._loop).result()
+            asyncio.run_coroutine_threadsafe(self._store_receipt(letter, result), self._loop).result()
         return result
 
-    async def _store_receipt(self, letter: ConsumerRecord) -> None:
+    async def _store_receipt(self, letter: ConsumerRecord, result: object) -> None:
         """A failure ends the replay. Raising it here would retry the handler, whose work is done."""
-        place = letter.partition, letter.offset
-        letter_id = self._unfinished[place]
-        headers = [(letter_format.REPLAYED, letter_id)]
-        try:  # a compacted topic needs a key, and would drop a record without a value
-            await self._producer.send_and_wait(self._topic, b"", key=letter_id, partition=place[0], headers=headers)
+        if any(isinstance(one, NewRecord) for one in (result, *(result if isinstance(result, list | tuple) else ()))):
+            self._receipt_error = TypeError("the handler has returned outputs; give `replay` a producer to write them")
+            self.request_stop()
+            return
+        topic, value, key, partition, headers, _ = self.receipt_of(letter)
+        try:
+            await self._producer.send_and_wait(topic, value, key=key, partition=partition, headers=headers)
         except KafkaError as error:
             error.add_note(
                 f"while storing the receipt of dead letter {letter_format.place_of(letter)}; its handler has "
@@ -177,4 +222,4 @@ class Replay:
             self._receipt_error = self._receipt_error or error
             self.request_stop()
         else:
-            del self._unfinished[place]
+            self.note_stored(letter)

@@ -4,6 +4,8 @@ Records that must run in order form a *lane*: those with one key, or all of a pa
 is ready, and the ready record that was read first starts first. So one worker handles records in the order of the log.
 Retries take turns with those records. They are older, so a few that keep failing could otherwise occupy every worker.
 
+For `transform`, a finished record stays in its window with its outputs, until a transaction releases it.
+
 Worker threads call `take` and `end` themselves, since a trip to the event loop would cost more than a short handler.
 A lock therefore guards the state. Signals never interrupt those threads, so the loop may wait for it.
 """
@@ -13,17 +15,21 @@ from __future__ import annotations
 import math
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from heapq import heapify, heappop, heappush
-from itertools import groupby
+from itertools import groupby, islice
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from ottla.client.consumer.finished_list import FinishedRun, Inheritance
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.deserializing import Deserializers
 from ottla.client.outage import Outage
 from ottla.model import TopicPartition
+from ottla.records.record import Headers
+
+if TYPE_CHECKING:
+    from ottla.client.producer.router import OutgoingRecord
 
 ORDERS: Final = ("key", "partition", "none")
 OVERHEAD_BYTES: Final = 400
@@ -39,10 +45,32 @@ class Intake(NamedTuple):
     read_at: float
 
 
+def _size_of(key: bytes | None, value: bytes | None, headers: Headers) -> int:
+    size = OVERHEAD_BYTES + len(key or b"") + len(value or b"")
+    for name, header_value in headers:
+        size += OVERHEAD_BYTES + len(name) + len(header_value or b"")
+    return size
+
+
 class Job:
     """One record, from being read until all before it are finished too."""
 
-    __slots__ = ("attempts", "intake", "is_finished", "lane", "next", "number", "outage", "record", "size", "window")
+    __slots__ = (
+        "attempts",
+        "intake",
+        "is_dead_letter",
+        "is_finished",
+        "lane",
+        "next",
+        "number",
+        "outage",
+        "output_size",
+        "outputs",
+        "record",
+        "refusal",
+        "size",
+        "window",
+    )
 
     def __init__(self, window: JobWindow, number: int, record: ConsumerRecord, lane: object, intake: Intake) -> None:
         self.window = window
@@ -57,9 +85,13 @@ class Job:
         self.outage: Outage | None = None
         """The failed attempts, once one has been followed by a retry."""
         self.is_finished = False
-        self.size = OVERHEAD_BYTES + len(record.key or b"") + len(record.value or b"")
-        for name, value in record.headers:
-            self.size += OVERHEAD_BYTES + len(name) + len(value or b"")
+        self.outputs: Sequence[OutgoingRecord] = ()
+        """For `transform`, what its transaction writes."""
+        self.output_size = 0
+        self.is_dead_letter = False
+        self.refusal: Exception | None = None
+        """Why an output could not be written. The next attempt fails with this instead of running the handler."""
+        self.size = _size_of(record.key, record.value, record.headers)
 
 
 class JobWindow:
@@ -68,7 +100,7 @@ class JobWindow:
     def __init__(self, partition: TopicPartition) -> None:
         self.partition = partition
         self.jobs: deque[Job] = deque()
-        self.size = self.unfinished = 0
+        self.size = self.unfinished = self.output_size = 0
         self.inheritance = Inheritance()
         self.discard_count: int | None = None
         """The partition's count when its last records were added. It changes if the position jumps."""
@@ -84,6 +116,8 @@ class JobWindow:
         """Whether reading waits for room."""
         self.parked: list[Job] | None = None
         """While the application has paused the partition, the records that would be ready."""
+        self.deferred: list[Job] = []
+        """The records that would be ready, if the outputs that wait left room for theirs."""
         self.reported_at = -math.inf
         """When a stuck record was last logged."""
 
@@ -103,7 +137,9 @@ class Schedule:
         max_bytes: int,
         notify: Callable[[], object],
         is_owner: Callable[[], bool],
+        keeps_finished: bool = False,
     ) -> None:
+        self._keeps_finished = keeps_finished
         self.concurrency = concurrency
         self.running: set[Job] = set()
         self.partitions = 1
@@ -117,9 +153,9 @@ class Schedule:
         self._ready: list[tuple[int, Job]] = []
         self._retries: deque[Job] = deque()
         self._was_retry = False
-        self._count = self._unfinished = self._size = 0
+        self._count = self._unfinished = self._size = self._output_size = 0
         self._is_halted = False
-        self._is_reader_waiting = False
+        self._is_reader_waiting = self._is_stage_waiting = False
 
     @property
     def active(self) -> int:
@@ -226,12 +262,12 @@ class Schedule:
         with self._lock:
             return self._lowest_unfinished(window)
 
-    @staticmethod
-    def _lowest_unfinished(window: JobWindow) -> int | None:
+    def _lowest_unfinished(self, window: JobWindow) -> int | None:
+        """For `transform`, a record counts as unfinished until it is released."""
         jobs = window.jobs
         if jobs and jobs[0].number > window.last_before_jump:
             return jobs[0].record.offset
-        return min((job.record.offset for job in jobs if not job.is_finished), default=None)
+        return min((job.record.offset for job in jobs if self._keeps_finished or not job.is_finished), default=None)
 
     def first_running(self, window: JobWindow) -> Job | None:
         """Return the lowest unfinished record, if it is running."""
@@ -272,6 +308,7 @@ class Schedule:
             for window in closed:
                 window.is_open, window.parked = False, None
                 window.lanes.clear()
+                window.deferred.clear()
             partitions = {window.partition for window in closed}
             for job in self.running:
                 if job.window.partition in partitions and job.lane is not None:
@@ -293,7 +330,78 @@ class Schedule:
         with self._lock:
             self._unfinished -= window.unfinished
             self._size -= window.size
+            self._output_size -= window.output_size
             window.jobs.clear()
+
+    # ---- called by the transactions of `transform`
+
+    def notify_when_finished(self) -> None:
+        """Have `notify` called once when the first record of any window has finished."""
+        self._is_stage_waiting = True
+
+    def finished_run(self, window: JobWindow, limit: int) -> tuple[list[Job], int | None]:
+        """Return up to `limit` finished records from the front, and the lowest offset of the others, if any."""
+        with self._lock:
+            run: list[Job] = []
+            for job in window.jobs:
+                if not job.is_finished or len(run) == limit:
+                    if job.number > window.last_before_jump:
+                        return run, job.record.offset
+                    return run, min(later.record.offset for later in islice(window.jobs, len(run), None))
+                run.append(job)
+            return run, None
+
+    def release(self, window: JobWindow, count: int) -> None:
+        """Remove the first records of a window, which a transaction has committed."""
+        with self._lock:
+            size = output_size = 0
+            for _ in range(count):
+                job = window.jobs.popleft()
+                size += job.size
+                output_size += job.output_size
+            window.size -= size
+            self._size -= size
+            self._count_outputs(window, -output_size)
+            window.is_full = window.is_full and self._exceeds(window, 0.5)
+            self._resume_deferred(window)
+
+    def reopen(self, job: Job) -> None:
+        """Make a window's first record unfinished again, without its outputs, so that `retry` can run it."""
+        with self._lock:
+            self._count_outputs(job.window, -job.output_size)
+            job.outputs, job.output_size, job.is_dead_letter = (), 0, False
+            job.is_finished, job.lane = False, None  # its lane has gone on without it
+            self._unfinished += 1
+            job.window.unfinished += 1
+
+    def _count_outputs(self, window: JobWindow, size: int) -> None:
+        window.output_size += size
+        window.size += size
+        self._output_size += size
+        self._size += size
+
+    def _keep(self, job: Job) -> None:
+        """Count the outputs of a record that has just finished."""
+        window, size = job.window, 0
+        for record in job.outputs:
+            size += _size_of(record.key, record.value, record.headers)
+        job.output_size = size
+        self._count_outputs(window, size)
+        if self._size >= self._max_bytes and self._exceeds(window, 1):
+            window.is_full = True
+        if self._is_stage_waiting and window.jobs[0].is_finished:
+            self._is_stage_waiting = False
+            self._notify()
+
+    def _must_defer(self, job: Job) -> bool:
+        """Records that are read already may have far larger outputs. The first always starts, since all wait for it."""
+        window = job.window
+        return window.output_size * self.partitions >= self._max_bytes and job is not window.jobs[0]
+
+    def _resume_deferred(self, window: JobWindow) -> None:
+        while window.deferred:
+            job = window.deferred.pop()
+            heappush(self._ready, (job.number, job))
 
     # ---- called by workers
 
@@ -307,11 +415,14 @@ class Schedule:
             while (self._ready or self._retries) and not self._is_halted and self._is_owner():
                 self._was_retry = bool(self._retries) and not (self._was_retry and self._ready)
                 job = self._retries.popleft() if self._was_retry else heappop(self._ready)[1]
-                if job.window.parked is None:
+                if job.window.parked is not None:
+                    job.window.parked.append(job)
+                elif self._output_size >= self._max_bytes and self._must_defer(job):
+                    job.window.deferred.append(job)
+                else:
                     job.attempts += 1
                     self.running.add(job)
                     return job
-                job.window.parked.append(job)
             self._notify_if_short()
             return None
 
@@ -330,7 +441,10 @@ class Schedule:
                 job.is_finished = True
                 self._unfinished -= 1
                 window.unfinished -= 1
-                self._trim(window)
+                if self._keeps_finished:
+                    self._keep(job)
+                else:
+                    self._trim(window)
             if not window.is_open:
                 self._notify()
             elif window.is_full and not self._exceeds(window, 0.5):

@@ -46,6 +46,7 @@ class PartitionState:
         "held_commit",
         "high_watermark",
         "initial_offset",
+        "is_in_doubt",
         "is_paused",
         "is_pinned",
         "is_truncation_raised",
@@ -94,6 +95,8 @@ class PartitionState:
         """The offset of the last record that its own handler has begun to commit, unless that has failed."""
         self.committed_record = NO_OFFSET
         """The same, once the group has stored the commit."""
+        self.is_in_doubt = False
+        """Whether `transform` has ended without knowing if a transaction has committed records beyond the position."""
         self.processed_to = NO_OFFSET
         """The position at which the last call of `process` has ended."""
         self.discard_count = 0
@@ -139,6 +142,7 @@ class PartitionState:
         self.reset_timestamp_ms = None
         self.held_commit = None
         self.claimed_record = NO_OFFSET
+        self.is_in_doubt = False
         self.seek_count += 1
         self.rewind(offset)
 

@@ -132,9 +132,13 @@ class Workers(ABC):
             self._fail(error)
         self._schedule.end(job, is_finished=isinstance(decision, Skip))
         if isinstance(decision, Retry):
-            now = self._loop.time()
-            job.outage = Outage(now, now, type(error).__name__).after(job.outage)  # its text may quote the record
-            self.post(self._loop.call_later, decision.delay_ms / 1000, self._retry, job)
+            self.retry_later(job, error, decision)
+
+    def retry_later(self, job: Job, error: BaseException, decision: Retry) -> None:
+        """Run a record again that has failed and is not running."""
+        now = self._loop.time()
+        job.outage = Outage(now, now, type(error).__name__).after(job.outage)  # its text may quote the record
+        self.post(self._loop.call_later, decision.delay_ms / 1000, self._retry, job)
 
     def _end_unrun(self, job: Job, result: object) -> None:
         """Refuse a handler whose body has not run. No `on_error` may skip that, since it affects every record."""
@@ -309,6 +313,13 @@ class ThreadWorkers(Workers):
     def close(self) -> None:
         for _ in range(self._threads):
             self._wakeups.put(False)
+
+
+def current_job() -> Job:
+    """Return the record whose handler or `on_error` is calling."""
+    job = _JOB.get()
+    assert job is not None
+    return job
 
 
 def describe(job: Job) -> str:

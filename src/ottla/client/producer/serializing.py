@@ -34,15 +34,22 @@ class TopicSerializers:
 
     async def apply(self, topic: str, key: Any, value: Any) -> list[Any]:
         """Return the key and the value. One that has a plain serializer is unchanged."""
-        fields = [(True, key), (False, value)]
-        missing = [
-            is_key
-            for is_key, data in fields
-            if data is not None and self._given[is_key] is not None and (topic, is_key) not in self._prepared
-        ]
+        missing = self.missing(topic, key, value)
         if missing or topic in self._last_waiting:
             await self._prepare_in_order(topic, missing)
-        return [self._serialize(topic, is_key, data) for is_key, data in fields]
+        return self.serialize(topic, key, value)
+
+    def missing(self, topic: str, key: Any, value: Any) -> list[bool]:
+        """Return `is_key` for each function that a record needs and `prepare` has not made yet."""
+        return [
+            is_key
+            for is_key, data in ((True, key), (False, value))
+            if data is not None and self._given[is_key] is not None and (topic, is_key) not in self._prepared
+        ]
+
+    def serialize(self, topic: str, key: Any, value: Any) -> list[Any]:
+        """Like `apply`, if nothing is missing. Any thread may call this."""
+        return [self._serialize(topic, True, key), self._serialize(topic, False, value)]
 
     def _serialize(self, topic: str, is_key: bool, data: Any) -> Any:
         if data is None or self._given[is_key] is None:

@@ -39,6 +39,8 @@ from ottla.errors import (
     ProducerFenced,
     TransactionAbortable,
     TransactionalIdAuthorizationFailed,
+    TransactionalIdNotFound,
+    UnsupportedVersion,
 )
 from ottla.model import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, TopicPartition
 from ottla.protocol.apis import ApiKey
@@ -48,6 +50,7 @@ from ottla.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnResponse,
     AddPartitionsToTxnTopic,
 )
+from ottla.protocol.messages.describe_transactions import DescribeTransactionsRequest, DescribeTransactionsResponse
 from ottla.protocol.messages.end_txn import EndTxnRequest, EndTxnResponse
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from ottla.protocol.messages.txn_offset_commit import (
@@ -122,6 +125,12 @@ class TransactionManager:
         self._is_orphaned = False
         """The transaction's cluster was replaced, so no coordinator knows of it."""
         self._is_commit_requested = False
+        self.is_commit_in_doubt = False
+        """EndTxn may have committed the transaction. This stays set if the producer fails before it knows."""
+        self._began_at = 0.0
+        """The loop time at which the last transaction began."""
+        self._is_fenced = False
+        """`settle` has found that a newer producer has the id."""
         self._active_sends = 0
         self._send_ended = asyncio.Event()
         self._on_end: list[Callable[[bool], None]] = []
@@ -280,6 +289,7 @@ class TransactionManager:
             self._require("begin a transaction", TransactionPhase.READY)
             await self.initialize()
             self.number += 1
+            self._began_at = asyncio.get_running_loop().time()
             self.state = TransactionPhase.OPEN
             self._active_sends, self._is_abandoned, self._is_commit_requested = 0, False, False
 
@@ -423,7 +433,7 @@ class TransactionManager:
                     await self._send_ended.wait()
                 await flush()
                 self._raise_error()
-                self.state = TransactionPhase.COMMITTING
+                self.state, self.is_commit_in_doubt = TransactionPhase.COMMITTING, True
             await self._commit()
 
     async def _commit(self) -> None:
@@ -483,8 +493,74 @@ class TransactionManager:
 
     def _reset(self) -> None:
         self.state, self.error, self._is_started, self._is_orphaned = TransactionPhase.READY, None, False, False
+        self.is_commit_in_doubt = False
         self._added.clear()
         self._pending.clear()
+
+    # ---- recovery, for a caller that must outlast any outage
+
+    def abandon(self) -> None:
+        """Leave the end of the current transaction to `settle` or the next `begin`."""
+        self._is_abandoned = True
+
+    @property
+    def may_resume(self) -> bool:
+        """Whether the fatal error may only mean that the transaction has timed out, or that the id has expired."""
+        is_ambiguous = isinstance(self.error, ProducerFenced | InvalidProducerEpoch | InvalidProducerIdMapping)
+        return is_ambiguous and not self._is_fenced
+
+    async def settle(self, discard: Discard) -> bool:
+        """End a transaction that has failed, and return whether it has committed after all.
+
+        Raises the fatal error of a producer that is fenced. After any other error, call this again.
+        """
+        async with self._turn():
+            try:
+                if self.state is TransactionPhase.COMMITTING:
+                    await self._commit()
+                    return True
+                if self.state not in (TransactionPhase.READY, TransactionPhase.FAILED):
+                    await self._abort(discard)
+            except KafkaError:
+                if self.state is not TransactionPhase.FAILED:
+                    raise
+            if self.state is TransactionPhase.FAILED:
+                await self._resume(discard)
+            await self.initialize()
+            return False
+
+    async def _resume(self, discard: Discard) -> None:
+        """Take the id up again, unless another producer has it.
+
+        With KIP-98, a timeout fences a producer just as a successor does. But a successor goes on to a further epoch,
+        and the next InitProducerId names the one that the timeout has left, so it fails if one has come meanwhile.
+        """
+        if not self.may_resume:
+            self._raise_error()
+        key, request = ApiKey.DESCRIBE_TRANSACTIONS, DescribeTransactionsRequest(transactional_ids=[self._id])
+        try:
+            response = await self._link.call(key, request, DescribeTransactionsResponse, _description_error)
+        except UnsupportedVersion:
+            self._is_fenced = True
+            self._raise_error()
+        (row,) = response.transaction_states
+        has_timed_out = (
+            (row.producer_id, row.producer_epoch) == (self._producer_id, self._epoch + 1)
+            and row.transaction_state in ("PrepareAbort", "CompleteAbort")
+            and asyncio.get_running_loop().time() - self._began_at >= self._timeout_ms / 1000
+        )
+        has_expired = row.error_code == TransactionalIdNotFound.code and not self.is_commit_in_doubt
+        if not has_timed_out and not has_expired:
+            self._is_fenced = True
+            if isinstance(self.error, InvalidProducerEpoch):
+                self.error = ProducerFenced(f"a newer producer has the transactional id {self._id!r}")
+            self._raise_error()
+        await discard(TransactionAborted())
+        self._announce_end(is_committed=False)
+        self._reset()
+        self._producer_id = row.producer_id if has_timed_out else NO_PRODUCER_ID
+        self._epoch = row.producer_epoch if has_timed_out else NO_PRODUCER_EPOCH
+        self._needs_epoch = True
 
     async def close(self) -> None:
         """Cancel the background requests."""
@@ -508,6 +584,10 @@ def _add_partitions_error(response: AddPartitionsToTxnResponse) -> int:
     topics = response.results_by_topic_v3_and_below
     codes = {row.partition_error_code for topic in topics for row in topic.results_by_partition} - {0}
     return min(codes, key=lambda code: code == OperationNotAttempted.code, default=0)
+
+
+def _description_error(response: DescribeTransactionsResponse) -> int:
+    return response.transaction_states[0].error_code
 
 
 def _offset_commit_error(response: TxnOffsetCommitResponse) -> int:

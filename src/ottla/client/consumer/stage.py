@@ -1,0 +1,291 @@
+"""The transactions of `Consumer.transform`, which commit the outputs of handlers together with the offsets.
+
+A finished record stays in its window until a transaction has committed it. Each transaction takes the unbroken run of
+finished records at the front of each window, and the offset after that run. So whatever is below a committed offset has
+its outputs exactly once, and nothing beyond it has any.
+
+After a failure, the producer first finds out how its transaction has ended. If that was an abort, the same outputs go
+into the next one, unless their partition has been taken away. Its next owner starts at the committed offset.
+
+A broker refuses a whole batch, and one error fails all batches of a transaction. Each failure therefore halves the next
+transaction, and each success doubles it, until the record at fault is alone in one. That also shrinks a transaction
+that is too large to end within its timeout.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple, Protocol
+
+from ottla.client.consumer.commits import PROCESS_COMMIT_SECONDS, Commits
+from ottla.client.consumer.schedule import Job, JobWindow, Schedule
+from ottla.client.consumer.subscription import PartitionState, Subscription
+from ottla.client.consumer.transaction_failures import Remedy, remedy_for
+from ottla.client.group.membership import wait_for_event
+from ottla.client.logs import client_logger
+from ottla.client.outage import Outage, outage_from
+from ottla.client.producer.outputs import OutputWriter
+from ottla.client.retry import Backoff
+from ottla.errors import KafkaError, RebalanceInProgress
+from ottla.model import NO_OFFSET
+
+_log = client_logger(__name__)
+
+PAUSE_SECONDS: Final = 0.01
+"""The time between two transactions in which records gather, unless something waits for the next one."""
+IDLE_SECONDS: Final = 1.0
+"""How often an idle stage looks for positions that only markers or aborted records have moved."""
+GIVE_WAY_SECONDS: Final = 1.5
+"""A newer producer first aborts the open transaction, and gets the id only if no other begins before its retry."""
+ABORT_SECONDS: Final = 2.0
+"""How long the end of the call waits for the abort of a transaction that has not committed in time."""
+QUIET_SECONDS: Final = 60.0
+MOST_RECORDS: Final = 1 << 20
+BACKOFF: Final = Backoff(initial_ms=100, maximum_ms=2000)
+
+
+class Share(NamedTuple):
+    """A partition's part of a transaction: its finished records, and the offset after them."""
+
+    state: PartitionState
+    jobs: Sequence[Job]
+    offset: int
+
+
+class StageOwner(Protocol):
+    """The call of `transform`, as its transactions see it."""
+
+    def on_committed(self, jobs: Sequence[Job]) -> None:
+        """Note that these records of one partition have left the schedule."""
+
+    def on_refused(self, job: Job, error: Exception) -> None:
+        """Treat a finished record as failed, because one of its outputs cannot be written."""
+
+
+class Stage:
+    """Runs one transaction after another. Without `commits`, as in a replay, they have no offsets.
+
+    `patience_seconds` is how long they may keep failing. `fail` gets the error that ends them.
+    """
+
+    def __init__(
+        self,
+        writer: OutputWriter,
+        schedule: Schedule,
+        windows: Mapping[PartitionState, JobWindow],
+        subscription: Subscription,
+        commits: Commits | None,
+        owner: StageOwner,
+        *,
+        patience_seconds: float,
+        fail: Callable[[BaseException], None],
+    ) -> None:
+        self._writer = writer
+        self._schedule = schedule
+        self._windows = windows
+        self._subscription = subscription
+        self._commits = commits
+        self._owner = owner
+        self._patience_seconds = patience_seconds
+        self._fail = fail
+        self._loop = asyncio.get_running_loop()
+        self._task: asyncio.Task[None] | None = None
+        self._shares: Sequence[Share] = ()
+        """Those of the transaction that is under way, until its outcome is known."""
+        self._is_writing = False
+        """Whether that transaction is sending outputs, so that an error may be one of theirs."""
+        self._limit = MOST_RECORDS
+        self._outage: Outage | None = None
+        self._failures = 0
+        self._warned_at = -math.inf
+        self._flushes = 0
+        self._woken = asyncio.Event()
+        self._changed = asyncio.Event()
+
+    # ---- called by `Processing`
+
+    def start(self) -> None:
+        self._task = self._loop.create_task(self._run())
+        self._task.add_done_callback(self._on_done)
+
+    def _on_done(self, task: asyncio.Task[None]) -> None:
+        self._changed.set()
+        if not task.cancelled():
+            self._fail(task.exception() or AssertionError("the transactions have ended"))
+        elif task is self._task:
+            self._fail(RuntimeError("the task that commits the transactions of `transform` was cancelled"))
+
+    def wake(self) -> None:
+        """Look for finished records."""
+        self._woken.set()
+
+    async def flush(self, states: Collection[PartitionState], seconds: float = PROCESS_COMMIT_SECONDS) -> None:
+        """Wait until the finished records of these partitions are committed, or log that they are not."""
+        self._flushes += 1
+        self.wake()
+        try:
+            async with asyncio.timeout(seconds):
+                while self._task is not None and not self._task.done() and self._has_work(states):
+                    self._changed.clear()
+                    await self._changed.wait()
+        except TimeoutError:
+            reason = "" if self._outage is None else f": {self._outage.reason}"
+            _log.warning("the commit failed to end within %.0f s, so records may be read again%s", seconds, reason)
+        finally:
+            self._flushes -= 1
+
+    def _has_work(self, states: Collection[PartitionState]) -> bool:
+        is_under_way = any(share.state in states for share in self._shares)
+        return is_under_way or any(self._share_of(state, 1) for state in states)
+
+    def stop(self) -> None:
+        """End the transactions at once. No window changes after this."""
+        task, self._task = self._task, None
+        if task is not None:
+            task.cancel()
+            self._writer.abandon()
+            for share in self._shares if self._writer.is_in_doubt else ():
+                share.state.is_in_doubt = True
+
+    async def abort(self) -> None:
+        """After `stop`, abort an open transaction if that is quick. Readers of its partitions wait for its end."""
+        if self._shares and not self._writer.is_in_doubt:
+            with suppress(KafkaError, TimeoutError):
+                async with asyncio.timeout(ABORT_SECONDS):
+                    await self._writer.settle()
+
+    # ---- choosing the records
+
+    def _collect(self) -> list[Share]:
+        """Return the next transaction's shares. If it cannot take everything, the oldest records come first."""
+
+        def age(state: PartitionState) -> int:
+            window = self._windows.get(state)
+            return window.jobs[0].number if window is not None and window.jobs else 0
+
+        shares, room = [], self._limit
+        for state in sorted(self._subscription.states.values(), key=age):
+            if room and (share := self._share_of(state, room)) is not None:
+                shares.append(share)
+                room -= len(share.jobs)
+        return shares
+
+    def _share_of(self, state: PartitionState, limit: int) -> Share | None:
+        window, commits = self._windows.get(state), self._commits
+        if not state.has_position or (commits is not None and not commits.can_commit(state)):
+            return None
+        jobs, next_offset = ([], None) if window is None else self._schedule.finished_run(window, limit)
+        offset = state.position if next_offset is None else min(next_offset, state.position)
+        has_moved = (
+            commits is not None and next_offset is None and commits.stored_offset(state) not in (offset, NO_OFFSET)
+        )
+        return Share(state, jobs, offset) if jobs or has_moved else None
+
+    def _is_owned(self, share: Share) -> bool:
+        return self._subscription.states.get(share.state.partition) is share.state
+
+    # ---- transactions
+
+    async def _run(self) -> None:
+        await self._settle()  # an earlier call may have left a transaction
+        if self._commits is not None:
+            await self._commits.wait_for_earlier()
+        while True:
+            self._woken.clear()
+            self._schedule.notify_when_finished()
+            self._shares = self._collect()
+            self._changed.set()
+            if not self._shares:
+                self._outage, self._failures = None, 0
+                await wait_for_event(self._woken, IDLE_SECONDS)
+                continue
+            try:
+                await self._transact(self._shares)
+            except Exception as error:
+                await self._recover(error)
+            else:
+                self._end_committed()
+                is_awaited = self._flushes or any(window.is_full for window in self._windows.values())
+                await asyncio.sleep(0 if is_awaited else PAUSE_SECONDS)
+
+    async def _transact(self, shares: Sequence[Share]) -> None:
+        """The coordinator accepts offsets only from a current member, and a new owner waits for their transaction.
+
+        It does not check who owns a partition. A member that has lost one and joined again would pass that check.
+        """
+        self._is_writing = False
+        await self._writer.begin()
+        if records := [record for share in shares for job in share.jobs for record in job.outputs]:
+            self._is_writing = True
+            await self._writer.write(records)
+            self._is_writing = False
+        if (commits := self._commits) is not None:
+            self._check_owned(shares)
+            offsets = {one.state.partition: commits.offset_in_transaction(one.state, one.offset) for one in shares}
+            await self._writer.add_offsets(offsets, commits.identity_in_transaction())
+        self._check_owned(shares)
+        await self._writer.commit()
+
+    def _check_owned(self, shares: Sequence[Share]) -> None:
+        for share in shares:
+            if not self._is_owned(share):
+                raise RebalanceInProgress(f"{share.state.partition} has been taken from this consumer")
+
+    def _end_committed(self) -> None:
+        shares, self._shares = self._shares, ()
+        self._outage, self._failures, self._limit = None, 0, min(2 * self._limit, MOST_RECORDS)
+        for share in filter(self._is_owned, shares):
+            if self._commits is not None:
+                self._commits.note_transaction(share.state, share.offset)
+            if share.jobs:
+                self._schedule.release(share.jobs[0].window, len(share.jobs))
+                self._owner.on_committed(share.jobs)
+        self._changed.set()
+
+    async def _recover(self, error: Exception) -> None:
+        """End the transaction that has failed, and wait until the next may begin. Raises if none can succeed."""
+        jobs = [job for share in self._shares for job in share.jobs]
+        remedy = remedy_for(error, is_from_outputs=self._is_writing)
+        if remedy is Remedy.STOP:
+            raise error
+        if remedy is not Remedy.FIND_RECORD:
+            self._note_failure(error)
+        if await self._settle():
+            self._end_committed()
+            return
+        shares, self._shares = self._shares, ()
+        self._limit = max(1, len(jobs) // 2)
+        self._changed.set()
+        if remedy is not Remedy.FIND_RECORD:
+            least_seconds = GIVE_WAY_SECONDS if remedy is Remedy.GIVE_WAY else 0
+            await asyncio.sleep(max(least_seconds, BACKOFF.delay_seconds(self._failures, random.random)))
+        elif len(jobs) == 1 and any(share.jobs and self._is_owned(share) for share in shares):
+            self._owner.on_refused(jobs[0], error)
+
+    async def _settle(self) -> bool:
+        """Wait until the producer has no transaction, and return whether the last one has committed after all."""
+        while True:
+            try:
+                return await self._writer.settle()
+            except KafkaError as error:
+                if self._writer.has_failed or remedy_for(error, is_from_outputs=False) is Remedy.STOP:
+                    raise
+                self._note_failure(error)
+            await asyncio.sleep(BACKOFF.delay_seconds(self._failures, random.random))
+
+    def _note_failure(self, error: Exception) -> None:
+        """Show a failure in the status and the log, and raise it once the patience has run out."""
+        assert isinstance(error, KafkaError)
+        self._failures += 1
+        outage = self._outage = outage_from(error)._replace(is_permanent=False).after(self._outage)
+        for share in self._shares:
+            share.state.commit_outage = outage
+        if outage.failed_at - outage.began_at >= self._patience_seconds:
+            raise error
+        if outage.is_lasting and outage.failed_at - self._warned_at >= QUIET_SECONDS:
+            self._warned_at = outage.failed_at
+            _log.warning("the consumer cannot commit its transaction, and keeps trying: %s", error)

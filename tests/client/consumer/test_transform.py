@@ -1,0 +1,406 @@
+"""`Consumer.transform` writes each output once, in the order of the inputs, whatever becomes of a transaction."""
+
+import asyncio
+import json
+from contextlib import asynccontextmanager
+
+import pytest
+
+from ottla.client import (
+    Admin,
+    ClusterSettings,
+    Consumer,
+    DeadLetters,
+    FetchSettings,
+    GroupSettings,
+    NewRecord,
+    Producer,
+    ProducerSettings,
+    RebalanceListener,
+    Retry,
+    Skip,
+)
+from ottla.client.admin import ConfigResource
+from ottla.client.registry.errors import RegistryUnavailable
+from ottla.client.serializers import PreparedSerializer
+from ottla.errors import InvalidRecord, KafkaError, MessageTooLarge, ProducerFenced, UnknownTopicOrPartition
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.offset_commit import OffsetCommitRequest
+from tests.client.consumer.processing import FOREVER, PROTOCOLS, T0, Handler, committed, distinct, fill
+from tests.simulation.applications.members import PROTOCOLS as PROTOCOL_SETTINGS
+from tests.simulation.applications.network import PLAIN_ADDRESS
+from tests.simulation.applications.scripted import staged
+
+NO_CREATION = ClusterSettings(allow_auto_create_topics=False)
+
+
+class BadOrder(Exception):
+    pass
+
+
+class Copier(Handler):
+    """Returns each value for the topic `out`, or what `outputs` says for an offset."""
+
+    def __init__(self, outputs=None, **options):
+        super().__init__(**{"default": 0} | options)
+        self.outputs = outputs or {}
+
+    async def __call__(self, record):
+        await super().__call__(record)
+        return self.outputs.get(record.offset, [NewRecord("out", record.value, key=record.key)])
+
+
+def new_consumer(protocol="eager", **options):
+    group = GroupSettings(group_id="g", **PROTOCOL_SETTINGS[protocol])
+    options = {"auto_offset_reset": "earliest", "isolation_level": "read_committed", "group": group} | options
+    return Consumer(PLAIN_ADDRESS, **options)
+
+
+def new_producer(script, name="stage", **options):
+    settings = ProducerSettings(transactional_id=name)
+    return Producer(PLAIN_ADDRESS, settings=settings, cluster=NO_CREATION, clock=script.loop, **options)
+
+
+async def prepare(script, count, *, partitions=1, kip_890=True, **configs):
+    await fill(script, distinct(count), partitions=partitions)
+    async with Admin(PLAIN_ADDRESS) as admin:
+        await admin.create_topic("out", partitions=1, configs=configs)
+        await admin.create_topic("dead", partitions=1)
+    if not kip_890:
+        script.stage.network.versions = {ApiKey.API_VERSIONS: 2}  # it has no features
+
+
+async def read(topic="out", isolation_level="read_committed"):
+    async with Consumer(PLAIN_ADDRESS, auto_offset_reset="earliest", isolation_level=isolation_level) as consumer:
+        await consumer.assign_topics(topic)
+        return [record async for record in consumer.records(until_end=True)]
+
+
+async def numbers(topic="out", **options):
+    return [int(record.value) for record in await read(topic, **options)]
+
+
+async def transform(script, handler, *, producer=None, consumer=None, **options):
+    async with producer or new_producer(script) as producer, consumer or new_consumer() as consumer:
+        await consumer.subscribe("t")
+        await consumer.transform(handler, producer, until_end=True, **options)
+
+
+@asynccontextmanager
+async def transforming(script, handler, *, name="stage", consumer=None, listener=None, **options):
+    """Transform in a task. The block begins a second after the assignment."""
+    async with new_producer(script, name) as producer:
+        async with consumer or new_consumer() as consumer:
+            await consumer.subscribe("t", listener=listener)
+            task = asyncio.create_task(consumer.transform(handler, producer, **options))
+            while not consumer.assignment:
+                await asyncio.sleep(0.1)
+            await asyncio.sleep(1)
+            yield task
+        if not task.done():
+            await task
+
+
+def silence(script, api_key, seconds):
+    """Let the broker ignore a request for some time."""
+    until = script.loop.now + seconds
+    script.stage.network.is_silent = lambda _, key: key == api_key and script.loop.now < until
+
+
+def plain_commits(script):
+    requests = []
+    script.on_request = lambda one: requests.append(one) if isinstance(one, OffsetCommitRequest) else None
+    return requests
+
+
+@pytest.mark.parametrize("kip_890", [True, False])
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+@staged
+async def test_outputs_keep_the_order_of_their_inputs_and_only_transactions_commit(script, protocol, kip_890):
+    await prepare(script, 6, kip_890=kip_890)
+    commits, handler = plain_commits(script), Copier(seconds={0: 8, 3: 12})
+    await transform(script, handler, consumer=new_consumer(protocol), concurrency=6)
+    assert handler.finished == [1, 2, 4, 5, 0, 3]
+    assert (await numbers(), await committed()) == ([0, 1, 2, 3, 4, 5], [6])
+    assert commits == script.warnings == []
+
+
+@staged
+async def test_a_handler_returns_any_number_of_outputs(script):
+    await prepare(script, 5)
+    full = NewRecord("out", 7, key="k", partition=0, headers={"h": "v"}, timestamp_ms=script.loop.wall_ms() - 5)
+    outputs = {0: None, 1: [], 2: full, 3: (NewRecord("out", one) for one in (8, 9)), 4: (NewRecord("out", None),)}
+    await transform(script, Copier(outputs), producer=new_producer(script, value_serializer=json.dumps))
+    records = await read()
+    assert [record.value for record in records] == [b"7", b"8", b"9", None]
+    assert (records[0].key, records[0].headers, records[0].timestamp_ms) == (b"k", (("h", b"v"),), full.timestamp_ms)
+
+
+@staged
+async def test_outputs_wait_behind_an_unfinished_record_and_no_transaction_stays_open(script):
+    await prepare(script, 5)
+    consumer, commits = new_consumer(), plain_commits(script)
+    async with transforming(script, Copier(seconds={2: FOREVER}), consumer=consumer, concurrency=5, drain_timeout_ms=0):
+        await asyncio.sleep(20)
+        assert await numbers(isolation_level="read_uncommitted") == [0, 1]
+        assert (consumer.known_position(T0), consumer.status().partitions[T0].pending_records) == (2, 3)
+        async with Admin(PLAIN_ADDRESS) as admin:
+            assert (await admin.transactions.list_transactions())[0].state == "CompleteCommit"
+            assert (await admin.groups.committed("g"))[T0].metadata == ""
+    await transform(script, Copier())
+    assert (await numbers(), commits) == ([0, 1, 2, 3, 4], [])
+
+
+@staged
+async def test_waiting_outputs_count_towards_the_memory_limit(script):
+    await prepare(script, 100)
+    handler = Copier({offset: [NewRecord("out", bytes(20_000))] for offset in range(100)}, seconds={0: 30})
+    consumer = new_consumer(settings=FetchSettings(max_buffered_bytes=200_000))
+    async with transforming(script, handler, consumer=consumer, concurrency=2):
+        assert len(handler.finished) == 10
+        await asyncio.sleep(40)
+    assert (await committed(), len(handler.finished)) == ([100], 100)
+
+
+@staged
+async def test_the_offset_passes_the_markers_of_an_earlier_stage(script):
+    await prepare(script, 1)
+    async with transforming(script, Copier()), new_producer(script, "earlier") as earlier:
+        await earlier.begin_transaction()
+        await earlier.send_and_wait("t", b"9")
+        await earlier.abort_transaction()
+        await asyncio.sleep(3)
+        assert (await numbers(), await committed()) == ([0], [3])
+
+
+@staged
+async def test_the_starting_position_is_committed_before_the_first_handler(script):
+    await prepare(script, 3)
+    async with transforming(script, Copier(), consumer=new_consumer(auto_offset_reset="latest")):
+        assert await committed() == [3]
+        await script.append("t", 2)
+        await asyncio.sleep(1)
+    assert (await numbers(), await committed()) == ([0, 1], [5])
+
+
+@staged
+async def test_the_applications_commits_are_ignored_with_one_warning(script):
+    class Listener(RebalanceListener):
+        async def on_revoked(self, partitions):
+            await consumer.commit({T0: 0})
+
+    async def handle(record):
+        await consumer.commit({T0: record.offset + 1})
+        await consumer.commit()
+
+    await prepare(script, 3)
+    consumer, commits = new_consumer(), plain_commits(script)
+    async with transforming(script, handle, consumer=consumer, listener=Listener()):
+        pass
+    assert (commits, await committed(), len(script.warnings)) == ([], [3], 1)
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+@staged
+async def test_a_revocation_commits_the_finished_work(script, protocol):
+    await prepare(script, 40, partitions=2)
+    first, second = Copier(default=1), Copier(default=1)
+    async with (
+        transforming(script, first, consumer=new_consumer(protocol), concurrency=2, order="partition"),
+        transforming(script, second, name="other", consumer=new_consumer(protocol)),
+    ):
+        await asyncio.sleep(60)
+    assert second.finished
+    assert sorted(first.finished + second.finished) == sorted(await numbers()) == sorted([*range(40)] * 2)
+
+
+@pytest.mark.parametrize("kip_890", [True, False])
+@pytest.mark.parametrize("seconds", [40, 200], ids=["short", "beyond the transaction timeout"])
+@pytest.mark.parametrize(
+    "api_key", [ApiKey.PRODUCE, ApiKey.TXN_OFFSET_COMMIT, ApiKey.END_TXN], ids=lambda key: key.name
+)
+@staged
+async def test_an_outage_in_any_step_is_outlasted(script, api_key, seconds, kip_890):
+    await prepare(script, 3, kip_890=kip_890)
+    handler, consumer = Copier(seconds={1: 2}), new_consumer()
+    async with transforming(script, handler, consumer=consumer):
+        silence(script, api_key, seconds)
+        await asyncio.sleep(seconds)
+        assert ("commit" in consumer.status().problems) == (seconds > 60)
+        await asyncio.sleep(90)
+        assert consumer.status().is_healthy
+    assert await numbers() == handler.started == [0, 1, 2]
+
+
+@staged
+async def test_a_run_until_the_end_raises_in_a_long_outage(script):
+    await prepare(script, 3)
+    silence(script, ApiKey.END_TXN, FOREVER)
+    with pytest.raises(KafkaError):
+        await transform(script, Copier())
+
+
+@pytest.mark.parametrize("is_committed", [True, False])
+@staged
+async def test_the_next_call_finds_out_whether_the_last_commit_has_succeeded(script, is_committed):
+    def lose_response(socket, api_key):
+        if api_key == ApiKey.END_TXN:
+            script.call_soon(task.cancel)
+            script.loop.call_later(0.0001, task.cancel)
+        return api_key == ApiKey.END_TXN and not is_committed
+
+    await prepare(script, 3)
+    commits = plain_commits(script)
+    async with new_consumer() as consumer:
+        await consumer.subscribe("t")
+        async with new_producer(script) as producer:
+            script.stage.network.is_silent = lose_response
+            task = asyncio.create_task(consumer.transform(Copier(), producer))
+            await asyncio.wait([task])
+            await asyncio.sleep(1)
+            script.stage.network.heal()
+        assert consumer.known_position(T0) == 0
+        async with new_producer(script) as producer:
+            assert bool(await numbers()) == is_committed
+            await consumer.transform(Copier(), producer, until_end=True)
+    assert (await numbers(), commits) == ([0, 1, 2], [])
+
+
+@pytest.mark.parametrize("kip_890", [True, False])
+@pytest.mark.parametrize("is_open", [True, False], ids=["in a transaction", "idle"])
+@staged
+async def test_a_newer_producer_ends_the_call(script, is_open, kip_890):
+    await prepare(script, 2, kip_890=kip_890)
+    async with transforming(script, Copier(seconds={1: 2 if is_open else 10})) as task:
+        silence(script, ApiKey.END_TXN, 5 * is_open)
+        await asyncio.sleep(3)
+        async with new_producer(script):
+            with pytest.raises(ProducerFenced):
+                await task
+    assert (await numbers(), await committed()) == ([0], [1])
+
+
+@staged
+async def test_an_idle_stage_outlasts_the_expiry_of_its_transactional_id(script):
+    await prepare(script, 1)
+    async with transforming(script, Copier()):
+        script.loop.step_wall_clock(8 * 86_400)
+        await asyncio.sleep(3700)  # the broker looks once an hour
+        async with Admin(PLAIN_ADDRESS) as admin:
+            assert await admin.transactions.list_transactions() == []
+        await script.append("t", 1)
+        await asyncio.sleep(5)
+    assert await committed() == [2]
+
+
+UNWRITABLE = {
+    "no record": ("text", TypeError),
+    "no bytes": (NewRecord("out", 1), TypeError),
+    "missing topic": (NewRecord("missing", b"1"), UnknownTopicOrPartition),
+    "missing partition": (NewRecord("out", b"1", key=b"k", partition=5), UnknownTopicOrPartition),
+    "too large for the producer": (NewRecord("out", bytes(2 << 20), key=b"k"), MessageTooLarge),
+    "too large for the topic": (NewRecord("out", bytes(5000), key=b"k"), MessageTooLarge),
+    "no key": (NewRecord("out", b"1"), InvalidRecord),
+}
+STRICT = {"max.message.bytes": "2000", "cleanup.policy": "compact"}
+
+
+@pytest.mark.parametrize("kind", UNWRITABLE)
+@staged
+async def test_an_output_that_cannot_be_written_is_the_error_of_its_record(script, kind):
+    output, error = UNWRITABLE[kind]
+    await prepare(script, 9, **STRICT)
+    outputs = {5: [NewRecord("out", b"55", key=b"k"), output]}
+    with pytest.raises(error) as raised:
+        await transform(script, Copier(outputs), concurrency=4)
+    assert "offset 5 of t-0" in raised.value.__notes__[-1]
+    assert (await numbers(), await committed()) == ([0, 1, 2, 3, 4], [5])
+    await transform(script, Copier(outputs), concurrency=4, on_error=DeadLetters("dead", bad=error))
+    assert (await numbers(), await numbers("dead")) == ([0, 1, 2, 3, 4, 6, 7, 8], [5])
+
+
+@pytest.mark.parametrize("kip_890", [True, False])
+@staged
+async def test_on_error_may_retry_or_skip_a_record_whose_output_is_refused(script, kip_890):
+    def on_error(failed):
+        seen.append((failed.record.offset, failed.attempts))
+        return Retry() if failed.attempts < 3 else Skip()
+
+    await prepare(script, 3, kip_890=kip_890, **STRICT)
+    seen, handler = [], Copier({1: [NewRecord("out", b"no key")]})
+    await transform(script, handler, on_error=on_error)
+    assert (seen, handler.started.count(1), await numbers()) == ([(1, 1), (1, 2), (1, 3)], 3, [0, 2])
+
+
+@staged
+async def test_a_refused_output_that_is_not_bad_is_retried_slowly_and_ends_a_run_until_the_end(script):
+    await prepare(script, 2, **STRICT)
+    handler = Copier({0: [NewRecord("out", b"no key")]})
+    with pytest.raises(InvalidRecord):
+        await transform(script, handler, on_error=DeadLetters("dead"))
+    assert 5 < handler.started.count(0) < 15
+    assert await numbers() == await numbers("dead") == []
+
+
+@pytest.mark.parametrize("fault", ["missing", "too small"])
+@staged
+async def test_a_dead_letter_waits_until_its_topic_takes_it(script, fault):
+    await prepare(script, 3)
+    handler, consumer = Copier(errors={1: BadOrder()}), new_consumer()
+    async with Admin(PLAIN_ADDRESS) as admin:
+        if fault == "too small":
+            await admin.create_topic("late", configs={"max.message.bytes": "100"})
+        async with transforming(script, handler, consumer=consumer, on_error=DeadLetters("late", bad=Exception)):
+            await asyncio.sleep(60)
+            assert handler.started.count(1) < 15
+            assert (await numbers(), consumer.status().dead_letters, *consumer.status().problems) == ([0], 0, "handler")
+            if fault == "missing":
+                await admin.create_topic("late")
+            else:
+                await admin.alter_configs({ConfigResource.topic("late"): {"max.message.bytes": "1000"}})
+            await asyncio.sleep(40)
+            assert (await numbers(), await numbers("late"), consumer.status().dead_letters) == ([0, 2], [1], 1)
+
+
+@staged
+async def test_an_outage_of_a_serializers_registry_is_no_error_of_a_record(script):
+    class Serializer(PreparedSerializer):
+        async def prepare(self, topic, *, is_key):
+            if script.loop.now < back_at:
+                raise RegistryUnavailable("down")
+            return lambda value: value + b"0"
+
+    await prepare(script, 3)
+    back_at = script.loop.now + 30
+    await transform(script, Copier(), producer=new_producer(script, value_serializer=Serializer()))
+    assert await numbers() == [0, 10, 20]
+
+
+@staged
+async def test_a_replay_writes_the_outputs_of_each_letter_once(script):
+    await prepare(script, 4)
+    letters = DeadLetters("dead", bad=BadOrder)
+    await transform(script, Copier(errors={1: BadOrder(), 2: BadOrder()}), on_error=letters)
+    async with new_consumer() as consumer:
+        with pytest.raises(TypeError, match="give `replay` a producer"):
+            await consumer.replay(Copier(), letters)
+        killed = new_producer(script, "replay")
+        silence(script, ApiKey.END_TXN, 5)
+        task = asyncio.create_task(consumer.replay(Copier(), letters, producer=killed))
+        await asyncio.sleep(3)
+        await killed.abandon()
+        await asyncio.gather(task, asyncio.sleep(3), return_exceptions=True)
+        async with new_producer(script, "another") as producer:
+            assert await consumer.replay(Copier(errors={1: BadOrder()}), letters, producer=producer) == (1, 1)
+            assert await consumer.replay(Copier(), letters, producer=producer) == (1, 0)
+            assert await consumer.replay(Copier(), letters, producer=producer) == (0, 0)
+    assert await numbers() == [0, 3, 2, 1]
+
+
+@pytest.mark.parametrize("setting", ["transactional_id", "isolation_level", "group"])
+@staged
+async def test_a_missing_setting_is_named(script, setting):
+    producer = Producer(PLAIN_ADDRESS) if setting == "transactional_id" else new_producer(script)
+    async with producer, new_consumer(**{} if setting == "transactional_id" else {setting: None}) as consumer:
+        with pytest.raises(ValueError, match=setting):
+            await consumer.transform(Copier(), producer)
