@@ -115,6 +115,20 @@ async def test_a_replay_runs_beside_a_worker_and_leaves_later_letters_to_the_nex
 
 
 @staged
+async def test_a_handler_that_commits_its_record_does_not_move_the_group_back(script):
+    async def handle(record):
+        if record.offset > 0:
+            raise BadOrder
+        await consumer.commit({T0: record.offset + 1})
+        with pytest.raises(ValueError, match="move the group back"):
+            consumer.group_metadata()
+
+    await reject(script, 3)
+    async with member() as consumer:
+        assert (await consumer.replay(handle, POLICY), await committed()) == ((1, 2), [3])
+
+
+@staged
 async def test_an_outage_is_outlasted_and_a_bug_is_raised(script, caplog):
     caplog.set_level("ERROR", "ottla.client.consumer.dead_letter_writer")  # the simulation fails at a logged bug
 

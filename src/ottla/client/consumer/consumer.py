@@ -159,7 +159,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         await self._close()
 
     async def _close(self) -> None:
-        is_in_handler = any(call is not None and call.is_in_handler for call in (self._processing, self._replay))
+        is_in_handler = self._is_in_replay or (self._processing is not None and self._processing.is_in_handler)
         if is_in_handler or (self._group is not None and self._group.is_in_listener):  # closing waits for the caller
             self._close_soon()
             return
@@ -346,6 +346,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             ValueError: The consumer has no group.
         """
         group = self._require_group()
+        if self._is_in_replay:  # the offset of a letter's record would move the group back
+            return
         wanted = None if offsets is None else with_metadata(offsets)
         if wanted is None:
             self._collector.acknowledge()
@@ -360,8 +362,10 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             The group id, and the member identity as of the last poll.
 
         Raises:
-            ValueError: The consumer has no group, or auto-commit is enabled.
+            ValueError: The consumer has no group, auto-commit is enabled, or the caller is a handler of `replay`.
         """
+        if self._is_in_replay:
+            raise ValueError("a handler of `replay` cannot commit offsets, since that would move the group back")
         commits = self._require_group().commits
         commits.leave_to_transactions()
         return commits.metadata()
@@ -839,6 +843,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
 
         Args:
             handler: As for `process`. Its record has the topic, partition, offset and timestamp of the one that failed.
+                Its calls of `commit` do nothing.
             dead_letters: The workers' `on_error`. Other failures are retried as by `process` with `until_end`.
             producer: For the letters of `transform`, a transactional producer. The outputs that the handler returns are
                 then written in one transaction with the letter's receipt.
@@ -871,6 +876,10 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         from ottla.client.consumer.dead_letter_writer import DeadLetterWriter  # imported lazily, with `process`
 
         return DeadLetterWriter(policy, self._new_producer, self._group_id, self._letters)
+
+    @property
+    def _is_in_replay(self) -> bool:
+        return self._replay is not None and self._replay.is_in_handler
 
     @property
     def _group_id(self) -> str | None:
