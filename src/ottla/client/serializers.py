@@ -36,6 +36,10 @@ class PreparedSerializer(ABC, Generic[SentT]):
             A function that does not block. The producer keeps it for the topic.
         """
 
+    def _count_resets(self) -> int:
+        """Return a number that rises when a test broker's reset has outdated the functions from `prepare`."""
+        return 0
+
 
 AnySerializer = Serializer[SentT] | PreparedSerializer[SentT] | Callable[[Any], NoReturn]
 """What a producer takes as a serializer.

@@ -83,6 +83,7 @@ class EmbeddedBroker:
         self._process = remote.process
         self._service = cast("BrokerService", remote)
         self._location: Location | None = None
+        self._registry_url: str | None = None
         self.faults: FaultInjector = FaultInjector(self._service)
 
     def __repr__(self) -> str:
@@ -142,7 +143,8 @@ class EmbeddedBroker:
         Restarts and resets keep the URL. The schemas are part of the broker's state, so they follow `reset`, `snapshot`
         and `restore`. Request faults do not affect the registry.
         """
-        return self._service.registry_url()
+        self._registry_url = self._service.registry_url()
+        return self._registry_url
 
     def registry_config(self) -> dict[str, str]:
         """Return the settings of confluent-kafka's `SchemaRegistryClient`.
@@ -229,6 +231,10 @@ class EmbeddedBroker:
             raise ValueError(f"the snapshot has {snapshot.brokers} nodes; restore it with brokers={snapshot.brokers}")
         files = {str(path): to_bytes(f"files[{path}]", content) for path, content in snapshot.files.items()}
         self._service.restore(files, snapshot.advanced_seconds, snapshot.skews_ms)
+        if self._registry_url is not None:
+            from ottla.client.registry.client import note_reset
+
+            note_reset(self._registry_url)
 
     def reset(self) -> None:
         """Delete all state, remove all faults and return to the real time. Create new consumers afterwards.

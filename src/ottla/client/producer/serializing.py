@@ -19,18 +19,26 @@ class TopicSerializers:
     def __init__(self, key: PreparedSerializer | None, value: PreparedSerializer | None) -> None:
         self._given = {True: key, False: value}
         self._prepared: dict[tuple[str, bool], CheckedSerializer] = {}
+        self._resets: dict[tuple[str, bool], int] = {}
         self._last_waiting: dict[str, asyncio.Future[None]] = {}
 
     def prepared(self, topic: str, is_key: bool) -> CheckedSerializer | None:
-        """Return the function for a topic's keys or values, if `prepare` has succeeded."""
-        return self._prepared.get((topic, is_key))
+        """Return the function for a topic's keys or values, if `prepare` has succeeded and it is not outdated."""
+        given = self._given[is_key]
+        if given is None or self._resets.get((topic, is_key)) != given._count_resets():
+            return None
+        return self._prepared[topic, is_key]
 
     async def prepare(self, topic: str, is_key: bool) -> CheckedSerializer:
         """Return the function for a topic's keys or values. Raises the serializer's exception."""
         given = self._given[is_key]
         assert given is not None
+        resets = given._count_resets()
         function = checked(await given.prepare(conform("topic", topic, str), is_key=is_key))
-        return self._prepared.setdefault((topic, is_key), function)
+        if self._resets.get((topic, is_key)) != resets:
+            self._prepared[topic, is_key] = function
+            self._resets[topic, is_key] = resets
+        return self._prepared[topic, is_key]
 
     async def apply(self, topic: str, key: Any, value: Any) -> list[Any]:
         """Return the key and the value. One that has a plain serializer is unchanged."""
@@ -44,7 +52,7 @@ class TopicSerializers:
         return [
             is_key
             for is_key, data in ((True, key), (False, value))
-            if data is not None and self._given[is_key] is not None and (topic, is_key) not in self._prepared
+            if data is not None and self._given[is_key] is not None and self.prepared(topic, is_key) is None
         ]
 
     def serialize(self, topic: str, key: Any, value: Any) -> list[Any]:

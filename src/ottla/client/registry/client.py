@@ -7,7 +7,8 @@ from contextlib import suppress
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
-from urllib.parse import quote
+from urllib.parse import quote, urlsplit
+from weakref import WeakSet
 
 from ottla.client.registry.cache import Cache
 from ottla.client.registry.errors import RegistryError
@@ -27,6 +28,8 @@ PAGE_SIZE: Final = 1_000
 
 T = TypeVar("T")
 ReadySchema = tuple[Schema, ParsedSchema]
+
+_clients: WeakSet[RegistryClient] = WeakSet()
 
 
 @checked_arguments
@@ -60,6 +63,9 @@ class RegistryClient:
         self._transport = Transport(endpoints, self.settings)
         self._schemas: Cache[tuple[int | str, str | None], Schema] = Cache(self.settings.cache_capacity)
         self._parsed: Cache[tuple[Schema, str, bool], tuple[Source, ParsedSchema]] = Cache(self.settings.cache_capacity)
+        self._resets = 0
+        """How often a test broker has replaced this registry's data. See `note_reset`."""
+        _clients.add(self)
 
     def __repr__(self) -> str:
         return f"RegistryClient({self.url!r})"
@@ -396,6 +402,16 @@ async def unless_missing(request: Awaitable[T]) -> T | None:
         if not error.is_not_found:
             raise
         return None
+
+
+def note_reset(url: str) -> None:
+    """Make this process's clients and serializers forget the ids of a test broker's registry, which reuses them."""
+    port = urlsplit(url).port
+    for client in list(_clients):
+        first = urlsplit(client.url.partition(",")[0])
+        if first.port == port and first.hostname in ("127.0.0.1", "localhost"):
+            client.clear_cache()
+            client._resets += 1
 
 
 def cached_schema(registry: RegistryClient, schema_id: int | str, context: str | None) -> ReadySchema | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import partial
 from http import HTTPStatus
@@ -182,7 +182,9 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
         self._normalize = normalize
         self._message = message
         self._from_json = from_json
-        self._encodings: Cache[str, Encoding] = Cache(self._registry.settings.cache_capacity)
+        self._encodings: Cache[tuple[str, int], Encoding] = Cache(self._registry.settings.cache_capacity)
+        """By subject and number of resets."""
+        self._latest: Cache[str, Encoding] = Cache(self._registry.settings.cache_capacity)
 
     async def prepare(self, topic: str, *, is_key: bool = False) -> Encoding:
         """Register or find the schema for a topic. Calling this at startup reveals a problem before the first record.
@@ -203,7 +205,22 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
             first = next(iter(encodings.values()))
             return _EncodingByModel(first.subject, first.schema_id, first.schema, first.encode, self._writer, encodings)
         subject = self._subject or await self._subject_for(topic, is_key)
-        return await self._encodings.load(subject, partial(self._load, subject))
+        return await self._encodings.load((subject, self._count_resets()), partial(self._load_or_restore, subject))
+
+    def _count_resets(self) -> int:
+        return self._registry._resets
+
+    async def _load_or_restore(self, subject: str) -> Encoding:
+        """If a test broker's reset has removed a schema that was only looked up, register it again."""
+        try:
+            encoding = await self._load(subject)
+        except RegistryError as error:
+            earlier = self._latest.get(subject)
+            if earlier is None or not error.is_not_found or not self._count_resets():
+                raise
+            encoding = replace(earlier, schema_id=await self._registry.register(subject, earlier.schema))
+        self._latest.put(subject, encoding)
+        return encoding
 
     async def _subject_for(self, topic: str, is_key: bool) -> str:
         if self._strategy is SubjectStrategy.TOPIC or self._schema is None:
@@ -361,6 +378,7 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
         capacity = max(2, self._registry.settings.cache_capacity)  # a record's key and value must both fit
         self._decoders: Cache[int | str, Deserializer | _Missing] = Cache(capacity)
         """For each schema id or GUID, the function that reads a payload."""
+        self._resets = self._registry._resets
 
     @hot_path
     def prepared(self, data: bytes, headers: Headers = (), *, is_key: bool = False) -> Deserializer[ReadT] | None:
@@ -372,6 +390,7 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
         if named is None:
             return partial(_refuse, f"cannot decode the {'key' if is_key else 'value'}: {NO_SCHEMA_ID}")
         schema_id, payload = named
+        self._follow_resets()
         found = self._decoders.get(schema_id)
         if isinstance(found, _Missing):
             return partial(_refuse, found.reason) if self._clock.monotonic() < found.until else None
@@ -385,6 +404,7 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
         if (named := named_schema(data, headers, is_key)) is None:
             return
         schema_id = named[0]
+        self._follow_resets()
         try:
             schema, parsed = await load_schema(self._registry, schema_id, self._context)
         except (RegistryError, InvalidSchema) as error:
@@ -394,6 +414,11 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
             self._decoders.put(schema_id, _Missing(f"cannot get schema {schema_id}: {error}", until))
         else:
             self._decoders.put(schema_id, self._decoder(schema.type, parsed))
+
+    def _follow_resets(self) -> None:
+        if self._resets != self._registry._resets:
+            self._decoders.clear()
+            self._resets = self._registry._resets
 
     def _decoder(self, kind: SchemaType, parsed: ParsedSchema) -> Deserializer:
         decode: Deserializer
