@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import NamedTuple
 
+from ottla.client.outage import Outage
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.records.record import Headers
 
@@ -30,6 +31,19 @@ class Preparations:
         self._value = value
         self._wake = wake
         self._task: asyncio.Task[None] | None = None
+        self._preparing: PreparedDeserializer | None = None
+        self.started_at = 0.0
+        """The loop time at which the latest preparation began."""
+
+    @property
+    def outage(self) -> Outage | None:
+        """The failures of a preparation that is still retrying."""
+        if self._preparing is None or self._task is None or self._task.done():
+            return None
+        failure = self._preparing._latest_failure()
+        if failure is None or failure.failed_at < self.started_at:
+            return None
+        return failure._replace(began_at=self.started_at)
 
     def is_waiting(self) -> bool:
         """Return whether a preparation is under way. Raises, once, the error of one that failed."""
@@ -52,6 +66,7 @@ class Preparations:
                 found.append(function)
             else:
                 if prepares:
+                    self._preparing, self.started_at = given, asyncio.get_running_loop().time()
                     self._task = asyncio.create_task(given.prepare(data, headers, is_key=is_key))
                     self._task.add_done_callback(self._on_done)
                 return None

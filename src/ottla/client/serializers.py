@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any, NoReturn
 
 from ottla.client.generics import Generic
+from ottla.client.outage import Outage
 from ottla.client.type_variables import ReadT, SentT
 from ottla.records.record import Headers
 
@@ -68,6 +69,10 @@ class PreparedDeserializer(ABC, Generic[ReadT]):
     @abstractmethod
     async def prepare(self, data: bytes, headers: Headers, *, is_key: bool) -> None:
         """Do the I/O for the same arguments. A poll raises any exception, and the next one tries the record again."""
+
+    def _latest_failure(self) -> Outage | None:
+        """Return the latest attempt that failed within `prepare`, which may go on retrying for minutes."""
+        return None
 
 
 def serialize_text(text: str) -> bytes:

@@ -186,6 +186,29 @@ def test_a_consumer_loses_no_record_to_an_outage(ottla_broker, kind):
         asyncio.run(consume())
 
 
+@pytest.mark.parametrize("max_retries", [0, 10_000], ids=["given up", "still retrying"])
+def test_a_silent_registry_is_a_problem_once_an_attempt_has_timed_out(ottla_broker, monkeypatch, max_retries):
+    async def main(server):
+        settings = RegistrySettings(request_timeout_ms=500, max_retries=max_retries)
+        reader = RegistryDeserializer(RegistryClient(server.url, settings=settings))
+        options = {"group": "g", "auto_offset_reset": "earliest", "value_deserializer": reader}
+        async with Consumer(ottla_broker.address, **options) as consumer:
+            await consumer.subscribe("t")
+            running = asyncio.create_task(consumer.process(handled.append))
+            await until(lambda: "no response within 500 ms" in consumer.status().problems.get("registry", ""))
+            server.gate.set()
+            await until(lambda: handled)
+            assert "registry" not in consumer.status().problems
+        await running
+
+    monkeypatch.setattr("ottla.client.outage.LASTING_SECONDS", 0.4)
+    ottla_broker.produce("t", number(1, 1))
+    handled = []
+    with scripted_registry(NUMBERS) as server:
+        server.gate.clear()
+        asyncio.run(main(server))
+
+
 def test_closing_ends_an_iteration_that_waits_for_the_registry(ottla_broker):
     async def consume():
         reader = RegistryDeserializer(RegistryClient(server.url))

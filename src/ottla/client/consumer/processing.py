@@ -299,7 +299,8 @@ class Processing:
         """Delay the next request for a schema. The reader does not sleep, because it must also follow rebalances."""
         now = self._loop.time()
         self._registry_failures = 1 if self._registry_outage is None else self._registry_failures + 1
-        self._registry_outage = Outage(now, now, str(error)).after(self._registry_outage)
+        began_at = now if self._poller.preparations is None else self._poller.preparations.started_at
+        self._registry_outage = Outage(began_at, now, str(error)).after(self._registry_outage)
         self._report_outage(error)
         policy = self._dead_letters
         seconds = CHECK_SECONDS if policy is None else policy.delay_seconds(self._registry_failures)
@@ -496,7 +497,8 @@ class Processing:
             )
 
     def describe_registry_outage(self) -> str | None:
-        outage = self._registry_outage
+        retrying = None if self._poller.preparations is None else self._poller.preparations.outage
+        outage = self._registry_outage if retrying is None else retrying.after(self._registry_outage)
         if outage is None or not outage.is_lasting:
             return None
         return f"cannot get a schema for {self._loop.time() - outage.began_at:.0f} s: {outage.reason}"

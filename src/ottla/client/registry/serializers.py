@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol, ca
 
 from typing_extensions import TypeVar
 
+from ottla.client.outage import Outage
 from ottla.client.registry.cache import Cache
 from ottla.client.registry.client import RegistryClient, context_of, context_prefix, load_schema, load_shape
 from ottla.client.registry.decoder import NO_SCHEMA_ID, named_schema
@@ -414,6 +415,9 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
             self._decoders.put(schema_id, _Missing(f"cannot get schema {schema_id}: {error}", until))
         else:
             self._decoders.put(schema_id, self._decoder(schema.type, parsed))
+
+    def _latest_failure(self) -> Outage | None:
+        return self._registry._transport.latest_failure
 
     def _follow_resets(self) -> None:
         if self._resets != self._registry._resets:

@@ -20,6 +20,7 @@ import httpcore
 import httpx
 
 from ottla.client.logs import client_logger
+from ottla.client.outage import Outage
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.registry.settings import RegistryEndpoint, RegistrySettings, is_header_text
 from ottla.client.retry import Backoff
@@ -81,6 +82,8 @@ class Transport:
         self._url_login = next((endpoint.login for endpoint in endpoints if endpoint.login), None)
         self._network = _Network()
         self._pool: tuple[asyncio.AbstractEventLoop, httpx.AsyncClient] | None = None
+        self.latest_failure: Outage | None = None
+        """The latest attempt that found the registry unavailable, unless one has succeeded since."""
 
     async def open(self) -> None:
         """Start to reuse connections on the running loop."""
@@ -102,10 +105,15 @@ class Transport:
                 await asyncio.sleep(backoff.delay_seconds(attempt, random.random))
             for endpoint in (endpoints := self._endpoints):
                 try:
-                    return await self._attempt(endpoint, method, path, query, body)
+                    result = await self._attempt(endpoint, method, path, query, body)
                 except RegistryUnavailable as error:
                     failures[endpoint.url] = error
                     self._endpoints = [*(other for other in self._endpoints if other is not endpoint), endpoint]
+                    now = asyncio.get_running_loop().time()
+                    self.latest_failure = Outage(now, now, f"{_UNREACHABLE}: tried {endpoint.url} ({error})")
+                else:
+                    self.latest_failure = None
+                    return result
         last = failures[endpoints[-1].url]
         tried = "; ".join(f"{url} ({error})" for url, error in failures.items())
         what = "the schema registry failed" if last.status == HTTPStatus.INTERNAL_SERVER_ERROR else _UNREACHABLE
