@@ -46,6 +46,11 @@ class WaitNotice:
         """Return this block if `error`, which the caller is handling, is an interruption, and else a silent one."""
         return self if is_interruption(error) else nullcontext()
 
+    def until_done(self, task: asyncio.Task[None]) -> None:
+        """Begin a block that ends with `task`."""
+        self.__enter__()
+        task.add_done_callback(self.__exit__)
+
     async def around(self, work: Callable[[], Awaitable[T]], error: BaseException | None) -> T:
         """Await `work` in the block `after(error)`. For blocking calls, whose exception the loop cannot see."""
         with self.after(error):

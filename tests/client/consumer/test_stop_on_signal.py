@@ -7,10 +7,11 @@ import threading
 import uuid
 import warnings
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 
 import pytest
 
-from ottla.client import Consumer, DeadLetters, TopicPartition, sync
+from ottla.client import Consumer, DeadLetters, TopicPartition, sync, wait_notice
 from ottla.client.consumer.signals import stop_signals
 from ottla.testing.cluster import broker_in_thread
 from tests.support.polling import until, wait_until
@@ -139,6 +140,21 @@ def test_a_second_ctrl_c_does_not_wait_for_the_handler_whose_later_commit_is_hel
     wait_until(has_committed.is_set)
     assert outcome(address, topic) == (3, 0)
     consumer.close()
+
+
+@pytest.mark.parametrize("stop_on_signal", [True, False])
+def test_a_long_wait_after_ctrl_c_is_explained(address, topic, monkeypatch, caplog, stop_on_signal):
+    def handle(record):
+        signal.raise_signal(signal.SIGINT)
+        wait_until(lambda: "waiting for the running handlers" in caplog.text)
+
+    monkeypatch.setattr(wait_notice, "NOTICE_SECONDS", 0.01)
+    with sync.Consumer(address, group=topic, auto_offset_reset="earliest") as consumer:
+        consumer.subscribe(topic)
+        with nullcontext() if stop_on_signal else pytest.raises(KeyboardInterrupt):
+            consumer.process(handle, stop_on_signal=stop_on_signal)
+    assert caplog.text.count("press Ctrl-C to stop waiting") == 1
+    assert outcome(address, topic) == (1, 0)
 
 
 def test_the_handlers_return_after_an_error_and_another_thread_is_refused(address, topic):

@@ -50,6 +50,7 @@ from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.type_variables import NewKeyT, NewValueT, ReadKeyT, ReadValueT
 from ottla.client.validation import checked_arguments, conform, hot_path
+from ottla.client.wait_notice import WaitNotice
 from ottla.clock import Clock, SystemClock
 from ottla.config.offset_reset import NO_RESET, OffsetReset
 from ottla.errors import KafkaError, OffsetOutOfRange
@@ -1097,6 +1098,19 @@ async def stop_process(consumer: Consumer) -> None:
         await consumer._replay.stop()
 
 
+async def stop_after_interruption(consumer: Consumer) -> None:
+    """`stop_process`, with a notice if it takes long."""
+    with WaitNotice(_describe_stop):
+        await stop_process(consumer)
+
+
+def _describe_stop() -> str:
+    return (
+        "waiting for the running handlers and the commit of their records; "
+        "press Ctrl-C to stop waiting, which leaves those records to be read again"
+    )
+
+
 def close_soon(consumer: Consumer) -> None:
     """Start no further record, and close the consumer in the background."""
     consumer._close_soon()
@@ -1111,7 +1125,14 @@ def closing_on_signal(consumer: Consumer, loop: asyncio.AbstractEventLoop) -> Ab
     """Return a block in which a stop signal closes a consumer that runs on `loop`. Use it on the main thread."""
     from ottla.client.consumer.signals import stop_signals
 
-    return stop_signals.calling(partial(loop.call_soon_threadsafe, consumer._close_soon))
+    notice = WaitNotice(_describe_stop)
+
+    def close(is_interrupted: bool) -> None:
+        consumer._close_soon()
+        if is_interrupted and consumer._deferred_close is not None:  # SIGTERM is routine, and draws no warning
+            notice.until_done(consumer._deferred_close)
+
+    return stop_signals.calling(lambda: loop.call_soon_threadsafe(close, stop_signals.is_interrupted))
 
 
 def loop_of(consumer: Consumer) -> asyncio.AbstractEventLoop | None:

@@ -30,6 +30,11 @@ class _StopSignals:
         self._terminated_under: object = None
         """After a SIGTERM, the application's handler that it has not reached."""
 
+    @property
+    def is_interrupted(self) -> bool:
+        """Whether Ctrl-C was among the signals, so that somebody is probably watching."""
+        return signal.SIGINT in self._received
+
     @contextmanager
     def calling(self, stop: Callable[[], object]) -> Iterator[None]:
         """Call `stop` at a stop signal. It runs in a signal handler, so it may only schedule the work."""
