@@ -34,7 +34,8 @@ from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetch_settings import FetchSettings
 from ottla.client.consumer.fetcher import Fetcher
-from ottla.client.consumer.health import LetterTally, find_problems, is_unreadable
+from ottla.client.consumer.health import find_problems, is_unreadable
+from ottla.client.consumer.letter_tally import LetterTally
 from ottla.client.consumer.poller import Poller, check_position
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
 from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
@@ -61,7 +62,7 @@ if TYPE_CHECKING:
     from ottla.client.consumer.dead_letter_writer import DeadLetterWriter
     from ottla.client.consumer.group_consumer import GroupConsumer
     from ottla.client.consumer.processing import Processing, ProcessOptions
-    from ottla.client.consumer.replay import Replay
+    from ottla.client.consumer.replay import Reader, Replay
 
 
 @checked_arguments
@@ -889,9 +890,11 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
     def _new_producer(self, *, settings: ProducerSettings) -> Producer:
         return Producer(self._bootstrap, settings=settings, cluster=self._cluster.settings, clock=self._clock)
 
-    def _new_reader(self, isolation_level: IsolationLevel) -> Consumer:
+    def _new_reader(self, isolation_level: IsolationLevel) -> Reader:
         """Return a consumer like this one that has no group, creates no topic, and starts at the beginning."""
-        return Consumer(
+        from ottla.client.consumer.replay import Reader
+
+        consumer = Consumer(
             self._bootstrap,
             settings=_with_overrides(self._settings, "earliest", isolation_level),
             key_deserializer=self._given_deserializers[0],
@@ -899,6 +902,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             cluster=replace(self._cluster.settings, allow_auto_create_topics=False),
             clock=self._clock,
         )
+        return Reader(consumer, partial(run_process, consumer), lambda: consumer._processing, consumer._close_soon)
 
     @hot_path
     async def next_batch(
@@ -1109,16 +1113,6 @@ def _describe_stop() -> str:
         "waiting for the running handlers and the commit of their records; "
         "press Ctrl-C to stop waiting, which leaves those records to be read again"
     )
-
-
-def close_soon(consumer: Consumer) -> None:
-    """Start no further record, and close the consumer in the background."""
-    consumer._close_soon()
-
-
-def processing_of(consumer: Consumer) -> Processing | None:
-    """Return the running call of `process`."""
-    return consumer._processing
 
 
 def closing_on_signal(consumer: Consumer, loop: asyncio.AbstractEventLoop) -> AbstractContextManager[None]:

@@ -13,7 +13,7 @@ from typing import Final, Protocol
 from ottla.client.consumer import letter_format
 from ottla.client.consumer.dead_letters import DeadLetters, ErrorTypes
 from ottla.client.consumer.failures import FailedRecord, Retry, Skip
-from ottla.client.consumer.health import LetterTally
+from ottla.client.consumer.letter_tally import LetterTally
 from ottla.client.consumer.output_keeper import OutputKeeper
 from ottla.client.consumer.outside_failures import causes, is_bug, is_outside_failure
 from ottla.client.consumer.records import ConsumerRecord

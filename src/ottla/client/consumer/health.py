@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
+from ottla.client.consumer.letter_tally import LONG_RUN, LetterTally
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.outage import Outage
 from ottla.model import TopicPartition
@@ -13,26 +13,6 @@ from ottla.model import TopicPartition
 if TYPE_CHECKING:
     from ottla.client.consumer.group_consumer import GroupConsumer
     from ottla.client.consumer.processing import Processing
-
-LONG_RUN: Final = 20
-"""This many dead letters in a row suggest that the fault is the worker's or the registry's, and not the records'."""
-
-
-@dataclass(slots=True)
-class LetterTally:
-    """The dead letters that one consumer has stored, in all its calls of `process`."""
-
-    total: int = 0
-    run: int = 0
-    """Those since a handler last returned."""
-    last_error: str = ""
-
-    def add(self, error: Exception, *, is_stored: bool = True) -> None:
-        """A letter that waits for a transaction is not stored yet."""
-        if is_stored:
-            self.total += 1
-        self.run += 1
-        self.last_error = type(error).__name__  # its text may quote the record
 
 
 def find_problems(

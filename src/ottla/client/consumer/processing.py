@@ -22,8 +22,8 @@ from ottla.client.consumer.dead_letters import DeadLetters
 from ottla.client.consumer.failures import FailedRecord
 from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetcher import Fetcher
-from ottla.client.consumer.health import LetterTally
 from ottla.client.consumer.letter_format import is_no_receipt
+from ottla.client.consumer.letter_tally import LetterTally
 from ottla.client.consumer.poller import Poller
 from ottla.client.consumer.records import ConsumerRecord, new_tuple
 from ottla.client.consumer.schedule import ORDERS, Intake, Job, JobWindow, Schedule

@@ -15,14 +15,14 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable
-from typing import Final
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager
+from typing import Final, NamedTuple, Protocol
 
 from ottla.client.consumer import letter_format
-from ottla.client.consumer.consumer import Consumer, close_soon, processing_of, run_process
 from ottla.client.consumer.dead_letters import DeadLetters, ReplayResult
-from ottla.client.consumer.processing import ProcessOptions
-from ottla.client.consumer.records import ConsumerRecord
+from ottla.client.consumer.processing import Processing, ProcessOptions
+from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
 from ottla.client.consumer.workers import NOT_RUN
 from ottla.client.errors import ClientClosed
 from ottla.client.logs import client_logger
@@ -41,6 +41,31 @@ Place = tuple[int, int]
 """A letter's partition and offset."""
 
 
+class ReadingConsumer(AbstractAsyncContextManager[object], Protocol):
+    """The public calls of `Consumer` that a replay uses."""
+
+    async def partitions_of(self, topic: str) -> list[TopicPartition]: ...
+
+    async def assign(self, partitions: Iterable[TopicPartition]) -> None: ...
+
+    async def end_offsets(self, partitions: Iterable[TopicPartition]) -> Mapping[TopicPartition, int]: ...
+
+    def seek_to_beginning(self) -> None: ...
+
+    def batches(self, *, join_batches: bool, until_end: bool) -> AsyncIterator[ConsumerBatch]: ...
+
+    async def close(self) -> None: ...
+
+
+class Reader(NamedTuple):
+    """A consumer, with the internal calls that run, inspect and stop its `process`."""
+
+    consumer: ReadingConsumer
+    run_process: Callable[[ProcessOptions], Awaitable[BaseException | None]]
+    processing: Callable[[], Processing | None]
+    close_soon: Callable[[], None]
+
+
 class Replay:
     """`new_reader` makes a consumer without a group that starts at the beginning, with the caller's deserializers."""
 
@@ -48,7 +73,7 @@ class Replay:
         self,
         options: ProcessOptions,
         group_id: str | None,
-        new_reader: Callable[[IsolationLevel], Consumer],
+        new_reader: Callable[[IsolationLevel], Reader],
         new_producer: Callable[..., Producer],
     ) -> None:
         options.check()
@@ -81,27 +106,27 @@ class Replay:
 
     @property
     def is_in_handler(self) -> bool:
-        processing = processing_of(self._letter_reader)
+        processing = self._letter_reader.processing()
         return processing is not None and processing.is_in_handler
 
     def request_stop(self) -> None:
         """Start no further letter."""
         if not self._is_stopping:
             self._is_stopping = True
-            close_soon(self._receipt_reader)
-            close_soon(self._letter_reader)
+            self._receipt_reader.close_soon()
+            self._letter_reader.close_soon()
 
     async def stop(self) -> None:
         """Wait until the running handlers have ended and have their receipts. Cancelling this abandons them."""
         self.request_stop()
-        if (processing := processing_of(self._letter_reader)) is not None:
+        if (processing := self._letter_reader.processing()) is not None:
             await processing.stop()
         await self._ended.wait()
 
     async def run(self) -> BaseException | None:
         """Replay until the end, a stop or an error. Returns a handler's error, for the caller to raise."""
         try:
-            async with self._producer, self._letter_reader, self._receipt_reader:
+            async with self._producer, self._letter_reader.consumer, self._receipt_reader.consumer:
                 return await self._replay()
         except ClientClosed:
             if not self._is_stopping:
@@ -113,7 +138,7 @@ class Replay:
 
     async def _replay(self) -> BaseException | None:
         try:
-            partitions = await self._receipt_reader.partitions_of(self._topic)
+            partitions = await self._receipt_reader.consumer.partitions_of(self._topic)
         except UnknownTopicOrPartition:  # it may be created with the first letter
             _log.warning("there is nothing to replay, because the topic %r does not exist", self._topic)
             return None
@@ -126,28 +151,28 @@ class Replay:
             await self._wait_for_transactions(partitions)
             await self._read_receipts(self._letter_reader, partitions)
             options = options._replace(handler=self._call, receipts=self)
-        await self._receipt_reader.close()
-        await self._letter_reader.assign(partitions)
-        self._letter_reader.seek_to_beginning()
-        error = await run_process(self._letter_reader, options)
+        await self._receipt_reader.consumer.close()
+        await self._letter_reader.consumer.assign(partitions)
+        self._letter_reader.consumer.seek_to_beginning()
+        error = await self._letter_reader.run_process(options)
         if self._stranger is not None:
             _log.warning("the replay leaves out records that `DeadLetters` has not written, such as %s", self._stranger)
         if self._group_id is None and self._has_other_groups and not self._claims:
             _log.warning("the replay leaves out the letters of groups; give the consumer the workers' group")
         return error or self._receipt_error
 
-    async def _read_receipts(self, reader: Consumer, partitions: list[TopicPartition]) -> None:
+    async def _read_receipts(self, reader: Reader, partitions: list[TopicPartition]) -> None:
         """A stop cuts this short, but it also closes the reader of the letters."""
-        await reader.assign(partitions)
-        async for batch in reader.batches(join_batches=True, until_end=True):
+        await reader.consumer.assign(partitions)
+        async for batch in reader.consumer.batches(join_batches=True, until_end=True):
             self._receipts.update(dict(record.headers).get(letter_format.REPLAYED) for record in batch.records)
 
     async def _wait_for_transactions(self, partitions: list[TopicPartition]) -> None:
         """Wait until no open transaction hides a receipt that is in the topic now."""
-        ends = await self._receipt_reader.end_offsets(partitions)
+        ends = await self._receipt_reader.consumer.end_offsets(partitions)
         deadline = self._loop.time() + OPEN_TRANSACTION_SECONDS
         while not self._is_stopping:
-            stable_ends = await self._letter_reader.end_offsets(partitions)
+            stable_ends = await self._letter_reader.consumer.end_offsets(partitions)
             if all(stable_ends[partition] >= end for partition, end in ends.items()):
                 return
             if self._loop.time() >= deadline:
@@ -195,7 +220,7 @@ class Replay:
 
     def _is_handler_cancelled(self) -> bool:
         """As in `process`, a handler that swallows its cancellation has not finished."""
-        task, processing = asyncio.current_task(), processing_of(self._letter_reader)
+        task, processing = asyncio.current_task(), self._letter_reader.processing()
         is_ending = processing is None or processing.is_stopping or bool(self._owner and self._owner.cancelling())
         return is_ending and task is not None and task.cancelling() > 0
 

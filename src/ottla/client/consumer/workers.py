@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from ottla.client.consumer import poller
 from ottla.client.consumer.failures import FailedRecord, Retry, Skip
-from ottla.client.consumer.health import LetterTally
+from ottla.client.consumer.letter_tally import LetterTally
 from ottla.client.consumer.records import ConsumerRecord, deserialized
 from ottla.client.consumer.schedule import Job, Schedule
 from ottla.client.logs import client_logger
