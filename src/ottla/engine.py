@@ -354,7 +354,7 @@ class RecordLog(Protocol):
 
         Raises:
             OffsetOutOfRange: `before_offset` is above the high watermark.
-            Pending: The new offset must be committed first.
+            Pending: The new offset is not durable yet. It may already be in effect.
         """
 
     def size_bytes(self, partition: TopicPartition) -> int: ...

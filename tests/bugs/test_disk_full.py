@@ -92,7 +92,8 @@ def test_appends_resume_once_a_full_disk_has_space(tmp_path: Path, policy: str) 
                 await broker.append("t", b"%d" % number)
             disk.fill(*NEEDS_SPACE)
             assert (await broker.produce("t", batch(b"no"))).error_code == FULL
-            assert await broker.delete_records("t", 4) == (0, 4)
+            assert await broker.delete_records("t", 4) == (FULL, -1), "in effect, but a crash would undo it"
+            assert await broker.bounds("t") == (4, 6)
             assert await broker.read_all("t", start=4) == [(4, b"4"), (5, b"5")]
             disk.heal()
             assert await broker.append("t", b"6") == 6
@@ -239,6 +240,24 @@ def test_a_broker_starts_on_a_disk_without_a_free_block(tmp_path):
         async with broker_on(disk, tmp_path, "fsync") as (_, broker):
             assert await broker.read_all("t") == [(0, b"0")]
             assert await delete_topics(broker, "t") == [0]
+
+    asyncio.run(scenario())
+
+
+def test_a_trim_is_stored_on_a_disk_without_a_free_block(tmp_path):
+    disk = SmallDisk(DISK_BLOCKS)
+
+    async def scenario():
+        async with broker_on(disk, tmp_path, "fsync") as (_, broker):
+            await broker.create("t")
+            for offset in range(3):
+                await broker.append("t", b"%d" % offset)
+            for offset in (1, 2):
+                ballast = str(tmp_path / "ballast")
+                disk.take(ballast, disk.space_for(ballast))
+                assert await broker.delete_records("t", offset) == (0, offset)
+                assert (tmp_path / "log-start-offset-checkpoint").read_text() == f"0\n1\nt 0 {offset}\n"
+                assert disk.free_blocks <= 1, "the reserve is set aside again"
 
     asyncio.run(scenario())
 

@@ -44,6 +44,14 @@ class Durability:
         if topic.is_deleted == (topic.topic_id in data and REMOVE_TOPIC_RECORD + topic.topic_id not in data):
             self._fail(f"the {'deletion' if topic.is_deleted else 'creation'} of {topic.name} was acknowledged")
 
+    def check_trim(self, partition):
+        if partition.deleted_to and not (partition.topic.is_jafka or partition.topic.is_tampered_with):
+            files = self._world.machine.disk.durable_files("/log-start-offset-checkpoint")
+            row = re.compile(rf"^{re.escape(partition.topic.name)} {partition.index} (\d+)$", re.MULTILINE)
+            texts = [bytes(data).decode() for path, data in files.items() if not path.endswith(".tmp")]
+            if max((int(offset) for text in texts for offset in row.findall(text)), default=0) < partition.deleted_to:
+                self._fail(f"the trim of {partition} before {partition.deleted_to} was acknowledged")
+
     def progress_of(self, topic_name):
         """Return a value for `check_progress`."""
         names = {path.split("/")[2] for path in self._world.machine.disk.durable_files(f"/{topic_name}-")}

@@ -92,6 +92,8 @@ class Partition:
         self.writes = {}
         self.by_offset = {}
         self.start_offset = self.end_offset = self.trimmed_to = 0
+        self.deleted_to = 0
+        """The highest acknowledged trim, whereas `trimmed_to` is the highest that may have happened."""
         self.stable_offset = 0
         """Follows the last record that any consumer has received."""
         self.commits = {}
@@ -143,6 +145,13 @@ class Partition:
                 require(may_be_deleted, "deleted too early", self, write)
         self.start_offset = max(self.start_offset, start_offset)
         self.end_offset = max(self.end_offset, high_watermark)
+
+    def acknowledge_trim(self, offset):
+        self.deleted_to = max(self.deleted_to, offset)
+
+    def observe_start(self, start_offset, known_deleted_to):
+        """`known_deleted_to` is the value of `deleted_to` when the request was sent."""
+        require(start_offset >= known_deleted_to, "undone trim", self, "starts at", start_offset, known_deleted_to)
 
     def _has_expired(self, write, later_offsets):
         limit_ms, limit_bytes = self.topic.retention("ms"), self.topic.retention("bytes")

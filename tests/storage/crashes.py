@@ -28,7 +28,7 @@ from ottla.storage.manager import LogManager
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
 from ottla.testing.memory import MemoryFileSystem
-from tests.storage.harness import TOPIC_ID, LogHarness, ManualOffload, make_manager, read_all
+from tests.storage.harness import TOPIC_ID, LogHarness, ManualOffload, make_manager, read_all, trim
 
 KEPT, COMPACTED = TopicPartition("kept", 0), TopicPartition("compacted", 0)
 CONFIGS = {
@@ -130,7 +130,8 @@ class Workload(LogHarness):
         offsets = self.manager.offsets(KEPT)
         if offsets.high_watermark > offsets.log_start_offset + 5:
             before = self.rng.randrange(offsets.log_start_offset, offsets.high_watermark - 3)
-            self.acknowledged[KEPT].log_start_offset = self.manager.delete_records(KEPT, before)
+            self.acknowledged[KEPT].log_start_offset = before
+            trim(self.manager, before, KEPT)
 
 
 def note_acknowledged(

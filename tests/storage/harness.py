@@ -6,13 +6,14 @@ import gzip
 import json
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
-from ottla.engine import ReadLimit, ReadResult, Sync
+from ottla.engine import Pending, ReadLimit, ReadResult, Sync
 from ottla.model import TopicId, TopicPartition
 from ottla.records.batch import RecordBatch, split_batches
 from ottla.storage.flush.flusher import Flusher
@@ -165,6 +166,12 @@ class LogHarness:
         self.manager.prepare_close()
         self.offload.run_all()
         self.manager.close()
+
+
+def trim(manager: LogManager, before_offset: int, partition: TopicPartition = TP) -> None:
+    """Delete records without waiting until that is stored."""
+    with suppress(Pending):
+        manager.delete_records(partition, before_offset)
 
 
 def make_batch(count: int = 1, *, value: bytes = b"value", **options) -> bytearray:

@@ -17,7 +17,7 @@ from ottla.storage.tools.repair import repair_partition
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
 from ottla.testing.memory import MemoryFile
 from tests.storage.disks import SimulatedPartition
-from tests.storage.harness import TP
+from tests.storage.harness import TP, trim
 from tests.support.batches import batch
 
 VALUES = {offset: b"value-%d" % offset for offset in range(8)}
@@ -239,7 +239,7 @@ def test_a_transaction_whose_batches_and_marker_were_removed_does_not_reopen(end
     log = SimulatedPartition(cleanup_policy=("compact",), delete_retention_ms=1, internal_segment_bytes=160)
     log.append_transactional(1, bytes(80), key=b"a")
     log.manager.log(TP).roll()
-    log.manager.delete_records(TP, 1)
+    trim(log.manager, 1)
     log.advance(600)
     log.end_transaction(1, commit=False)
     for _ in range(8):
@@ -260,7 +260,7 @@ def test_a_removed_transaction_is_not_taken_for_the_next_one_of_its_producer():
     log = SimulatedPartition()
     log.append_transactional(1, b"deleted")
     log.manager.log(TP).roll()  # the snapshot at offset 1 lists the transaction as open
-    log.manager.delete_records(TP, 1)
+    trim(log.manager, 1)
     log.advance(600)
     log.append(b"plain")
     log.end_transaction(1, commit=True)
@@ -279,7 +279,7 @@ def test_a_marker_that_is_lost_after_retention_took_the_first_batch_exposes_noth
     for _ in range(2):
         log.append_transactional(1, b"aborted")
         log.manager.log(TP).roll()
-    log.manager.delete_records(TP, 1)
+    trim(log.manager, 1)
     log.advance(600)
     log.end_transaction(1, commit=False)
     log.manager.log(TP).roll()
@@ -349,7 +349,7 @@ def test_a_batch_within_a_value_is_not_taken_for_a_batch():
 
 def test_the_checkpoints_of_a_deleted_topic_do_not_apply_to_its_successor():
     log = filled()
-    log.manager.delete_records(TP, 6)
+    trim(log.manager, 6)
     log.advance(0)
     log.manager.delete(TP)
     log.topic_id = TopicId(bytes(range(16)))

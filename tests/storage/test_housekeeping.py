@@ -13,7 +13,7 @@ from ottla.config.log_config import LogConfig
 from ottla.engine import LogOffsets, ReadLimit
 from ottla.model import TopicId, TopicPartition
 from tests.storage.disks import SimulatedPartition
-from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch, start_manager, take_bytes
+from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch, start_manager, take_bytes, trim
 
 SEGMENT_BYTES = 200
 HOUR_MS = 3_600_000
@@ -109,7 +109,7 @@ def test_retention_bytes_deletes_the_oldest_segments(tmp_path: Path) -> None:
 def test_segments_below_the_log_start_are_deleted_without_retention(tmp_path: Path) -> None:
     kept = keep(tmp_path, LogConfig(internal_segment_bytes=SEGMENT_BYTES, retention_ms=-1))
     fill(kept, 4)
-    kept.manager.delete_records(TP, 2)
+    trim(kept.manager, 2)
     kept.advance(1)
     assert logs_in(tmp_path)[0] == "00000000000000000002.log"
 
@@ -183,24 +183,6 @@ def test_a_read_result_stays_valid_after_retention(tmp_path: Path) -> None:
     kept.advance(1)
     assert kept.manager.offsets(TP).log_start_offset == 2
     assert len(take_bytes(found)) > 40_000
-
-
-@pytest.mark.parametrize("removal", ["deleted", "replaced"])
-def test_a_trim_is_stored_although_another_log_is_removed_meanwhile(tmp_path: Path, removal: str) -> None:
-    other = TopicPartition("other", 0)
-    kept = keep(tmp_path, LogConfig())
-    kept.manager.create(other, OTHER_ID, LogConfig())
-    fill(kept, 5)
-    kept.offload.run_all()
-
-    kept.manager.delete_records(TP, 3)
-    if removal == "deleted":
-        kept.manager.delete(other)
-    else:
-        kept.manager.create(other, TopicId(bytes(15) + b"\x09"), LogConfig())
-    kept.offload.run_all()
-
-    assert (tmp_path / "log-start-offset-checkpoint").read_text() == "0\n1\nt 0 3\n"
 
 
 def test_checkpoints_are_written_when_something_has_changed(tmp_path: Path) -> None:
@@ -328,11 +310,11 @@ def test_an_undeletable_file_stays_reported_while_others_are_deleted():
         log.append(b"value")
     stuck = f"{log.directory}/{0:020}.log.deleted"
     log.faults.fails = lambda call, path: call == "remove" and path == stuck
-    log.logs.delete_records(TP, 1)
+    trim(log.logs, 1)
     log.advance(31)
     log.advance(0.5)
     assert log.problems() == {"deletion"}
-    log.logs.delete_records(TP, 2)
+    trim(log.logs, 2)
     for _ in range(8):
         log.advance(0.25)
         assert log.problems() == {"deletion"}

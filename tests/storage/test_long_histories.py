@@ -13,7 +13,7 @@ from ottla.storage.log import partition_log
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.disks import FaultyDisk
-from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch, read_all
+from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch, read_all, trim
 
 SEGMENTS = 10
 
@@ -30,7 +30,7 @@ def test_a_load_does_not_read_the_records_below_the_log_start():
     store = state_store.LocalStateStore(logs.manager, logs.clock)
     for _ in range(100):
         store.append(shard, [StateRecord(b"key", bytes(5000))], 0)
-    logs.manager.delete_records(TopicPartition(*shard), 98)
+    trim(logs.manager, 98, TopicPartition(*shard))
     disk.history.clear()
     assert [batch.base_offset for batch in store.load(shard)] == [98, 99]
     assert min(disk.read_positions()) > 90 * 5000

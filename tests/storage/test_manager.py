@@ -29,6 +29,7 @@ from tests.storage.harness import (
     make_manager,
     start_manager,
     take_bytes,
+    trim,
 )
 
 OTHER_ID = TopicId(bytes(15) + b"\x08")
@@ -274,7 +275,7 @@ def test_a_clean_shutdown_keeps_the_checkpoints_of_unopened_logs(tmp_path: Path)
 def test_log_start_survives_a_restart(tmp_path: Path) -> None:
     manager = with_partition(tmp_path)
     manager.begin_append(TP, make_batch(5), leader_epoch=0)
-    assert manager.delete_records(TP, 3) == 3
+    trim(manager, 3)
     manager.close()
     assert (tmp_path / "log-start-offset-checkpoint").read_text() == "0\n1\nt 0 3\n"
     assert start_manager(tmp_path).offsets(TP).log_start_offset == 3

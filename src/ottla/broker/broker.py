@@ -381,6 +381,7 @@ class Broker:
         partition = self.partition(topic, number)
         self.check_writable()
         check_not_internal(topic)
-        log_start_offset = partition.delete_records(before_offset)
-        self.fetches.notify([partition])
-        return log_start_offset
+        try:
+            return partition.delete_records(before_offset)
+        finally:  # a trim that is still pending may be in effect
+            self.fetches.notify([partition])

@@ -340,16 +340,14 @@ class Partition:
     def delete_records(self, before_offset: int) -> int:
         """Delete the records below an offset (-1: the high watermark) and return the new log start offset.
 
-        Raises `PolicyViolation` for a mirror or if cleanup.policy is only `compact`, and `OffsetOutOfRange` above the
-        high watermark.
+        Raises `PolicyViolation` for a mirror or if cleanup.policy is only `compact`, and otherwise as
+        `RecordLog.delete_records`.
         """
         self.check_not_mirrored()
         if self.config.cleanup_policy == {"compact"}:
             raise PolicyViolation("cannot delete records: the topic's cleanup.policy does not include delete")
         if before_offset == HIGH_WATERMARK:
             before_offset = self.offsets().high_watermark
-        if self.lease is None and 0 <= before_offset <= (log_start_offset := self.offsets().log_start_offset):
-            return log_start_offset  # the engine would compare the checkpoints of all partitions
         return self._log.delete_records(self.topic_partition, before_offset)
 
     def offset_for_timestamp(self, timestamp_ms: int, isolation: IsolationLevel | None) -> TimestampOffset:

@@ -15,20 +15,18 @@ from ottla.model import (
 from ottla.storage.formats import check_movable
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.loader import LogLoader
-from ottla.storage.logdir.checkpointer import Checkpointer
 from ottla.storage.partitions.moves import LogMoves
 
 
 class DirectoryAdmin:
     """The local `engine.LogDirectories`."""
 
-    __slots__ = ("_checkpointer", "_filesystem", "_loader", "_moves", "_registry")
+    __slots__ = ("_filesystem", "_loader", "_moves", "_registry")
 
-    def __init__(self, loader: LogLoader, moves: LogMoves, checkpointer: Checkpointer, filesystem: FileSystem) -> None:
+    def __init__(self, loader: LogLoader, moves: LogMoves, filesystem: FileSystem) -> None:
         self._loader = loader
         self._registry = loader.registry
         self._moves = moves
-        self._checkpointer = checkpointer
         self._filesystem = filesystem
 
     def describe_directories(self) -> Sequence[LogDirectoryInfo]:
@@ -60,7 +58,6 @@ class DirectoryAdmin:
             if source is not directory and os.path.ismount(source.partition_path(partition)):
                 raise KafkaStorageError(f"{partition} cannot be moved: its directory is a mount point")
         self._moves.begin(partition, directory)
-        self._checkpointer.write_soon()
 
     def _file_names(self, partition: TopicPartition) -> list[str]:
         self._loader.ensure_created(partition)

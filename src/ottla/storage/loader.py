@@ -302,11 +302,20 @@ class LogLoader:
 
     def after_metadata_flush(self, callback: Callable[[], None]) -> None:
         """Call `callback` once the metadata written so far is durable: maybe at once, or never if the log fails."""
+        self.after_metadata_flush_or_failure(partial(self._call_unless_metadata_failed, callback))
+
+    def after_metadata_flush_or_failure(self, callback: Callable[[], None]) -> None:
+        """Like `after_metadata_flush`, for work that must go on although the metadata log has failed."""
         metadata = self.opened.get(METADATA_PARTITION)
         if metadata is None:
             callback()
         else:
-            self._flusher.after_flush(metadata, partial(_call_unless_failed, metadata, callback))
+            self._flusher.after_flush(metadata, callback)
+
+    def _call_unless_metadata_failed(self, callback: Callable[[], None]) -> None:
+        metadata = self.opened.get(METADATA_PARTITION)
+        if metadata is None or metadata.failure is None:
+            callback()
 
     def sync_metadata(self) -> None:
         """Make the metadata log durable on this thread. Raises `KafkaStorageError`, `OSError`."""
@@ -326,8 +335,3 @@ class LogLoader:
         now_ms = self._context.clock.wall_ms()
         for log in self.opened.values():
             log.producers.expire(now_ms)
-
-
-def _call_unless_failed(log: PartitionLog, callback: Callable[[], None]) -> None:
-    if log.failure is None:
-        callback()

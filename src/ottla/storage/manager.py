@@ -141,13 +141,15 @@ class LogManager:
         self.loader = LogLoader(self._registry, self._context, config, journals, self._flusher)
         self._creator = DirectoryCreator(self._registry, self._context)
         self._deletions = DeletionQueue(clock)
-        self._checkpointer = Checkpointer(self._collect_checkpoints, self._background, self._context.retries)
+        self._checkpointer = Checkpointer(
+            self._collect_checkpoints, self.loader.after_metadata_flush_or_failure, self._background, self._context
+        )
         self._moves = LogMoves(self, self._context, self._background, self._deletions)
         self._futures: list[FoundFuture] = []
         self.metadata_progress: Callable[[], MetadataProgress | None] | None = None
         """Returns what to checkpoint about the metadata, or None to leave that file as it is."""
         self.formats = LogFormats(self, self.loader, self._moves, self._context, config)
-        self.directory_admin = DirectoryAdmin(self.loader, self._moves, self._checkpointer, filesystem)
+        self.directory_admin = DirectoryAdmin(self.loader, self._moves, filesystem)
         self._maintenance = LogMaintenance(
             self.loader, self.formats, self._checkpointer, self._context, self._background, self._deletions
         )
@@ -345,11 +347,6 @@ class LogManager:
         for log_format in self.formats.loaded():
             log_format.discard(partition)
         target = self._registry.remove_and_rename(partition, suffix, self.loader.sync_metadata)
-        if self._checkpointer.is_running:
-            # The running round may now skip this directory, because its offsets can include the removed log. Without
-            # another round, a trim of any other log would not be stored until the next interval. That round waits for
-            # the metadata, because until then a crash restores the removed log, which needs its rows.
-            self.loader.after_metadata_flush(self._checkpointer.write_soon)
         self._maintenance.forget(partition)
         self.health.forget(partition)
         return target
@@ -507,9 +504,27 @@ class LogManager:
         return None if latest_epoch == NO_LEADER_EPOCH else latest_epoch
 
     def delete_records(self, partition: TopicPartition, before_offset: int) -> int:
+        """The records are gone before that is stored, so that retention can free a disk that takes no more writes."""
         log_start_offset = self.log(partition).delete_records(before_offset)
-        self._checkpointer.write_soon()
+        location = self._registry.location(partition)
+        location.log_start_offset = max(location.log_start_offset, before_offset)
+        if (stored := self.store_start(partition, before_offset)) is not None:
+            raise Pending(stored)
         return log_start_offset
+
+    def store_start(self, partition: TopicPartition, offset: int | None = None) -> Ticket | None:
+        """Return None if a trim, by default the highest, is durable. Otherwise call again after the ticket.
+
+        A moving log can restart from either directory, so both need the offset. Raises `KafkaStorageError`.
+        """
+        location = self._registry.location(partition)
+        offset = location.log_start_offset if offset is None else offset
+        for directory in (location.directory, self._moves.destination_of(partition)):
+            if directory is not None and directory.stored_start_offsets.get(partition, 0) < offset:
+                if directory.loss is not None:
+                    raise KafkaStorageError(directory.loss)
+                return self._checkpointer.write_start_offsets(directory)
+        return None
 
     def size_bytes(self, partition: TopicPartition) -> int:
         """Return a log's size without opening it, since callers often ask for every partition."""

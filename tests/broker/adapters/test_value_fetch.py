@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from ottla.broker.adapters.value_fetch import ValueFetch
 from ottla.broker.adapters.value_reader import CHUNK_BYTES
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.metadata.delete_topics import TopicReference
+from ottla.engine import Pending
 from ottla.errors import CorruptMessage, KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 from ottla.testing.clock import START_WALL_MS, ManualClock
@@ -142,7 +144,8 @@ def test_an_offset_past_the_end_returns_at_once_and_one_below_the_start_returns_
         append(running, b"a", b"b")
         assert PendingFetch(running, 3, min_count=1, max_wait_ms=1000).responses == [(0, b"")]
         assert PendingFetch(running, (1 << 64) - 1, min_count=1, max_wait_ms=1000).responses == [(0, b"")]
-        running.broker.delete_records("t", 0, 1)
+        with suppress(Pending):
+            running.broker.delete_records("t", 0, 1)
         assert PendingFetch(running).responses == [(1, b"b")]
 
     run(test)

@@ -6,6 +6,7 @@ import asyncio
 import gzip
 import struct
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,7 @@ from ottla.broker.fetch.plan import FetchEntry, FetchPlan
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.partition import PartitionRead, take_bytes
 from ottla.broker.runtime.purgatory import Waiting
+from ottla.engine import Pending
 from ottla.errors import UnsupportedForMessageFormat
 from ottla.model import ZERO_TOPIC_ID
 from ottla.records.reading import decode
@@ -352,7 +354,8 @@ def test_offsets_stay_what_they_are_when_kafkas_log_is_trimmed(run: Any) -> None
         kafka_append(running, "k", b"one")
         kafka_append(running, "k", b"two")
         assert await client.request(offsets("k", 0, -1)) == plain("00000016 0000 00000002 000000000000001a" + "0" * 16)
-        running.broker.delete_records("k", 0, 1)
+        with suppress(Pending):
+            running.broker.delete_records("k", 0, 1)
         kafka_append(running, "k", b"three")
         expected = message(b"two") + message(b"three")
         assert await client.request(fetch("k", 0, 13)) == (struct.pack(">ih", 2 + len(expected), 0) + expected).hex()

@@ -82,18 +82,12 @@ def copy(folder: Path, target: Path) -> Path:
     return target
 
 
-def checkpointed(folder: Path, file_name: str) -> dict[str, int]:
-    """Return each partition's offset in the log directories' checkpoints of that name."""
-    offsets = {}
-    for checkpoint in folder.glob(f"*/{file_name}"):
-        for line in checkpoint.read_text().splitlines()[2:]:
-            topic, partition, offset = line.split()
-            offsets[f"{topic}-{partition}"] = int(offset)
-    return offsets
-
-
 def is_cleaned(folder: Path, *partitions: str) -> bool:
     """Whether these partitions are compacted up to their active segments."""
-    cleaned = checkpointed(folder, "cleaner-offset-checkpoint")
+    cleaned = {}
+    for checkpoint in folder.glob("*/cleaner-offset-checkpoint"):
+        for line in checkpoint.read_text().splitlines()[2:]:
+            topic, partition, offset = line.split()
+            cleaned[f"{topic}-{partition}"] = int(offset)
     active = {name: max(int(log.stem) for log in folder.glob(f"*/{name}/*.log")) for name in partitions}
     return all(cleaned.get(name) == base_offset for name, base_offset in active.items())

@@ -11,15 +11,7 @@ from typing import TypeVar
 import pytest
 
 from tests.interop.brokers import BrokerProcess
-from tests.interop.crossing.brokers import (
-    CLEANS,
-    DOES_NOT_CLEAN,
-    CrossedKafka,
-    CrossedOttla,
-    checkpointed,
-    copy,
-    is_cleaned,
-)
+from tests.interop.crossing.brokers import CLEANS, DOES_NOT_CLEAN, CrossedKafka, CrossedOttla, copy, is_cleaned
 from tests.interop.crossing.seen import Seen, count_offsets, count_records, differences, look
 from tests.interop.crossing.work import (
     KEYS,
@@ -130,12 +122,6 @@ def test_kafka_goes_on_where_ottla_was_killed(tmp_path: Path, start: Start[Broke
     use(ottla)
     work_on(ottla, tmp_path)
     left = look_at(ottla)
-    # A trim is stored after its response.
-    wait_until(
-        lambda: checkpointed(tmp_path, "log-start-offset-checkpoint").get("several-0") == 12,
-        "the trim is stored",
-        seconds=30,
-    )
     ottla.kill()
     assert list(tmp_path.glob("*/ottla-journal"))
 

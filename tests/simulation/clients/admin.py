@@ -73,7 +73,11 @@ class Admin(Client):
     async def trim(self, partition, offset):
         partition.trimmed_to = max(partition.trimmed_to, offset)
         response = await self.call("DELETE_RECORDS", topics=topics_field(partition, offset=offset), timeout_ms=30_000)
-        check(response.topics[0].partitions[0].error_code)
+        (result,) = response.topics[0].partitions
+        check(result.error_code)
+        if not partition.topic.is_deleted:
+            partition.acknowledge_trim(min(offset, result.low_watermark))  # Jafka's format rounds down
+            self.world.durability.check_trim(partition)
 
     async def move(self, partition, path=None):
         path = path or self.random.choice(self.world.settings["log.dirs"].split(","))

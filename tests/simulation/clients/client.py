@@ -187,11 +187,13 @@ class Client:
 
     async def fetch(self, partition, offset, *, max_bytes=FETCH_BYTES, max_wait_ms=0):
         """Read committed records and check them. Returns the next offset to fetch, and the records."""
-        known_end_offset = partition.end_offset
+        known_end_offset, known_deleted_to = partition.end_offset, partition.deleted_to
         topics = topics_field(partition, fetch_offset=offset, partition_max_bytes=max_bytes)
         response = await self.call("FETCH", isolation_level=1, min_bytes=1, max_wait_ms=max_wait_ms, topics=topics)
         check_exists(partition)
         (result,) = response.responses[0].partitions
+        if not result.error_code:
+            partition.observe_start(result.log_start_offset, known_deleted_to)
         return await self.observe_fetch(partition, offset, result, known_end_offset)
 
     async def observe_fetch(self, partition, offset, result, known_end_offset):

@@ -59,7 +59,7 @@ class ShareGroup(Group):
         is_fair = all(assignments) and set().union(*assignments) == set(partitions)
         require(is_fair, "unfair assignment", self.name, assignments, "of", partitions)
         for partition in partitions:
-            start_offset = max(partition.start_offset, partition.trimmed_to)  # as in Kafka, a crash can undo a trim
+            start_offset = max(partition.start_offset, partition.trimmed_to)
             for offset, write in partition.by_offset.items():
                 if offset >= start_offset and (partition, offset) not in self.settled:
                     last = self.deliveries.get((partition, offset))

@@ -62,6 +62,7 @@ PLANTED = {
         "engines/local.py", "syncs_metadata=syncs_metadata", "syncs_metadata=False", 4
     ),
     "coordinator_does_not_await_its_log": Planted("broker/runtime/shards.py", "self._pending = ticket", "pass"),
+    "trim_is_not_awaited": Planted("storage/manager.py", "raise Pending(stored)", "pass"),
     # Retention and compaction
     "retention_deletes_early": Planted(
         "storage/cleanup/retention.py", "config.retention_ms, now_ms)", "config.retention_ms // 2, now_ms)", 4

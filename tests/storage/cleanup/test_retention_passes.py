@@ -7,7 +7,7 @@ import pytest
 from ottla.config.log_config import LogConfig
 from ottla.storage.cleanup.size_cap import SETTING
 from ottla.testing.clock import START_WALL_MS
-from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch
+from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch, trim
 
 PASS_SECONDS = 300
 HOUR_MS = 3_600_000
@@ -27,7 +27,7 @@ def logs(tmp_path):
             harness.manager.begin_append(TP, make_batch(timestamp_ms=timestamp_ms), leader_epoch=0)
             harness.offload.run_all()
         if trim_to is not None:
-            harness.manager.delete_records(TP, trim_to)
+            trim(harness.manager, trim_to)
         if restart:
             harness.stop()
             harness = LogHarness(tmp_path, config, **settings)

@@ -16,7 +16,7 @@ from ottla.storage.log import timestamp_search
 from ottla.storage.log.segment import Segment
 from ottla.storage.log.timestamp_search import SearchPaused, _offset_before, find_max_timestamp, find_timestamp
 from ottla.testing.clock import START_WALL_MS
-from tests.storage.harness import TOPIC_ID, TP, ManualOffload, make_batch, start_manager
+from tests.storage.harness import TOPIC_ID, TP, ManualOffload, make_batch, start_manager, trim
 from tests.support.batches import batch
 
 
@@ -89,7 +89,7 @@ def test_a_scan_behind_a_deleted_late_record_lets_other_requests_run(tmp_path, m
     for ahead_ms in [9, *[0] * 500, 5]:
         manager.begin_append(TP, make_batch(timestamp_ms=START_WALL_MS + ahead_ms), leader_epoch=0)
     offload.run_all()
-    manager.delete_records(TP, 1)
+    trim(manager, 1)
     for _ in range(5):
         with pytest.raises(Pending) as raised:
             manager.offset_for_timestamp(TP, timestamp_ms)
@@ -141,7 +141,7 @@ def test_indexes_behind_a_deleted_late_record_are_loaded_in_steps_too(tmp_path, 
         manager.log(TP).roll()
         records = batch(*[b"v"] * len(ahead_ms), timestamps=[START_WALL_MS + one for one in ahead_ms])
         manager.begin_append(TP, bytearray(records), leader_epoch=0)
-    manager.delete_records(TP, 1)
+    trim(manager, 1)
     manager.close()
     manager = start_manager(tmp_path, offload=ManualOffload())
     for _ in range(3):
@@ -163,9 +163,9 @@ def test_the_newest_record_is_that_of_a_scan_wherever_the_log_starts(tmp_path, s
         manager.begin_append(TP, bytearray(batch(b"a", b"b", b"c", timestamps=timestamps)), leader_epoch=0)
         stored += timestamps
     for start in range(len(stored)):
-        manager.delete_records(TP, start)
+        trim(manager, start)
         newest = max(stored[start:])
         assert manager.offset_for_timestamp(TP, MAX_TIMESTAMP)[:2] == (newest, stored.index(newest, start))
-    manager.delete_records(TP, len(stored))
+    trim(manager, len(stored))
     assert manager.offset_for_timestamp(TP, MAX_TIMESTAMP) is None
     manager.close()

@@ -25,7 +25,7 @@ from ottla.storage.partitions.future_log import FutureLog
 from ottla.storage.partitions.moves import RATE
 from ottla.storage.tools.repair import repair_partition
 from tests.storage.disks import FaultyDisk, SimulatedPartition
-from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch, start_manager, take_bytes
+from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch, start_manager, take_bytes, trim
 
 SEGMENT_BYTES = 1000
 DELAY_MS = 60_000
@@ -260,12 +260,12 @@ def test_retention_and_delete_records_apply_during_a_move(tmp_path: Path) -> Non
     both.move()
     both.run(0.3)
     assert both.futures()
-    start = both.manager.delete_records(TP, 103)
+    trim(both.manager, 103)
     both.advance(301)  # retention removes the segments before
     both.set_rate(10**9)
     both.run()
     assert both.names()[1] == ["t-0"]
-    assert both.manager.offsets(TP).log_start_offset == start == 103
+    assert both.manager.offsets(TP).log_start_offset == 103
     expected = both.read()
     files = [int(name[:-4]) for name in os.listdir(both.there / "t-0") if name.endswith(".log")]
     assert min(files) == both.manager.log(TP).segments[0].base_offset > 0
@@ -273,6 +273,28 @@ def test_retention_and_delete_records_apply_during_a_move(tmp_path: Path) -> Non
     both.manager = start_manager(tmp_path, properties={"log.dirs": f"{both.here},{both.there}"})
     assert both.manager.offsets(TP).log_start_offset == 103
     assert both.read() == expected
+
+
+@pytest.mark.parametrize("when", ["before", "during"])
+def test_a_move_waits_until_its_destination_has_stored_a_trim(tmp_path: Path, when: str) -> None:
+    disk = FaultyDisk()
+    both = TwoDirectories(tmp_path, filesystem=disk)
+    both.append(50)
+    disk.faults.fails = lambda _, path: path.startswith(f"{both.there}/log-start-offset-checkpoint")
+    if when == "before":
+        trim(both.manager, 3)
+        both.run()
+    both.move()
+    if when == "during":
+        trim(both.manager, 3)
+    both.run()
+    assert both.manager.directory_of(TP).path == str(both.here)
+
+    disk.faults.fails = None
+    both.advance(61)
+    both.run()
+    assert both.manager.directory_of(TP).path == str(both.there)
+    assert (both.there / "log-start-offset-checkpoint").read_text() == "0\n1\nt 0 3\n"
 
 
 def test_compaction_pauses_during_a_move(tmp_path: Path) -> None:

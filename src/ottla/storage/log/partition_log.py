@@ -181,11 +181,6 @@ class PartitionLog:
         return self.high_watermark
 
     @property
-    def is_start_within_segment(self) -> bool:
-        """True if the log start offset is inside a segment, so that only a checkpoint records it."""
-        return self.log_start_offset > self._segments.all[0].base_offset
-
-    @property
     def size_bytes(self) -> int:
         return self._segments.size_bytes
 

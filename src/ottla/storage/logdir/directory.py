@@ -98,6 +98,7 @@ class LocalLogDirectory:
         "partition_count",
         "path",
         "removals",
+        "stored_start_offsets",
         "was_clean",
         "was_used_since_boot",
     )
@@ -114,6 +115,8 @@ class LocalLogDirectory:
         """True if an earlier run may have left its writes in the page cache."""
         self.removals = 0
         """Counts removed partitions, so that offsets collected before a removal are not written after it."""
+        self.stored_start_offsets: Mapping[TopicPartition, int] = {}
+        """The log start offsets that this run has made durable. A thread replaces the mapping."""
         self._checkpointed: dict[str, Mapping[TopicPartition, int]] = {}
         """What each checkpoint file may contain."""
         self._checkpoint_lock = ThreadLock()
@@ -415,6 +418,8 @@ class LocalLogDirectory:
         self._checkpointed[name] = {**offsets, **old}  # a failure leaves either version
         write_offsets(self._filesystem, self._file(name), offsets)
         self._checkpointed[name] = offsets
+        if name == LOG_START_OFFSETS:
+            self.stored_start_offsets = offsets
 
     def has_stale_offsets(self, has_log: Callable[[TopicPartition], bool]) -> bool:
         """True if the recovery points on disk may still list a log that was removed."""

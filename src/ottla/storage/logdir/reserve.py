@@ -1,11 +1,12 @@
-"""Disk space that is set aside so that a broker can start on a full disk, and then free more through retention.
+"""Disk space that is set aside so that a broker can start on a full disk, and store the trims that free more.
 
 The file is empty, with preallocated blocks, so it costs neither writes nor space in a backup.
 """
 
 from __future__ import annotations
 
-from contextlib import closing, suppress
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
 from typing import Final
 
 from ottla.storage.fs.files import FileSystem
@@ -20,6 +21,19 @@ def release_reserve(filesystem: FileSystem, directory: str) -> None:
     """Free the reserve if the disk is nearly full. Raises `OSError`."""
     if 0 <= filesystem.volume_bytes(directory)[1] < RESERVE_BYTES:
         filesystem.remove(f"{directory}/{FILE_NAME}")
+
+
+@contextmanager
+def borrowed_reserve(filesystem: FileSystem, directory: str) -> Iterator[None]:
+    """Free the reserve during the block, if the directory has one. Raises `OSError`."""
+    if not filesystem.exists(f"{directory}/{FILE_NAME}"):
+        yield
+        return
+    release_reserve(filesystem, directory)
+    try:
+        yield
+    finally:
+        renew_reserve(filesystem, directory)
 
 
 def renew_reserve(filesystem: FileSystem, directory: str) -> None:

@@ -97,6 +97,7 @@ class PartitionLocation:
         self.acknowledged_offset = 0
         """See `LoadPoint.acknowledged_offset`."""
         self.log_start_offset = 0
+        """The highest trim. It stays when retention passes it, because a power cut can bring those segments back."""
 
     def check_usable(self, partition: TopicPartition) -> None:
         """Raise `KafkaStorageError` for a corrupt log, and for that of a deleted topic of the same name."""
@@ -140,7 +141,6 @@ def collect_checkpoints(
             log = logs.get(partition)
             if log is not None:
                 location.recovery_point = log.flushed_offset
-                location.log_start_offset = log.log_start_offset if log.is_start_within_segment else 0
             if location.log_start_offset:
                 log_start_offsets[partition] = location.log_start_offset
             if is_here:

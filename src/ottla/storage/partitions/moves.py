@@ -19,7 +19,7 @@ from typing import Final, Protocol
 
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
-from ottla.engine import FutureLogInfo
+from ottla.engine import FutureLogInfo, Ticket
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.health import Problem, ProblemKind
 from ottla.model import TopicId, TopicPartition
@@ -62,6 +62,8 @@ class MovedLogs(Protocol):
     def directory_of(self, partition: TopicPartition) -> LocalLogDirectory: ...
 
     def topic_id_of(self, partition: TopicPartition) -> TopicId: ...
+
+    def store_start(self, partition: TopicPartition) -> Ticket | None: ...
 
     def note_moved(self, partition: TopicPartition, directory: LocalLogDirectory) -> None:
         """Record a partition's new log directory."""
@@ -255,7 +257,7 @@ class LogMoves:
             elif log.first_journaled_offset is not None:  # the journal stays in the source directory
                 self._after(PAUSE_SECONDS, move, self._continue)
             elif not self._context.hold.defers(partial(self._after, 0, move, self._continue)):
-                self._switch(move)
+                self._switch_with_start(move)
 
     def _copy(self, move: Move, chunk: Chunk) -> None:
         try:
@@ -294,6 +296,26 @@ class LogMoves:
         self._timers.call_at(self._context.clock.monotonic() + seconds, run_step)
 
     # ---- completion
+
+    def _switch_with_start(self, move: Move) -> None:
+        """Switch once the destination has the log start offset. Otherwise a crash would undo earlier trims."""
+        try:
+            stored = self._logs.store_start(move.partition)
+        except KafkaStorageError as error:
+            self._abort(move, error)
+            return
+        if stored is None:
+            self._switch(move)
+        else:
+            stored.on_done(partial(self._on_start_stored, move, stored))
+
+    def _on_start_stored(self, move: Move, stored: Ticket) -> None:
+        if move.is_over or self._background.is_stopping:
+            return
+        if stored.error is None:
+            self._continue(move)
+        else:
+            self._abort(move, stored.error)
 
     def _switch(self, move: Move) -> None:
         """Switch the log to the future log's files."""

@@ -36,7 +36,8 @@ class HandlerHarness:
         self.controller = start(self.store, **settings)
         membership = LocalMembership(1)
         membership.advertise(LISTENER, "localhost", 9092)
-        logs = start_manager(directory, fsync=disk is not None, offload=disk)
+        self.storage = disk or ManualOffload()
+        logs = start_manager(directory, fsync=disk is not None, offload=self.storage)
         self.timers, self.clock = Timers(), ManualClock(START_WALL_MS)
         self.broker = Broker(
             log=logs,

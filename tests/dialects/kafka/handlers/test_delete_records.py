@@ -8,13 +8,15 @@ import pytest
 
 from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.broker.metadata.create_topics import TopicSpec
+from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.dialects.kafka.handlers import delete_records
 from ottla.protocol.messages.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
 from tests.dialects.kafka.handlers.harness import HandlerHarness
 from tests.storage.harness import make_batch
+from tests.support.turns import start
 
-NONE, OFFSET_OUT_OF_RANGE, UNKNOWN_TOPIC, INVALID_TOPIC, POLICY_VIOLATION = 0, 1, 3, 17, 44
+NONE, OFFSET_OUT_OF_RANGE, UNKNOWN_TOPIC, TIMED_OUT, INVALID_TOPIC, POLICY_VIOLATION = 0, 1, 3, 7, 17, 44
 Row = tuple[str, int, int, int]
 
 
@@ -28,13 +30,20 @@ def harness(tmp_path: Path) -> HandlerHarness:
     return harness
 
 
-def delete(harness: HandlerHarness, *requested: tuple[str, int, int], timeout_ms: int = 5000) -> list[Row]:
+def delete(
+    harness: HandlerHarness, *requested: tuple[str, int, int], timeout_ms: int = 5000, meanwhile=lambda: None
+) -> list[Row]:
     """Ask with a topic of its own for each partition; the rows as (topic, partition, low watermark, error)."""
     topics = [
         DeleteRecordsTopic(name=name, partitions=[DeleteRecordsPartition(partition_index=number, offset=offset)])
         for name, number, offset in requested
     ]
-    response = harness.request(delete_records, DeleteRecordsRequest(topics=topics, timeout_ms=timeout_ms), 2)
+    steps = delete_records.handle(DeleteRecordsRequest(topics=topics, timeout_ms=timeout_ms), harness.context(2))
+    responses = []
+    start(steps, responses.append)
+    meanwhile()
+    harness.storage.run_all()
+    (response,) = responses
     return [
         (topic.name, row.partition_index, row.low_watermark, row.error_code)
         for topic in response.topics
@@ -54,8 +63,30 @@ def test_a_topic_without_partitions_is_omitted_from_the_response(harness: Handle
     assert harness.request(delete_records, request, 2).topics == []
 
 
+def append(harness: HandlerHarness) -> None:
+    harness.broker.append(harness.broker.partition("plain", 0), memoryview(make_batch(3)))
+
+
+def test_a_trim_that_is_not_stored_in_time_is_not_acknowledged(harness: HandlerHarness) -> None:
+    assert delete(harness, ("plain", 0, 1), meanwhile=lambda: harness.advance(5)) == [("plain", 0, -1, TIMED_OUT)]
+
+
+def test_records_that_arrive_during_the_wait_survive(harness: HandlerHarness) -> None:
+    assert delete(harness, ("plain", 0, -1), meanwhile=lambda: append(harness)) == [("plain", 0, 3, NONE)]
+
+
+def test_a_topic_that_is_created_again_during_the_wait_keeps_its_records(harness: HandlerHarness) -> None:
+    def replace() -> None:
+        harness.controller.delete_topics([TopicReference("plain")])
+        harness.controller.create_topics([TopicSpec("plain", 1, 1)])
+        append(harness)
+
+    assert delete(harness, ("plain", 0, 2), meanwhile=replace) == [("plain", 0, -1, UNKNOWN_TOPIC)]
+    assert harness.broker.partition("plain", 0).offsets().log_start_offset == 0
+
+
 @pytest.mark.parametrize("timeout_ms", [0, -1])
-def test_the_timeout_does_not_matter(harness: HandlerHarness, timeout_ms: int) -> None:
+def test_a_request_without_a_timeout_waits_for_the_write(harness: HandlerHarness, timeout_ms: int) -> None:
     assert delete(harness, ("plain", 0, 1), timeout_ms=timeout_ms) == [("plain", 0, 1, NONE)]
 
 

@@ -2,6 +2,7 @@
 
 import random
 from collections import Counter
+from contextlib import suppress
 
 import pytest
 
@@ -12,7 +13,7 @@ from ottla.broker.partition import NO_OFFSETS, PartitionRead
 from ottla.dialects.kafka.handlers import fetch
 from ottla.dialects.kafka.handlers.fetch_encoding import TopicsEncoder, fetched_partitions
 from ottla.dialects.kafka.responses import DeferredResponse
-from ottla.engine import AbortedTransaction, EpochEndOffset, LogOffsets, ReadResult, Ticket
+from ottla.engine import AbortedTransaction, EpochEndOffset, LogOffsets, Pending, ReadResult, Ticket
 from ottla.errors import FencedLeaderEpoch, KafkaStorageError, TopicAuthorizationFailed, UnknownTopicOrPartition
 from ottla.protocol.codec import decode, encode
 from ottla.protocol.messages import fetch as messages
@@ -173,7 +174,8 @@ def test_a_session_stays_in_step_with_the_logs(tmp_path, seed):
             if draw.random() < 0.8:
                 consumer.append(number)
             else:
-                consumer.broker.delete_records("t", number, positions[number])
+                with suppress(Pending):
+                    consumer.broker.delete_records("t", number, positions[number])
 
     for _ in range(200):
         change()

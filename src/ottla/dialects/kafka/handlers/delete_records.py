@@ -1,7 +1,7 @@
 """DeleteRecords v0 to v2: delete the records below an offset.
 
-A partition that is listed twice gets one result, for its last offset. The timeout limits the wait for a cluster's
-commit.
+A partition that is listed twice gets one result, for its last offset. The response waits until the new offsets are
+durable, or for the timeout.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from ottla.dialects.kafka.audit import log_request
 from ottla.dialects.kafka.pending_rows import PendingRows
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
 from ottla.engine import Pending
-from ottla.errors import TopicAuthorizationFailed
-from ottla.model import NO_OFFSET
+from ottla.errors import TopicAuthorizationFailed, UnknownTopicOrPartition
+from ottla.model import NO_OFFSET, TopicId
 from ottla.protocol.messages.delete_records import (
     DeleteRecordsPartition,
     DeleteRecordsPartitionResult,
@@ -45,20 +45,49 @@ def handle(request: DeleteRecordsRequest, context: RequestContext) -> Steps[Dele
 def _row(
     context: RequestContext, pending: PendingRows, topic: str, requested: DeleteRecordsPartition
 ) -> DeleteRecordsPartitionResult:
-    row = DeleteRecordsPartitionResult(partition_index=requested.partition_index, low_watermark=NO_OFFSET)
-    broker, number, offset = context.broker, requested.partition_index, requested.offset
+    trim = _Trim(context, topic, requested)
+    pending.fill(trim.row, trim.attempt)
+    return trim.row
 
-    def attempt() -> None:
-        nonlocal offset
-        if not context.allows(Operation.DELETE, Resource.TOPIC, topic):
+
+class _Trim:
+    """One partition of a request. Records that arrive during its wait survive, as does a new topic of the same name."""
+
+    __slots__ = ("_context", "_number", "_offset", "_topic", "_topic_id", "row")
+
+    def __init__(self, context: RequestContext, topic: str, requested: DeleteRecordsPartition) -> None:
+        self._context = context
+        self._topic = topic
+        self._number = requested.partition_index
+        self._offset = requested.offset
+        self._topic_id: TopicId | None = None
+        """Set when the wait begins."""
+        self.row = DeleteRecordsPartitionResult(partition_index=self._number, low_watermark=NO_OFFSET)
+
+    def attempt(self) -> None:
+        if self._topic_id is None:
+            self._begin()
+        elif self._context.broker.partition(self._topic, self._number).topic_id == self._topic_id:
+            self._delete()
+        else:
+            raise UnknownTopicOrPartition(f"{self._topic} was deleted and created again")
+
+    def _begin(self) -> None:
+        if not self._context.allows(Operation.DELETE, Resource.TOPIC, self._topic):
             raise TopicAuthorizationFailed
         try:
-            row.low_watermark = broker.delete_records(topic, number, offset)
+            self._delete()
         except Pending:
-            if offset == HIGH_WATERMARK:  # records that arrive during the wait must survive
-                offset = broker.partition(topic, number).offsets().high_watermark
+            partition = self._context.broker.partition(self._topic, self._number)
+            self._topic_id = partition.topic_id
+            if self._offset == HIGH_WATERMARK:
+                self._offset = partition.offsets().high_watermark
+            self._log(self._offset)  # now, because the records can be gone although the wait fails
             raise
-        log_request(context, "records deleted", topic=topic, partition=number, before_offset=row.low_watermark)
+        self._log(self.row.low_watermark)
 
-    pending.fill(row, attempt)
-    return row
+    def _delete(self) -> None:
+        self.row.low_watermark = self._context.broker.delete_records(self._topic, self._number, self._offset)
+
+    def _log(self, offset: int) -> None:
+        log_request(self._context, "records deleted", topic=self._topic, partition=self._number, before_offset=offset)
