@@ -22,6 +22,7 @@ from ottla.broker.metadata.image import MetadataView, TopicImage
 from ottla.broker.metadata.topic_names import check_not_internal
 from ottla.broker.partition import Partition
 from ottla.broker.read_only import refuse_change
+from ottla.broker.refused_times import RefusedTimes
 from ottla.broker.runtime.heap import PEAK_BYTES, HeapTrimmer
 from ottla.broker.runtime.peers import Peers
 from ottla.broker.runtime.purgatory import Purgatory
@@ -44,6 +45,7 @@ from ottla.errors import (
     KafkaError,
     KafkaStorageError,
     NotLeaderOrFollower,
+    RecordValidationFailed,
     UnknownTopicOrPartition,
 )
 from ottla.health import Health, ProblemKind
@@ -117,6 +119,7 @@ class Broker:
         self._log = log
         self._directories = directories
         self._expected_retries = ExpectedRetries()
+        self._refused_times = RefusedTimes(clock)
         self._administration: Administration | None = None
         self._telemetry: Telemetry | None = None
         self._participant: Participant | None = None
@@ -329,6 +332,9 @@ class Broker:
             )
         except KafkaStorageError:
             self._expected_retries.expect_batch(partition, records)
+            raise
+        except RecordValidationFailed as error:
+            self._refused_times.note(partition.topic_partition, error)
             raise
         if owes_retry:
             self._expected_retries.resolve(partition, records)

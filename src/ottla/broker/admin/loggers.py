@@ -32,6 +32,7 @@ MODULES: Final = (
     "ottla.broker.local_peers",
     "ottla.broker.metadata.declared_topics",
     "ottla.broker.metadata.local_controller",
+    "ottla.broker.refused_times",
     "ottla.broker.runtime.background",
     "ottla.broker.runtime.shards",
     "ottla.broker.runtime.stalls",
