@@ -23,7 +23,9 @@ from ottla.cli.common.output import (
 from ottla.cli.common.safety import force_option, unless_forced
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
+from ottla.client.admin.retention import DELETION_WARNING, topics_losing_records
 from ottla.client.admin.rules import check_retention, check_topic_settings
+from ottla.clock import SystemClock
 from ottla.config.effects import is_known_setting, similar_setting
 from ottla.doubts import doubt
 from ottla.errors import KafkaError
@@ -43,6 +45,7 @@ _DYNAMIC_SOURCES: Final = (
 _SINGLE_CAP: Final = "ottla.log.max.total.bytes"
 _CLUSTER_CAP: Final = "ottla.cluster.max.total.bytes"
 _STORE: Final = "ottla.cluster.store"
+_MAX_NAMED: Final = 5
 _KIND: Final = click.Choice(["topic", "broker", "group", "logger"])
 
 
@@ -188,8 +191,7 @@ def _alter(
     if resource.type is ResourceType.TOPIC:
         with unless_forced(force):
             check_topic_settings(resource.name, changes)
-    if not force:
-        check_retention(changes)
+    knows_of_deletion = force or check_retention(changes)
     for name, value in changes.items() if resource.type is ResourceType.BROKER else ():
         if value is not None and not is_known_setting(name) and (meant := similar_setting(name)):
             doubt(f"{name} is no broker setting, so it would have no effect; did you mean {meant}?")
@@ -197,12 +199,25 @@ def _alter(
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             await check_are_set(admin, resource, [key for key, value in changes.items() if value is None])
+            if not knows_of_deletion:
+                await warn_of_deletion(admin, resource, changes)
             results = await admin.alter_configs({resource: changes})
             if resource.type is ResourceType.BROKER and not any(results.values()):
                 await _warn_of_ignored_cap(admin, changes)
         return report_changes({_label(row): result for row, result in results.items()}, "altered", as_json=as_json)
 
     run(work())
+
+
+async def warn_of_deletion(admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None]) -> None:
+    """This is no doubt, which would stop strict scripts that lower a limit in order to delete records."""
+    topics = await topics_losing_records(admin, resource, changes, SystemClock().wall_ms())
+    if topics is None:
+        warn(f"{DELETION_WARNING} Whether there are any could not be checked (if that is meant, add --force)")
+    elif topics:
+        others = len(topics) - _MAX_NAMED
+        names = ", ".join(topics[:_MAX_NAMED]) + (f" and {others:,} more" if others > 0 else "")
+        warn(f"{DELETION_WARNING} There are such records in {names} (if that is meant, add --force)")
 
 
 async def _warn_of_ignored_cap(admin: Admin, changes: Mapping[str, str | None]) -> None:

@@ -9,7 +9,6 @@ import click
 from ottla.cli.commands.group_offsets import forget, reset
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option
 from ottla.cli.common.output import (
-    DONE,
     UNKNOWN,
     Refused,
     count_text,
@@ -24,7 +23,7 @@ from ottla.cli.common.output import (
 )
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, STATES, STREAMS, TYPES, GroupDescription, MemberDescription, PartitionLag
-from ottla.client.admin.lag import total_lag
+from ottla.client.admin.lag import count_uncommitted, total_lag
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.model import TopicPartition
 
@@ -45,7 +44,7 @@ groups.add_command(forget)
 # ---- list
 
 
-@groups.command("list", epilog=examples("ottla groups list", "ottla groups list --state empty --json"))
+@groups.command("list", epilog=examples("ottla groups list --lag", "ottla groups list --state empty --json"))
 @click.option(
     "--state",
     "states",
@@ -56,37 +55,61 @@ groups.add_command(forget)
 @click.option(
     "--type", "types", type=click.Choice(TYPES, case_sensitive=False), multiple=True, help="Only groups of this type."
 )
+@click.option(
+    "--lag",
+    "with_lag",
+    is_flag=True,
+    help="Show each group's lag, and how many partitions it omits for lack of a commit.",
+)
 @json_option
 @bootstrap_option
-def list_groups(states: tuple[str, ...], types: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
+def list_groups(states: tuple[str, ...], types: tuple[str, ...], with_lag: bool, as_json: bool, bootstrap: str) -> None:
     """List groups."""
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
             found = await admin.groups.list_groups(states=states, types=types)
+            rows: dict[str, dict[str, object]] = {
+                one.group_id: {
+                    "group": one.group_id,
+                    "type": one.group_type.lower() or None,
+                    "protocol_type": one.protocol_type,
+                    "state": one.state or None,
+                }
+                for one in found
+            }
+            columns = {"group": "group", "type": "type", "protocol": "protocol_type", "state": "state"}
+            errors: dict[str, KafkaError] = {}
+            if with_lag:
+                columns |= {"lag": "lag", "without commit": "partitions_without_commit"}
+                errors = await _add_lags(admin, rows)
         if as_json:
-            print_json(
-                [
-                    {
-                        "group": one.group_id,
-                        "type": one.group_type.lower() or None,
-                        "protocol_type": one.protocol_type,
-                        "state": one.state or None,
-                    }
-                    for one in found
-                ]
-            )
+            print_json(list(rows.values()))
         else:
-            print_table(
-                ["group", "type", "protocol", "state"],
-                [
-                    (one.group_id, one.group_type.lower() or None, one.protocol_type or None, one.state or None)
-                    for one in found
-                ],
-            )
-        return DONE
+            shown = [row | {"protocol_type": row["protocol_type"] or None} for row in rows.values()]
+            print_table(list(columns), [[row[field] for field in columns.values()] for row in shown])
+        return failed_rows(errors.items())
 
     run(work())
+
+
+async def _add_lags(admin: Admin, rows: Mapping[str, dict[str, object]]) -> dict[str, KafkaError]:
+    """Add the lag to the row of each group, and return the errors."""
+    for row in rows.values():
+        row.update(lag=None, partitions_without_commit=None)
+    measured = [group for group in await admin.groups.list_lags() if group.group_id in rows]
+    for group in measured:
+        if group.partitions:
+            uncommitted = count_uncommitted(admin.cluster, group.partitions)
+            rows[group.group_id].update(lag=group.lag, partitions_without_commit=uncommitted)
+            _warn_of_unavailable(group.group_id, group.partitions)
+    return {group.group_id: group.error for group in measured if group.error is not None}
+
+
+def _warn_of_unavailable(name: str, partitions: Sequence[PartitionLag]) -> None:
+    if unavailable := [str(row.partition) for row in partitions if not row.is_available]:
+        problem = f"the lag of group {name!r} is unknown in unavailable partitions: {', '.join(unavailable)}"
+        warn(f"{problem}; see `ottla cluster`")
 
 
 # ---- describe
@@ -110,9 +133,7 @@ def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
             for group in known:
                 _print_described(group, rows[group.group_id])
         for name, partitions in rows.items():
-            if unavailable := [str(row.partition) for row in partitions if not row.is_available]:
-                problem = f"the lag of group {name!r} is unknown in unavailable partitions: {', '.join(unavailable)}"
-                warn(f"{problem}; see `ottla cluster`")
+            _warn_of_unavailable(name, partitions)
         return failed_rows(found.items())
 
     run(work())

@@ -18,11 +18,10 @@ from ottla.cli.common.options import (
 )
 from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, run, say
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.topic_settings import source_in, topic_settings
+from ottla.client.admin.rules import trim_refusal
 from ottla.client.metadata import TopicInfo
 from ottla.client.positions import TRIM, Anchor, check_one_offset, resolve
-from ottla.config.topic_settings import MIRROR
-from ottla.errors import InvalidTopicException, KafkaError, PolicyViolation
+from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.protocol.apis import ApiKey
 
@@ -107,15 +106,6 @@ async def _trim(
 
 async def _refusal(admin: Admin, topic: TopicInfo) -> KafkaError | None:
     """Return the error with which the broker is known to refuse deleting records of this topic."""
-    name = topic.name
-    if denial := (await topic_denials(admin, [name], Operation.DELETE)).get(name):
+    if denial := (await topic_denials(admin, [topic.name], Operation.DELETE)).get(topic.name):
         return denial
-    if topic.is_internal:
-        return InvalidTopicException(f"{name} is an internal topic, whose records only the broker may delete")
-    settings = (await topic_settings(admin, [name], ["cleanup.policy", MIRROR])).get(name, {})
-    if source := source_in(settings):
-        return PolicyViolation(f"{name} is a read-only mirror of {source}; see `ottla mirror promote`")
-    policy = settings["cleanup.policy"].value if "cleanup.policy" in settings else None
-    if policy and "delete" not in policy:
-        return PolicyViolation(f"{name} has cleanup.policy={policy}; records can be deleted only if it includes delete")
-    return None
+    return await trim_refusal(admin, topic)

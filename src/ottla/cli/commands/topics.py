@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import click
 
-from ottla.cli.commands.configs import check_are_set
+from ottla.cli.commands.configs import check_are_set, warn_of_deletion
 from ottla.cli.commands.topic_trim import trim
 from ottla.cli.common.options import (
     MAX_PARTITIONS,
@@ -36,6 +36,7 @@ from ottla.cli.common.safety import check_names, force_option, unless_forced
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin, CreatedTopic, NewTopic
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.rules import check_new_topic, check_not_internal, check_retention, check_topic_settings
+from ottla.client.admin.sizes import topic_sizes
 from ottla.client.list_offsets import available_offsets
 from ottla.client.metadata import TopicInfo
 from ottla.client.positions import Anchor, Use
@@ -145,23 +146,32 @@ def _created_line(topic: CreatedTopic, *, validate_only: bool) -> str:
 # ---- list and describe
 
 
-@topics.command("list", epilog=examples("ottla topics list", "ottla topics list --internal --json"))
+@topics.command("list", epilog=examples("ottla topics list", "ottla topics list --sizes --internal --json"))
 @click.option("--internal", is_flag=True, help="Include internal topics.")
+@click.option(
+    "--sizes", "--size", "with_sizes", is_flag=True, help="Show the bytes that one replica of each topic takes."
+)
 @json_option
 @bootstrap_option
-def list_topics(internal: bool, as_json: bool, bootstrap: str) -> None:
+def list_topics(internal: bool, with_sizes: bool, as_json: bool, bootstrap: str) -> None:
     """List topics."""
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
             found = await admin.list_topics(include_internal=internal)
+            sizes = await topic_sizes(admin, found) if with_sizes else {}
+        rows = [_topic_json(topic) for topic in found]
+        columns = {"topic": "topic", "partitions": "partitions", "replication": "replication_factor"}
+        if with_sizes:
+            rows = [row | {"size_bytes": sizes[topic.name]} for row, topic in zip(rows, found, strict=True)]
+            columns["bytes"] = "size_bytes"
         if as_json:
-            print_json([_topic_json(topic) for topic in found])
+            print_json(rows)
         else:
-            print_table(
-                ["topic", "partitions", "replication"],
-                [(topic.name, len(topic.partitions), _replication(topic)) for topic in found],
-            )
+            print_table(list(columns), [[row[field] for field in columns.values()] for row in rows])
+        if unknown_count := sum(size is None for size in sizes.values()):
+            reason = "it needs Describe on the cluster, and a leader for each partition"
+            warn(f"the size of {count_text(unknown_count, 'topic')} is unknown; {reason}")
         return DONE
 
     run(work())
@@ -295,13 +305,14 @@ def alter(
         raise click.UsageError("nothing to change; give -c KEY=VALUE or -u KEY")
     with unless_forced(force):
         check_topic_settings(name, changes)
-    if not force:
-        check_retention(changes)
+    knows_of_deletion = force or check_retention(changes)
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
             resource = ConfigResource.topic(name)
             await check_are_set(admin, resource, unset)
+            if not knows_of_deletion:
+                await warn_of_deletion(admin, resource, changes)
             results = await admin.alter_configs({resource: changes})
         return report_changes({row.name: result for row, result in results.items()}, "altered", as_json=as_json)
 

@@ -76,6 +76,14 @@ def total_lag(partitions: Iterable[PartitionLag]) -> int | None:
     return sum_lags(row.lag for row in partitions if row.committed is not None)
 
 
+def count_uncommitted(cluster: Cluster, partitions: Sequence[PartitionLag]) -> int:
+    """Count the partitions of a group's topics that `total_lag` leaves out, including those that nobody is assigned."""
+    expected = {row.partition for row in partitions}
+    for name in {partition.topic for partition in expected} & cluster.topics.keys():
+        expected.update(TopicPartition(name, row.partition) for row in cluster.topics[name].partitions)
+    return len(expected) - sum(row.committed is not None for row in partitions)
+
+
 class _Position(NamedTuple):
     offset: int | None = None
     metadata: str = ""

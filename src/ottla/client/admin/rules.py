@@ -14,8 +14,11 @@ from ottla.acls import Acl, Permission
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.controller import only
+from ottla.client.admin.topic_settings import source_in, topic_settings
+from ottla.client.metadata import TopicInfo
+from ottla.config.topic_settings import MIRROR
 from ottla.doubts import doubt
-from ottla.errors import InvalidTxnState, KafkaError
+from ottla.errors import InvalidTopicException, InvalidTxnState, KafkaError, PolicyViolation
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
 from ottla.security.acl_checks import (
     host_problem,
@@ -126,18 +129,38 @@ def check_topic_settings(topic: str, changes: Mapping[str, str | None]) -> None:
             check_not_internal(topic, f"without {name}={value},")
 
 
-def check_retention(settings: Mapping[str, str | None]) -> None:
-    """Doubt a limit that was probably meant in a larger unit, since the broker soon deletes what exceeds it."""
-    option = "if that is meant, add --force"
+def check_retention(settings: Mapping[str, str | None]) -> bool:
+    """Doubt a limit that was probably meant in a larger unit, since the broker soon deletes what exceeds it.
+
+    Returns whether there was one.
+    """
+    problems = []
     for name, text in settings.items():
         if not (text := (text or "").strip()).isdecimal() or len(text) > 7:
             continue
         number, what = int(text), name.removeprefix("log.")
         is_round = number and number % (1000 if number < 60_000 else 60_000) == 0  # whole seconds or minutes
         if what == "retention.ms" and number < 3_600_000 and not is_round:
-            doubt(f"{name}={text} deletes records after {number / 1000:g} seconds", option=option)
+            problems.append(f"{name}={text} deletes records after {number / 1000:g} seconds")
         if what in ("retention.bytes", "ottla.log.max.total.bytes", "ottla.cluster.max.total.bytes") and number < 2**20:
-            doubt(f"{name}={text} keeps less than 1 MiB", option=option)
+            problems.append(f"{name}={text} keeps less than 1 MiB")
+    for problem in problems:
+        doubt(problem, option="if that is meant, add --force")
+    return bool(problems)
+
+
+async def trim_refusal(admin: Admin, topic: TopicInfo) -> KafkaError | None:
+    """Return the error with which the broker refuses to delete records of this kind of topic, whoever asks."""
+    name = topic.name
+    if topic.is_internal:
+        return InvalidTopicException(f"{name} is an internal topic, whose records only the broker may delete")
+    settings = (await topic_settings(admin, [name], ["cleanup.policy", MIRROR])).get(name, {})
+    if source := source_in(settings):
+        return PolicyViolation(f"{name} is a read-only mirror of {source}; see `ottla mirror promote`")
+    policy = settings["cleanup.policy"].value if "cleanup.policy" in settings else None
+    if policy and "delete" not in policy:
+        return PolicyViolation(f"{name} has cleanup.policy={policy}; records can be deleted only if it includes delete")
+    return None
 
 
 async def abort_transaction(admin: Admin, name: str, started_ms: int | None = None, *, force: bool = False) -> None:

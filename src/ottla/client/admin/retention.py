@@ -1,0 +1,139 @@
+"""Which changes of settings delete records, shared by the command line and the console.
+
+The console warns before the new value is typed, so it knows only the setting's name. A command also has the value, and
+warns only for the topics that have records which the old settings kept and the new ones do not.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from ottla.client.admin.admin import Admin
+from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
+from ottla.client.admin.sizes import leader_sizes, partitions_of
+from ottla.client.admin.topic_settings import source_in, topic_settings
+from ottla.client.list_offsets import available_offsets
+from ottla.client.metadata import TopicInfo
+from ottla.config.topic_settings import MIRROR
+from ottla.errors import KafkaError
+from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
+
+DELETION_WARNING: Final = "Records that the new value no longer retains are deleted permanently."
+
+_POLICY: Final = "cleanup.policy"
+_MS: Final = "retention.ms"
+_BYTES: Final = "retention.bytes"
+_DEFAULTS: Final = {_POLICY: "delete", _MS: "604800000", _BYTES: "-1"}
+"""Kafka's, for a broker that does not list what a setting falls back to."""
+_UNITS_MS: Final = {"log.retention.minutes": 60_000, "log.retention.hours": 3_600_000}
+_PRECEDENCE: Final = (ConfigSource.TOPIC, ConfigSource.BROKER, ConfigSource.CLUSTER)
+_UNLIMITED: Final = 2**63
+
+
+def can_delete_records(setting: str) -> bool:
+    """Whether some value of this topic or broker setting makes the broker delete records that it now keeps."""
+    return "retention" in setting or setting.removeprefix("log.") == _POLICY
+
+
+class Retention(NamedTuple):
+    """What a topic's settings keep of each partition."""
+
+    age_ms: int
+    size_bytes: int
+    is_compacted: bool
+
+    @classmethod
+    def of(cls, settings: Mapping[str, str]) -> Retention:
+        """Raises `ValueError` for a limit that is no number."""
+        policy = settings[_POLICY]
+        limits = [int(settings[name]) if "delete" in policy else -1 for name in (_MS, _BYTES)]
+        age_ms, size_bytes = (_UNLIMITED if limit < 0 else limit for limit in limits)
+        return cls(age_ms, size_bytes, "compact" in policy)
+
+
+async def topics_losing_records(
+    admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None], now_ms: int
+) -> list[str] | None:
+    """Return the topics in which a change would delete records, or None if that cannot be found out.
+
+    None in `changes` stands for the default.
+    """
+    if resource.type not in (ResourceType.TOPIC, ResourceType.BROKER) or not any(map(can_delete_records, changes)):
+        return []
+    try:
+        topics = await _topics_of(admin, resource)
+        settings = await topic_settings(admin, [topic.name for topic in topics], [*_DEFAULTS, MIRROR])
+        if len(settings) < len(topics):
+            return None
+        alike: defaultdict[tuple[Retention, Retention], list[TopicInfo]] = defaultdict(list)
+        for topic in topics:
+            entries = settings[topic.name]
+            if source_in(entries) is None:  # a mirror follows its source
+                alike[_retention(entries, resource, {}), _retention(entries, resource, changes)].append(topic)
+        losing: list[TopicPartition] = []
+        for (old, new), group in alike.items():
+            losing += await _partitions_losing_records(admin, group, old, new, now_ms)
+    except ValueError:  # the broker refuses the change
+        return []
+    except KafkaError:
+        return None
+    return sorted({partition.topic for partition in losing})
+
+
+async def _topics_of(admin: Admin, resource: ConfigResource) -> Sequence[TopicInfo]:
+    if resource.type is ResourceType.BROKER:
+        return await admin.list_topics()
+    found = (await admin.describe_topics([resource.name])).values()
+    return [topic for topic in found if isinstance(topic, TopicInfo)]
+
+
+def _retention(
+    entries: Mapping[str, ConfigEntry], resource: ConfigResource, changes: Mapping[str, str | None]
+) -> Retention:
+    values = {name: _value_after(entries[name], resource, changes) for name in _DEFAULTS if name in entries}
+    return Retention.of(_DEFAULTS | {name: value for name, value in values.items() if value is not None})
+
+
+def _value_after(entry: ConfigEntry, resource: ConfigResource, changes: Mapping[str, str | None]) -> str | None:
+    """Return a topic's value once the change has replaced one of the sources that it falls back to."""
+    if resource.type is ResourceType.TOPIC:
+        changed_name, changed_source = entry.name, ConfigSource.TOPIC
+    else:
+        changed_name = f"log.{entry.name}"
+        changed_source = ConfigSource.BROKER if resource.name else ConfigSource.CLUSTER
+    if changed_name not in changes:
+        return entry.value
+    sources = [one for one in entry.synonyms or [(entry.name, entry.value, entry.source)] if one[2] != changed_source]
+    sources.append((changed_name, changes[changed_name], changed_source))
+    sources.sort(key=lambda one: _PRECEDENCE.index(one[2]) if one[2] in _PRECEDENCE else len(_PRECEDENCE))
+    for name, value, _ in sources:
+        if value is not None:
+            return str(int(value) * _UNITS_MS[name]) if name in _UNITS_MS else value
+    return None
+
+
+async def _partitions_losing_records(
+    admin: Admin, topics: Sequence[TopicInfo], old: Retention, new: Retention, now_ms: int
+) -> list[TopicPartition]:
+    """A partition whose offsets or size are unknown counts as losing some."""
+    starts_compaction = new.is_compacted and not old.is_compacted
+    if not (starts_compaction or new.age_ms < old.age_ms or new.size_bytes < old.size_bytes):
+        return []
+    partitions = partitions_of(topics)
+    await admin.cluster.load_topics(topic.name for topic in topics)
+    starts = await available_offsets(admin.cluster, partitions, EARLIEST_TIMESTAMP)
+    ends = await available_offsets(admin.cluster, partitions, LATEST_TIMESTAMP)
+    filled = [one for one in partitions if one not in starts or starts[one] != ends.get(one)]
+    if starts_compaction:
+        return filled
+    losing = []
+    if new.age_ms < min(old.age_ms, now_ms):
+        first = await available_offsets(admin.cluster, filled, 0)  # compaction may have removed the start offset
+        kept = await available_offsets(admin.cluster, filled, now_ms - new.age_ms)
+        losing += [one for one in filled if kept.get(one, -1) < 0 or kept[one] != first.get(one)]
+    if new.size_bytes < old.size_bytes:
+        sizes = await leader_sizes(admin, filled)
+        losing += [one for one in filled if sizes.get(one, _UNLIMITED) > new.size_bytes]
+    return losing
