@@ -76,6 +76,7 @@ ACTIONS: Final[Mapping[str, Page]] = {
     "/resends": resend.progress,
     "/topics/{topic}/settings/{name}": topics.edit_setting,
     "/topics/{topic}/grow": topics.grow,
+    "/topics/{topic}/empty": topics.empty,
     "/topics/{topic}/delete": topics.delete,
     "/groups/reset": groups.reset,
     "/groups/forget": groups.forget,

@@ -3,6 +3,7 @@
 import json
 import sys
 
+import pytest
 from playwright.sync_api import expect
 
 from ottla.client import ProducerSettings
@@ -88,3 +89,22 @@ def test_the_live_tail_follows_open_transactions(page, console, producer, topic)
         expect(marks).to_have_text(["open", "aborted"])
         transactional.commit_transaction()
         expect(marks).to_have_text(["", "aborted"])
+
+
+@pytest.mark.parametrize("has_clipboard_api", [True, False])
+def test_a_value_and_a_whole_record_are_copied(page, console, producer, topic, has_clipboard_api):
+    producer.send(topic, HTML.encode(), key=b"order-1")
+    page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    page.add_init_script("window.clipboard = navigator.clipboard")
+    if not has_clipboard_api:  # as over plain HTTP
+        page.add_init_script("delete Navigator.prototype.clipboard")
+    page.goto(f"{console.url}/topics/{topic}")
+    column(page, 5).click()
+
+    def copied(label):
+        page.get_by_role("button", name=label).click()
+        expect(page.locator(f"[data-label='{label}']")).to_have_text("Copied")
+        return page.evaluate("clipboard.readText()")
+
+    assert copied("Copy value") == HTML
+    assert json.loads(copied("Copy record as JSON"))["key"] == "order-1"

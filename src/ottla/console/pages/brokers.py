@@ -51,4 +51,5 @@ async def clients(visit: Visit) -> Response:
     if not visit.text("own"):
         rows = [row for row in rows if row["client_id"] != visit.settings.cluster.connection.client_id]
     rows.sort(key=lambda row: (-max((one["timestamp_ms"] for one in row["failures"]), default=0), row["client_id"]))
+    rows.sort(key=lambda row: row["disconnected_ms"] is not None)
     return visit.render("clients.html", table=paginate(visit, rows))

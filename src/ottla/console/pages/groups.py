@@ -8,7 +8,7 @@ from starlette.responses import Response
 
 from ottla.client.admin.controller import only
 from ottla.client.admin.groups import SHARE, GroupDescription
-from ottla.client.admin.lag import total_lag
+from ottla.client.admin.lag import count_uncommitted, total_lag
 from ottla.client.admin.offset_reset import PlannedOffset, ResetRefused, apply_reset, plan_reset
 from ottla.client.positions import RESET, parse_position
 from ottla.client.results import all_or_raise
@@ -52,6 +52,7 @@ async def offsets(visit: Visit) -> Response:
         table=table,
         owners=owners,
         lag=total_lag(rows),
+        uncommitted=count_uncommitted(visit.admin.cluster, rows),
         unavailable=sum(not row.is_available for row in rows),
         ages=await time_lags(visit.admin, table.rows, visit.now_ms),
     )

@@ -25,6 +25,7 @@ async def show(visit: Visit) -> Response:
         offline=sum(partition.leader < 0 for partition in partitions),
         under_replicated=sum(len(partition.isr) < len(partition.replicas) for partition in partitions),
         unknown_lag=sum(group.lag is None and bool(group.topics or group.error) for group in activity.groups),
+        uncommitted=sum(group.uncommitted > 0 or not (group.topics or group.error) for group in activity.groups),
         throughput=line_chart(activity.throughput),
         lag=line_chart(activity.lag),
         rates=rates,

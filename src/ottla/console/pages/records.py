@@ -11,6 +11,7 @@ from typing import Final
 
 from starlette.responses import Response
 
+from ottla.client.json_lines import json_line
 from ottla.client.metadata import TopicInfo
 from ottla.console.cursors import CursorExpired
 from ottla.console.formats import TEXT_BYTES, VIEWS, content
@@ -24,7 +25,7 @@ from ottla.console.tables import PAGE_ROWS
 from ottla.console.visit import Visit, url
 from ottla.errors import CorruptMessage, InvalidRecord, TopicAuthorizationFailed
 from ottla.model import IsolationLevel, TopicPartition
-from ottla.records.record import Headers
+from ottla.records.record import Headers, Record
 from ottla.schemas.model import SchemaType
 from ottla.search.decoding import Decoder, may_name_schema
 from ottla.search.errors import SearchError
@@ -34,6 +35,7 @@ from ottla.search.parts import Part, as_integer, schema_format
 from ottla.search.unexamined import Unexamined
 from ottla.times import InvalidTime
 
+MAX_COPIED_BYTES: Final = 64 * 1024
 MAX_HEADERS: Final = 200
 TAIL_ROWS: Final = 200
 MAX_UNDECIDED: Final = 500
@@ -172,6 +174,7 @@ async def show(visit: Visit) -> Response:
         partition=partition.partition,
         record=record,
         outcome=next(iter(outcomes.values()), None),
+        line=_line_to_copy(partition, record),
         view=view,
         views=VIEWS,
         parts=parts,
@@ -180,6 +183,13 @@ async def show(visit: Visit) -> Response:
         contents={name: content(part.stored if view in RAW_VIEWS else part.data, view) for name, part in parts.items()},
         headers=[(name, content(value, view), as_integer(value)) for name, value in record.headers[:MAX_HEADERS]],
     )
+
+
+def _line_to_copy(partition: TopicPartition, record: Record) -> str | None:
+    """Return the record as `ottla consume --json` prints it, unless that would make the page large."""
+    parts = [record.key, record.value, *(value for _, value in record.headers)]
+    size_bytes = sum(len(part or b"") for part in parts) + sum(len(name) + 1 for name, _ in record.headers)
+    return json_line(partition, record) if size_bytes <= MAX_COPIED_BYTES else None
 
 
 async def _message_of(visit: Visit, name: str, part: Part, headers: Headers) -> str | None:

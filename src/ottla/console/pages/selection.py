@@ -7,12 +7,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from ottla.client.admin.sizes import partitions_of
 from ottla.client.metadata import TopicInfo
 from ottla.client.positions import READ_FROM, START, Anchor, Position, missed_starts, parse_position, resolve
 from ottla.client.registry.client import RegistryClient
 from ottla.console.problems import Rejected
 from ottla.console.queries.browsing import Search
-from ottla.console.queries.partitions import Offsets, partitions_of
+from ottla.console.queries.partitions import Offsets
 from ottla.console.tables import PAGE_ROWS
 from ottla.console.visit import INT64_MAX, Visit, parse_integer
 from ottla.doubts import doubt, only_warning

@@ -15,7 +15,15 @@ from starlette.responses import Response
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
 from ottla.client.admin.controller import only
-from ottla.client.admin.rules import check_new_topic, check_not_internal, check_retention, check_topic_settings
+from ottla.client.admin.retention import DELETION_WARNING, can_delete_records
+from ottla.client.admin.rules import (
+    check_new_topic,
+    check_not_internal,
+    check_retention,
+    check_topic_settings,
+    trim_refusal,
+)
+from ottla.client.admin.sizes import partitions_of, total
 from ottla.client.admin.topic_settings import mirror_source, source_in, topic_settings
 from ottla.client.metadata import TopicInfo
 from ottla.config.documentation import has_effect, sentence
@@ -25,7 +33,7 @@ from ottla.console.formats import UNKNOWN, duration
 from ottla.console.forms import Form, FormField, parse_pairs, run_form
 from ottla.console.problems import Rejected
 from ottla.console.queries.lag import list_groups
-from ottla.console.queries.partitions import all_topics, describe_partitions, total
+from ottla.console.queries.partitions import all_topics, describe_partitions
 from ottla.console.tables import paginate, search
 from ottla.console.visit import Visit, parse_integer, url
 from ottla.errors import KafkaError, UnsupportedVersion
@@ -33,6 +41,8 @@ from ottla.errors import KafkaError, UnsupportedVersion
 MAX_REPLICAS: Final = 2**15 - 1
 PROPAGATION_SECONDS: Final = 0.15
 """Kafka's brokers learn of a change shortly after the controller confirms it; the next page should show it."""
+HIGH_WATERMARK: Final = -1
+_CONFIRM: Final = FormField("confirm", "Type the topic's name to confirm", is_required=True)
 
 
 @dataclass(slots=True)
@@ -143,8 +153,7 @@ async def edit_setting(visit: Visit) -> Response:
         FormField("value", name, value=entry.value or "", hint=hint),
         FormField("reset", "Use the default", "checkbox"),
     ]
-    can_delete = "retention" in name or name == "cleanup.policy"
-    warning = "Records that the new value no longer retains are deleted permanently." if can_delete else ""
+    warning = DELETION_WARNING if can_delete_records(name) else ""
     return await run_form(visit, Form("Change setting", back, fields, topic, warning), submit)
 
 
@@ -188,19 +197,46 @@ async def grow(visit: Visit) -> Response:
     return await run_form(visit, Form("Add partitions", back, fields, topic.name, warning), submit)
 
 
+async def empty(visit: Visit) -> Response:
+    check_not_internal(visit.text("topic"), "emptying")
+    topic = await visit.admin.describe_topic(visit.text("topic"))
+    await check_not_mirror(visit, topic)
+    if refusal := await trim_refusal(visit.admin, topic):
+        raise Rejected(f"{refusal.message}.")
+    back = url(f"/topics/{topic.name}")
+
+    async def submit() -> Response:
+        _check_confirmed(visit, topic.name)
+        results = await visit.admin.delete_records(dict.fromkeys(partitions_of([topic]), HIGH_WATERMARK))
+        failed = {partition: result for partition, result in results.items() if isinstance(result, KafkaError)}
+        if len(failed) == len(results):
+            raise next(iter(failed.values()))
+        if failed:
+            raise Rejected(
+                f"{len(failed)} of {len(results)} partitions were not emptied: {next(iter(failed.values()))}"
+            )
+        return visit.redirect(back, f"Emptied topic {topic.name}.")
+
+    warning = "All of its records are deleted permanently. Its settings stay, and new records continue its offsets."
+    return await run_form(visit, Form("Empty topic", back, [_CONFIRM], topic.name, warning), submit)
+
+
 async def delete(visit: Visit) -> Response:
     name = visit.text("topic")
     check_not_internal(name, "deleting")
 
     async def submit() -> Response:
-        if visit.form.get("confirm", "").strip() != name:
-            raise Rejected("The name does not match. Nothing was deleted.")
+        _check_confirmed(visit, name)
         await visit.admin.delete_topic(name)
         return await _changed(visit, "/topics", f"Deleted topic {name}.")
 
-    fields = [FormField("confirm", "Type the topic's name to confirm", is_required=True)]
     warning = "All of its records are deleted permanently."
-    return await run_form(visit, Form("Delete topic", url(f"/topics/{name}"), fields, name, warning), submit)
+    return await run_form(visit, Form("Delete topic", url(f"/topics/{name}"), [_CONFIRM], name, warning), submit)
+
+
+def _check_confirmed(visit: Visit, name: str) -> None:
+    if visit.form.get(_CONFIRM.name, "").strip() != name:
+        raise Rejected("The name does not match. Nothing was deleted.")
 
 
 async def _changed(visit: Visit, target: str, notice: str) -> Response:

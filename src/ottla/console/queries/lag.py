@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import PartitionLag
+from ottla.client.admin.lag import count_uncommitted
 from ottla.client.list_offsets import available_offsets
 from ottla.errors import KafkaError
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
@@ -26,12 +27,25 @@ class GroupRow(NamedTuple):
     topics: list[str]
     lag: int | None
     error: KafkaError | None
+    uncommitted: int
+    """How many partitions of `topics` the lag leaves out."""
 
 
 async def list_groups(admin: Admin, topic: str | None = None) -> list[GroupRow]:
     """Return the visible groups by name, or only those that read `topic`."""
     groups = await admin.groups.list_lags(topic=topic)
-    return [GroupRow(one.group_id, one.group_type, one.state, one.topics, one.lag, one.error) for one in groups]
+    return [
+        GroupRow(
+            one.group_id,
+            one.group_type,
+            one.state,
+            one.topics,
+            one.lag,
+            one.error,
+            count_uncommitted(admin.cluster, one.partitions),
+        )
+        for one in groups
+    ]
 
 
 async def time_lags(admin: Admin, rows: Sequence[PartitionLag], now_ms: int) -> dict[TopicPartition, int]:

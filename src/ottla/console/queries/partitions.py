@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from typing import NamedTuple
 
 from ottla.client.admin.admin import Admin
-from ottla.client.chunks import chunks
-from ottla.client.list_offsets import PARTITIONS_PER_REQUEST, available_offsets
+from ottla.client.admin.sizes import leader_sizes, partitions_of
+from ottla.client.list_offsets import available_offsets
 from ottla.client.metadata import PartitionInfo, TopicInfo
-from ottla.errors import KafkaError
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 
 Offsets = dict[TopicPartition, int]
@@ -26,16 +23,6 @@ class PartitionRow(NamedTuple):
     end: int | None
     records: int | None
     size: int | None
-
-
-def total(values: Iterable[int | None]) -> int | None:
-    """Return the sum, or None if any part is unknown."""
-    parts = list(values)
-    return None if None in parts else sum(filter(None, parts))
-
-
-def partitions_of(topics: Iterable[TopicInfo]) -> list[TopicPartition]:
-    return [TopicPartition(topic.name, row.partition) for topic in topics for row in topic.partitions]
 
 
 async def all_topics(admin: Admin) -> list[TopicInfo]:
@@ -58,25 +45,10 @@ async def describe_partitions(admin: Admin, topics: Sequence[TopicInfo]) -> list
     partitions = partitions_of(topics)
     starts = await offsets_at(admin, partitions, EARLIEST_TIMESTAMP)
     ends = await offsets_at(admin, partitions, LATEST_TIMESTAMP)
-    sizes = await _leader_sizes(admin, partitions)
+    sizes = await leader_sizes(admin, partitions)
     rows = []
     for key, info in zip(partitions, (info for topic in topics for info in topic.partitions), strict=True):
         start, end = starts.get(key), ends.get(key)
         records = None if start is None or end is None else end - start
         rows.append(PartitionRow(key.topic, info, start, end, records, sizes.get(key)))
     return rows
-
-
-async def _leader_sizes(admin: Admin, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, int]:
-    by_leader: defaultdict[int, list[TopicPartition]] = defaultdict(list)
-    for partition in partitions:
-        if (leader := admin.cluster.leader_of(partition)) is not None:
-            by_leader[leader].append(partition)
-    sizes: dict[TopicPartition, int] = {}
-    for leader, led in by_leader.items():
-        with suppress(KafkaError):  # sizes need Describe on the cluster
-            for chunk in chunks(led, PARTITIONS_PER_REQUEST):
-                for directory in (await admin.replicas.log_dirs(leader, chunk)).values():
-                    if not isinstance(directory, KafkaError):
-                        sizes |= {key: one.size_bytes for key, one in directory.replicas.items() if not one.is_future}
-    return sizes

@@ -1,6 +1,6 @@
 // Enhancements for the server-rendered pages. This code never builds HTML from data.
 import { startLiveUpdates } from "./live.js";
-import { highlightJson, startSearch, toggleDetails } from "./records.js";
+import { copyText, highlightJson, startSearch, toggleDetails } from "./records.js";
 
 const root = document.documentElement;
 
@@ -43,6 +43,7 @@ function handleClick(event) {
   if (event.ctrlKey || event.metaKey || event.shiftKey) return;
   if (event.target.closest("a[href]:not([href^='#'], [download])")) root.classList.add("loading");
   else if (event.target.matches("[data-example]")) insertExample(event.target.dataset);
+  else if (event.target.matches("[data-copy]")) copyText(event.target);
   else if (event.target.matches(".expand") || getSelection().isCollapsed) toggleDetails(event.target.closest(".record"));
 }
 

@@ -14,6 +14,27 @@ export function highlightJson(parent) {
   }
 }
 
+// Browsers offer navigator.clipboard only over HTTPS and on localhost.
+async function writeClipboard(text) {
+  if (navigator.clipboard) return navigator.clipboard.writeText(text);
+  const fill = (event) => {
+    event.clipboardData.setData("text/plain", text);
+    event.preventDefault();
+  };
+  addEventListener("copy", fill);
+  const isCopied = document.execCommand("copy");
+  removeEventListener("copy", fill);
+  if (!isCopied) throw new Error("The browser refused to copy");
+}
+
+// Copies the button's own text, or else what its section shows.
+export async function copyText(button) {
+  const label = (button.dataset.label ??= button.textContent);
+  const text = button.dataset.copy || button.closest("section").querySelector("pre code").textContent;
+  button.textContent = await writeClipboard(text).then(() => "Copied", () => "Not copied");
+  setTimeout(() => (button.textContent = label), 2000);
+}
+
 export async function toggleDetails(row) {
   if (!row) return;
   const button = row.querySelector(".expand");

@@ -9,13 +9,14 @@ from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.request_stats import MAX_TEXT, ApiStats, ConnectionStats, FailedRequest
 from ottla.dialects.kafka.response_errors import response_errors
 from ottla.dialects.kafka.responses import RequestContext
-from ottla.errors import ERRORS
+from ottla.errors import ERRORS, UnknownTopicOrPartition
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.messages.api_versions import ApiVersionsRequest
 from ottla.protocol.schema import Message
 
 MAX_DISCONNECTED: Final = 100
 _API_VERSIONS: Final = int(ApiKey.API_VERSIONS)
+_LOOKUPS: Final = frozenset({API[ApiKey.METADATA].name, API[ApiKey.DESCRIBE_CONFIGS].name})
 _QUOTE_SECRETS: Final = frozenset({ApiKey.ALTER_CONFIGS, ApiKey.INCREMENTAL_ALTER_CONFIGS})
 """APIs whose error messages may repeat a config value."""
 
@@ -55,7 +56,9 @@ class RequestMonitor(Interceptor):
     def on_disconnect(self, context: RequestContext) -> None:
         stats = self._connected.pop(context, None)
         if stats is not None and stats.failures:
-            self._disconnected.appendleft(_activity(context, stats, stats.clock.wall_ms()))
+            activity = _activity(context, stats, stats.clock.wall_ms())
+            if activity.failures:
+                self._disconnected.appendleft(activity)
 
     def on_response(self, exchange: Exchange, response: Message | None) -> None:
         stats, api_key, request = exchange.context.stats, exchange.header.api_key, exchange.request
@@ -83,5 +86,11 @@ def _activity(context: RequestContext, stats: ConnectionStats, disconnected_ms: 
         disconnected_ms,
         stats.clock.wall_ms() - idle_ms,
         stats.requests,
-        tuple(reversed(stats.failures.values())),
+        tuple(one for one in reversed(stats.failures.values()) if not _preceded_creation(one, context)),
     )
+
+
+def _preceded_creation(failure: FailedRequest, context: RequestContext) -> bool:
+    """Whether it is a lookup of a topic that exists by now. Even the one that creates a topic finds it unknown."""
+    is_lookup = failure.api in _LOOKUPS and failure.error == UnknownTopicOrPartition.name
+    return is_lookup and context.broker.image.topic(failure.topic or "") is not None
