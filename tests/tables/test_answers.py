@@ -13,7 +13,7 @@ import pyarrow as pa
 import pytest
 
 from ottla.tables import RecordMismatch, TableError, TopicTable
-from ottla.tables.columns import JSON
+from ottla.tables.columns import JSON, MAP
 from tests.tables.harness import Topic, hidden
 
 NUMBERS = [
@@ -157,21 +157,54 @@ def test_an_error_of_duckdb_about_a_type_names_the_remedy(ask, topic, text, reme
         ask(topic, text)
 
 
-def test_an_object_that_serves_as_a_map_keeps_its_own_keys(ask):
-    topic = Topic([json.dumps({"by": {f"l{number}": number}}) for number in range(150)])
-    assert ask(topic, """select count(*) filter (json_exists("by", '$.l7')), sum("by".l149) from t""") == [[1, 149]]
-    assert topic.table(widens=True).to_arrow()["by"][70].as_py() == [("l70", 70)]
+SPARSE = Topic([json.dumps({"m": {f"Key{number}": number}}) for number in range(15)])
 
 
-def test_a_program_can_still_name_the_fields_of_a_sparse_object(ask):
-    topic = Topic([json.dumps({"m": {f"k{number}": str(number)}}) for number in range(15)])
-    assert topic.table().to_arrow().to_pylist()[7]["m"]["k7"] == "7"
-    assert ask(topic, "select sum(m.k7) from t", types={"m.k7": pa.int64()}) == [[7]]
+def test_a_sparse_object_is_a_struct_whose_names_ignore_case(ask):
+    assert ask(SPARSE, "select sum(m.key7), sum(m['Key7']) from t") == [[7, 7]]
+    assert SPARSE.table(widens=True).schema == SPARSE.table().schema
+    assert SPARSE.table().to_arrow().to_pylist()[7]["m"]["Key7"] == 7
 
 
-def test_a_map_does_not_round_its_members():
-    topic = Topic([json.dumps({"m": {f"k{number}": 2**53 + 1 if number else 0.5}}) for number in range(15)])
-    assert topic.table(widens=True).to_arrow()["m"][1]["k1"].as_py() == 2**53 + 1
+@pytest.mark.parametrize("names", [15, 600])
+@pytest.mark.parametrize(
+    ("shape", "name", "m"),
+    [
+        ('{"m": %s}', "m", "m"),
+        ('{"a": [{"m": %s}]}', "a.m", "a[1].m"),
+        ('{"m": [%s]}', "m", "m[1]"),
+        ('{"_key": 1, "m": %s}', "value.m", "value.m"),
+    ],
+)
+def test_a_chosen_map_keeps_the_keys_of_each_row(ask, names, shape, name, m):
+    topic = hidden([json.dumps({f"k{number}": number}) for number in range(names)], "{}", shape)
+    query = f"select sum(cardinality({m})), sum({m}['k7']), count({m}['none']) from t"
+    assert ask(topic, query, types={name: MAP}) == [[names, 7, 0]]
+
+
+def test_the_members_of_a_map_get_a_type_that_holds_them_all():
+    def members(*values, **options):
+        topic = hidden([json.dumps({f"k{at}": value}) for at, value in enumerate(values)], shape='{"m": %s}')
+        rows = topic.table(types={"m": MAP}, **options).to_arrow()["m"].to_pylist()
+        return [value for ((_, value),) in filter(None, rows)]
+
+    assert members(0.5, 2**53 + 1) == [0.5, 2**53 + 1]
+    assert members(1, "a") == ["1", '"a"']
+    assert members("1", "20", infer_types=True) == [1, 20]
+
+
+@pytest.mark.parametrize(
+    "use", ["map_keys(m)", "cardinality(m)", "element_at(m, 'a')", "'a' in m", "m['none']", "m[_offset::text]"]
+)
+def test_a_query_that_needs_a_map_names_the_option(ask, use):
+    with pytest.raises(TableError, match=r"add --type m=map\)"):
+        ask(SPARSE, f"select {use} from t")
+    assert len(ask(SPARSE, f"select {use} from t", types={"m": MAP})) == 15
+
+
+def test_what_is_no_object_does_not_fit_a_map():
+    with pytest.raises(RecordMismatch, match="m: expected an object"):
+        Topic(['{"m": {"a": 1}}', '{"m": 2}']).table(types={"m": MAP}).to_arrow()
 
 
 def test_only_the_field_that_does_not_fit_is_null():

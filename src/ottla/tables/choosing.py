@@ -8,7 +8,7 @@ from typing import Final
 import pyarrow as pa
 from pyarrow import types
 
-from ottla.tables.columns import DECIMAL_DIGITS, JSON, replaced
+from ottla.tables.columns import DECIMAL_DIGITS, JSON, MAP, replaced
 from ottla.tables.errors import Path
 
 _TYPES: Final = {
@@ -20,6 +20,7 @@ _TYPES: Final = {
     "timestamp": pa.timestamp("us"),
     "timestamptz": pa.timestamp("us", "UTC"),
     "json": JSON,
+    "map": MAP,
 }
 
 
@@ -32,7 +33,7 @@ def parse_type(text: str) -> pa.DataType:
     if name not in _TYPES:
         raise ValueError(
             "expected the type bigint, double, decimal(DIGITS,SCALE) with up to 38 digits, string, boolean, date, "
-            f"timestamp, timestamptz or json, got {text!r}"
+            f"timestamp, timestamptz, json or map, got {text!r}"
         )
     return _TYPES[name]
 
@@ -51,8 +52,17 @@ def path_to(kind: pa.DataType, name: str) -> Path | None:
     return None
 
 
+def _as_map(kind: pa.DataType) -> pa.DataType:
+    """A decoder has already made a map of the objects whose members it could learn. JSON holds any others."""
+    if types.is_list(kind):
+        return pa.list_(_as_map(kind.value_type))
+    return kind if types.is_map(kind) else pa.map_(pa.string(), JSON)
+
+
 def with_type(kind: pa.DataType, path: Path, wanted: pa.DataType) -> pa.DataType:
     """Return a type in which one field is changed. For a list or a map, a scalar type is that of its items."""
+    if not path and wanted == MAP:
+        return _as_map(kind)
     if not path and (types.is_nested(wanted) or wanted == JSON or not (types.is_list(kind) or types.is_map(kind))):
         return replaced(wanted, {})
     if types.is_list(kind):

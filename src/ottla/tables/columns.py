@@ -21,6 +21,9 @@ from ottla.tables.strings import MISSING, Reading, nulled, parsed
 JSON: Final = pa.json_()
 """Text that holds any value exactly. It is the type of a field for which no other type does."""
 
+MAP: Final = pa.map_(pa.string(), pa.null())
+"""What the user's type `map` stands for. The records decide the type of the members."""
+
 DECIMAL_DIGITS: Final = 38
 """The most that DuckDB and Polars support."""
 
@@ -121,6 +124,18 @@ def leaves_of(kind: pa.DataType, path: Path = ()) -> Iterator[tuple[Path, pa.Dat
         yield from leaves_of(kind.item_type if types.is_map(kind) else kind.value_type, path)
     else:
         yield path, kind
+
+
+def objects_in(kind: pa.DataType, path: Path = ()) -> Iterator[Path]:
+    """Yield the path of each struct, and of each field of JSON text."""
+    if types.is_map(kind) or types.is_list(kind):
+        yield from objects_in(kind.item_type if types.is_map(kind) else kind.value_type, path)
+    elif kind == JSON:
+        yield path
+    elif types.is_struct(kind):
+        yield path
+        for field in kind:
+            yield from objects_in(field.type, (*path, field.name))
 
 
 def values_at(array: pa.Array, path: Path) -> pa.Array:

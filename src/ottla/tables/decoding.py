@@ -33,6 +33,7 @@ class PartDecoder:
     Args:
         source: A format, or the reader for all records.
         is_guess: Whether the sample chose "text", or "json" for scalars. Other records turn them to bytes and to text.
+        maps: The names of the JSON objects that are read as maps.
 
     Attributes:
         learnt_type: The type that `settle` has last taken over, with its open leaves.
@@ -48,13 +49,13 @@ class PartDecoder:
         registry: RegistryClient | None,
         *,
         is_guess: bool = False,
-        map_share: float = 0,
+        maps: frozenset[str] = frozenset(),
     ) -> None:
         self._data_of = attrgetter(part)
         self.format = source if isinstance(source, str) else "proto"
         self._reader: FormatReader | None = None if isinstance(source, str) else source
         if source == "json":
-            self._reader = JsonReader(map_share)
+            self._reader = JsonReader(maps)
         elif source in ("text", "bytes"):
             kind = pa.string() if source == "text" else pa.binary()
             self._reader = PlainReader(kind, is_guess=is_guess)
@@ -68,7 +69,7 @@ class PartDecoder:
         if source == "registry":
             if registry is None:
                 raise TableError(f"the {part}s of {topic!r} name schemas; give a registry, or choose the format bytes")
-            readers = RegisteredReaders(registry, topic, part, JsonReader(map_share))
+            readers = RegisteredReaders(registry, topic, part, JsonReader(maps))
             self._find, self._types[None] = readers.find, readers.latest_type
         self.learnt_type, self.has_seen_all = pa.null(), False
 
@@ -76,6 +77,11 @@ class PartDecoder:
     def type(self) -> pa.DataType:
         """The type to read the records as. Decimals get room for more digits than were seen."""
         return mapped(self.learnt_type, lambda _, leaf: with_room(leaf))
+
+    @property
+    def reads_json(self) -> bool:
+        """Whether any of the records are JSON whose type is inferred, also under a JSON Schema."""
+        return any(isinstance(reader, JsonReader) for reader in self._types)
 
     def learn(self, records: list[Record]) -> None:
         """Find a type for these records too."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
+from collections.abc import Iterable
 from decimal import Decimal
 from functools import reduce
 from itertools import chain
@@ -22,9 +23,6 @@ MAX_DEPTH: Final = 16
 MAX_LEAVES: Final = 1000
 """The columns of a table at all depths. Each takes about 8 bytes in every row, even where it is null."""
 
-MAP_SHARE: Final = 0.1
-"""Objects that have on average less than this share of all their names are a map, as in DuckDB's `read_json`."""
-
 EXACT_INTEGERS: Final = 2**53
 NOT_FINITE_NAMES: Final = frozenset(NOT_FINITE.values())
 """JSON has no such numbers, so Ottla, Jackson and Protobuf write them as strings."""
@@ -37,11 +35,14 @@ _MAP_SAVING: Final = 4
 
 
 class Inference:
-    """What has been seen in one place of the documents. `map_share` is `MAP_SHARE`, or 0 to keep all structs."""
+    """What has been seen in one place of the documents.
 
-    def __init__(self, depth: int = 0, *, map_share: float = 0) -> None:
+    `maps` names the objects that the user has chosen as maps, such as `after.tags`. The empty name is this place.
+    """
+
+    def __init__(self, depth: int = 0, *, maps: frozenset[str] = frozenset()) -> None:
         self._depth = depth
-        self._map_share = map_share
+        self._maps = maps
         self._kinds: set[type] = set()
         """The Python types of the values that are not null."""
         self._has_text = False
@@ -50,9 +51,8 @@ class Inference:
         """What has been seen in the arrays."""
         self._fields: dict[str, Inference] | None = {} if depth < MAX_DEPTH else None
         """What has been seen in the objects, by name. None once they cannot be a struct."""
-        self._objects = 0
-        """The number of objects that are not empty."""
-        self._members = 0
+        self._members = Inference(depth + 1, maps=maps - {""}) if "" in maps else None
+        """What has been seen in the objects under any name, if they are a map."""
         self._fit_int64 = True
         self._fit_double = True
         self._are_finite = True
@@ -87,10 +87,13 @@ class Inference:
         if not arrays or self._depth >= MAX_DEPTH:
             return
         if self._items is None:
-            self._items = self._new_inner()
+            self._items = Inference(self._depth + 1, maps=self._maps)
         self._items.add(list(chain.from_iterable(arrays)))
 
     def _add_objects(self, objects: list[dict[str, Any]]) -> None:
+        if self._members is not None:
+            self._members.add([value for members in objects for value in members.values()])
+            return
         if self._fields is None:
             return
         by_name = defaultdict(list)
@@ -101,19 +104,16 @@ class Inference:
         if len(all_names) > MAX_FIELDS or not all(map(_is_name, by_name)):
             self._fields = None
             return
-        self._objects += len(objects) - objects.count({})
-        self._members += sum(map(len, objects))
         for name, values in by_name.items():
             if name not in self._fields:
-                self._fields[name] = self._new_inner()
+                self._fields[name] = Inference(self._depth + 1, maps=names_inside(name, self._maps))
             self._fields[name].add(values)
-
-    def _new_inner(self) -> Inference:
-        return Inference(self._depth + 1, map_share=self._map_share)
 
     def type(self, *, only_objects: bool = False) -> pa.DataType:
         """Return a type that holds all values, or all objects among them."""
         kinds = {dict} if only_objects else self._kinds
+        if self._members is not None and kinds != {list}:
+            return pa.map_(pa.string(), self._members.type())
         if not kinds:
             return pa.null()
         if kinds == {str}:
@@ -125,7 +125,7 @@ class Inference:
         if kinds == {list} and self._items is not None:
             return pa.list_(self._items.type())
         if kinds == {dict} and self._fields is not None:
-            return self._object_type(self._fields)
+            return pa.struct({name: field.type() for name, field in self._fields.items()})
         return JSON
 
     def _number_type(self, *, has_names: bool) -> pa.DataType:
@@ -138,31 +138,10 @@ class Inference:
             return decimal_for(self._whole_digits, self._scale)
         return JSON
 
-    def _object_type(self, fields: dict[str, Inference]) -> pa.DataType:
-        """Return a struct, or a map if each object has few of all names. The top level stays columns.
 
-        Take `{"u1": 3}` in one record and `{"u2": 5}` in the next. A struct would give each row a null for every id.
-        """
-        struct = pa.struct({name: field.type() for name, field in fields.items()})
-        is_sparse = self._members < self._map_share * self._objects * len(fields)
-        if self._depth == 0 or not is_sparse:
-            return struct
-        item = _common_member(struct)
-        if item is None:
-            return struct
-        # If one member has fractions and another a long integer, their common type is a double, which would round it.
-        has_double = any(leaf == pa.float64() for _, leaf in leaves_of(item))
-        if has_double and self._has_long_number():
-            return struct
-        return pa.map_(pa.string(), item)
-
-    def _has_long_number(self) -> bool:
-        """Return whether a number at any depth is too long for a double."""
-        if not self._fit_double:
-            return True
-        if self._items is not None and self._items._has_long_number():
-            return True
-        return self._fields is not None and any(field._has_long_number() for field in self._fields.values())
+def names_inside(field: str, names: Iterable[str]) -> frozenset[str]:
+    """Return the names as seen from a field. Inside `after`, `after.tags` is `tags`, and `after` is the empty name."""
+    return frozenset(name[len(field) + 1 :] for name in names if name == field or name.startswith(f"{field}."))
 
 
 def _is_name(name: str) -> bool:

@@ -53,9 +53,9 @@ class JsonReader(FormatReader):
         has_seen_text: Whether `learn` has met a payload that is not JSON.
     """
 
-    def __init__(self, map_share: float = 0) -> None:
+    def __init__(self, maps: frozenset[str] = frozenset()) -> None:
         self.has_seen_text = False
-        self._inference = Inference(map_share=map_share)
+        self._inference = Inference(maps=maps)
         self._type = pa.null()
         self._skipped_for: list[pa.DataType] = []
         self._payloads = self._bytes = self._objects = 0

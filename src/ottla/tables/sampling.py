@@ -18,10 +18,10 @@ from ottla.search.decoding import may_name_schema
 from ottla.search.errors import Unexaminable
 from ottla.search.fetching import Ranges, count
 from ottla.search.wrappers import split_envelope
-from ottla.tables.columns import ReadAs
+from ottla.tables.columns import MAP, ReadAs
 from ottla.tables.decoding import Format, PartDecoder
 from ottla.tables.errors import Path
-from ottla.tables.json_types import MAP_SHARE
+from ottla.tables.json_types import names_inside
 from ottla.tables.json_values import parse
 from ottla.tables.ranges import TopicSource
 from ottla.tables.readers import FormatReader
@@ -45,7 +45,7 @@ class ScanOptions:
 
     Attributes:
         readers: Readers for "key" and "value" that replace their formats.
-        widens: Whether the records alone decide the types: looking further may change any, and objects may be maps.
+        widens: Whether the records alone decide the types: looking further may change any.
         infer_types: None if the user has not chosen, which is like False, except that a query may warn.
         inferred: The types that `infer_types` has found for the fields of strings.
     """
@@ -80,8 +80,6 @@ def decoders_for(source: TopicSource, ranges: Ranges, options: ScanOptions) -> d
     if not counts["value"] and registry is not None:
         counts["value"]["registry"] = 1  # the subject may have them
     is_value_number = options.types.get("value") in (pa.int64(), pa.float64())
-    # Python would get a map as a list of pairs, and a type such as that of `after.price` needs a struct's field.
-    map_share = MAP_SHARE if options.widens and not any("." in name for name in options.types) else 0
     decoders = {}
     for part, name in formats.items():
         chosen = _chosen(counts[part]) if name == "auto" else name
@@ -90,12 +88,21 @@ def decoders_for(source: TopicSource, ranges: Ranges, options: ScanOptions) -> d
             chosen = "bytes"
         is_guess = name == "auto" and chosen in ("scalar", "text") and part not in options.readers
         reader = options.readers.get(part) or ("json" if chosen == "scalar" else chosen)
-        decoders[part] = PartDecoder(source.topic, part, reader, registry, is_guess=is_guess, map_share=map_share)
+        maps = _maps_in(part, options)
+        decoders[part] = PartDecoder(source.topic, part, reader, registry, is_guess=is_guess, maps=maps)
     learn(source, ends, list(decoders.values()))
     for decoder in decoders.values():
         decoder.settle()
         decoder.has_seen_all = is_whole
     return decoders
+
+
+def _maps_in(part: str, options: ScanOptions) -> frozenset[str]:
+    """Return the names of the chosen maps. A value's fields may turn out to be columns, or to be inside `value`."""
+    names = frozenset(name for name, kind in options.types.items() if kind == MAP)
+    if part == "key":
+        return names_inside("_key", names)
+    return (names | names_inside("value", names)) - {""}
 
 
 def learn(source: TopicSource, parts: Sequence[Ranges], decoders: Sequence[PartDecoder]) -> None:

@@ -14,7 +14,7 @@ from ottla.model import NO_TIMESTAMP_MS
 from ottla.records.record import Record
 from ottla.search.fetching import Ranges, count
 from ottla.tables.choosing import path_to, with_type
-from ottla.tables.columns import ReadAs, converted, is_open, leaves_of, mapped, replaced
+from ottla.tables.columns import MAP, ReadAs, converted, is_open, leaves_of, mapped, objects_in, replaced
 from ottla.tables.decoding import PartDecoder
 from ottla.tables.errors import Path, RecordMismatch, TableError
 from ottla.tables.ranges import RecordChunk, TopicSource, latest_of
@@ -70,6 +70,12 @@ class TopicScan:
         """Return the fields of the keys and values that have this type without the user having set it."""
         paths = [path for path, leaf in leaves_of(pa.struct(self.schema)) if leaf == kind]
         return [path for path in paths if self._is_learnt(path[0]) and not self._is_given(path)]
+
+    def possible_maps(self) -> list[Path]:
+        """Return the fields that may hold JSON objects, and are no maps."""
+        paths = [path for path in objects_in(pa.struct(self.schema)) if path and self._is_learnt(path[0])]
+        decoders = {path: self.decoders["key" if path[0] == "_key" else "value"] for path in paths}
+        return [path for path in paths if decoders[path].reads_json]
 
     def _is_learnt(self, column: str) -> bool:
         """Return whether a column's type comes from the records."""
@@ -187,8 +193,9 @@ class TopicScan:
             path = path_to(row, name)
             if path is None:
                 self.unknown_names.append(name)
-            else:
-                row = with_type(row, path, wanted)
+                continue
+            row = with_type(row, path, wanted)
+            if wanted != MAP:  # its members still get their type from the records
                 given.add(path)
         self.given_paths = frozenset(given)
         return row

@@ -7,9 +7,10 @@ the query runs again. So the result waits in a file until it is complete.
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from itertools import count
+from itertools import count, pairwise
 from tempfile import SpooledTemporaryFile
 from typing import Any, Final
 
@@ -40,6 +41,8 @@ _HINTS: Final = {
     "does not exist because schema": "Put a topic's name in double quotes",
     "No files found that match": "If that is a topic, also name it with --topic",
 }
+_NEEDS_MAP: Final = re.compile(r"\bMAP|map_|unnamed structs|Could not find key|must be a constant expression")
+"""DuckDB's errors for a map's function on a struct, and for a key that a struct lacks or that the query computes."""
 _STILL_TEXT: Final = "One value that does not fit leaves a field text; find it with try_cast(NAME as TYPE) is null"
 _AS_TEXT: Final = ("uhugeint", "bignum", "bit", "time with time zone", "variant")
 """DuckDB's types that lose their value in Arrow."""
@@ -162,7 +165,10 @@ class _Attempt:
         problem = " ".join(str(error).partition("\n\nLINE ")[0].split())
         hints = [hint for sign, hint in _HINTS.items() if sign in problem]
         for stream in self._streams.values():
-            if stream.json_paths and ("JSON" in problem or "Failed to cast value" in problem):
+            if _NEEDS_MAP.search(problem) and (names := self._objects_named(stream.scan)):
+                options = " ".join(f"--type {shlex.quote(f'{name}=map')}" for name in names)
+                hints.append(f"To read an object as a map, in which each row has its own keys, add {options}")
+            elif stream.json_paths and ("JSON" in problem or "Failed to cast value" in problem):
                 hints.append(_json_advice(stream.scan.topic, stream.json_paths))
             elif stream.strings and "JSON" in problem:
                 name = ".".join(stream.strings[0].path)
@@ -170,6 +176,12 @@ class _Attempt:
             elif stream.strings and "VARCHAR" in problem:
                 hints.append(_STILL_TEXT if stream.scan.options.infer_types else "For other types, add --infer-types")
         return TableError(" ".join([problem, *(f"({hint})" for hint in dict.fromkeys(hints))]))
+
+    def _objects_named(self, scan: TopicScan) -> list[str]:
+        """Return the objects that the query names. In `map_keys(after.tags)`, `after` only leads to one."""
+        paths = [path for path in scan.possible_maps() if all(mentions(self._text, name) for name in path)]
+        whole = {token.strip('"') for token, after in pairwise([*tokens_of(self._text), ""]) if after != "."}
+        return [".".join(path) for path in paths if path[-1].lower() in whole]
 
 
 class _Stream:

@@ -77,7 +77,7 @@ _OPTIONS: Final = (
         "types",
         multiple=True,
         metavar="NAME=TYPE",
-        help="Set a field's type: bigint, double, decimal(9,2), string, boolean, date, timestamp, timestamptz or json.",
+        help="A field's type: bigint, double, decimal(9,2), string, boolean, date, timestamp, timestamptz, json, map.",
     ),
     click.option(
         "--infer-types/--no-infer-types",
