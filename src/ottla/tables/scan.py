@@ -17,6 +17,7 @@ from ottla.tables.choosing import path_to, with_type
 from ottla.tables.columns import MAP, ReadAs, converted, is_open, leaves_of, mapped, objects_in, replaced
 from ottla.tables.decoding import PartDecoder
 from ottla.tables.errors import Path, RecordMismatch, TableError
+from ottla.tables.names import RECORD_COLUMNS, RESERVED
 from ottla.tables.ranges import RecordChunk, TopicSource, latest_of
 from ottla.tables.sampling import SAMPLE_OFFSETS, ScanOptions, decoders_for, learn
 from ottla.tables.string_types import StringInference
@@ -24,9 +25,7 @@ from ottla.tables.strings import Reading
 
 _TIMESTAMP: Final = pa.timestamp("ms", "UTC")
 _HEADERS: Final = pa.list_(pa.struct({"key": pa.string(), "value": pa.binary()}))
-RECORD_COLUMNS: Final = ("_partition", "_offset", "_timestamp", "_key", "_headers", "_tombstone")
 ERROR_COLUMNS: Final = {"_error": pa.string(), "_raw": pa.binary(), "_raw_key": pa.binary()}
-_RESERVED: Final = frozenset({*RECORD_COLUMNS, *ERROR_COLUMNS})
 _MAX_LISTED_NAMES: Final = 50
 
 T = TypeVar("T")
@@ -79,7 +78,7 @@ class TopicScan:
 
     def _is_learnt(self, column: str) -> bool:
         """Return whether a column's type comes from the records."""
-        is_value = column not in _RESERVED
+        is_value = column not in RESERVED
         return column == "_key" or (is_value and self.options.schema is None)
 
     def _is_given(self, path: Path) -> bool:
@@ -304,7 +303,7 @@ def _fields_can_be_columns(value_type: pa.DataType, *, is_given: bool) -> bool:
     """Not if one is named like a column of the record, in any case, because SQL ignores the case of names."""
     if not pa.types.is_struct(value_type):
         return False
-    has_clash = any(name.lower() in _RESERVED for name in value_type.names)
+    has_clash = any(name.lower() in RESERVED for name in value_type.names)
     return not has_clash and (is_given or value_type.num_fields > 0)
 
 

@@ -11,20 +11,18 @@ from ottla.schemas.json_text import Number
 from ottla.tables.columns import JSON, values_at, with_room
 from ottla.tables.errors import Path
 from ottla.tables.json_types import Inference
-from ottla.tables.strings import BOOLEANS, MISSING_OR_NAN, YEAR_LAST, Reading, nulled
+from ottla.tables.strings import BOOLEANS, DAY_FIRST, MISSING_OR_NAN, MONTH_FIRST, YEAR_LAST, Reading, nulled
 
 _NUMBER: Final = r"-?((0|[1-9]\d{0,99})(\.\d{0,99})?|\.\d{1,99})(e[+-]?\d{1,3})?|-?inf(inity)?"
 """No leading zero or plus sign, which postal codes and telephone numbers would lose."""
 _DATE: Final = r"\d{4}[-/]\d\d?[-/]\d\d?"
 _TIME: Final = r"\d?\d:\d\d(:\d\d(\.\d+)?)?"
 _TIMESTAMP: Final = rf"{_DATE}([T ]{_TIME}(Z| UTC|[+-]\d\d(:?\d\d)?)?)?"
-_DAY_FIRST: Final = Reading(pa.date32(), r"\3-\2-\1")
-_MONTH_FIRST: Final = Reading(pa.date32(), r"\3-\1-\2")
 _PATTERNS: Final = {
     Reading(pa.bool_()): "|".join(BOOLEANS),
     Reading(pa.date32()): _DATE,
-    _DAY_FIRST: YEAR_LAST,
-    _MONTH_FIRST: YEAR_LAST,
+    DAY_FIRST: YEAR_LAST,
+    MONTH_FIRST: YEAR_LAST,
     Reading(pa.time64("us")): _TIME,
     **{Reading(pa.timestamp(unit, zone)): _TIMESTAMP for unit in ("us", "ns") for zone in (None, "UTC")},
 }
@@ -58,7 +56,7 @@ class StringInference:
     @property
     def has_ambiguous_dates(self) -> bool:
         """Whether all values are like 04/05/2026, which is in April or in May."""
-        return self._candidates == [_DAY_FIRST, _MONTH_FIRST]
+        return self._candidates == [DAY_FIRST, MONTH_FIRST]
 
     @property
     def reading(self) -> Reading:

@@ -43,6 +43,10 @@ class Reading(NamedTuple):
         return parsed(texts, self.type)
 
 
+DAY_FIRST: Final = Reading(pa.date32(), r"\3-\2-\1")
+MONTH_FIRST: Final = Reading(pa.date32(), r"\3-\1-\2")
+
+
 def parsed(texts: pa.Array, kind: pa.DataType) -> pa.Array:
     """Convert strings. Raises `ArrowInvalid` if one is no value of the type, or has more digits than it holds."""
     if types.is_boolean(kind):

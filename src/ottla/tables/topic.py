@@ -20,7 +20,9 @@ from ottla.tables.choosing import parse_type
 from ottla.tables.columns import JSON, NO_FIELDS, mapped, mixed_in
 from ottla.tables.decoding import Format, PartDecoder
 from ottla.tables.json_values import python_value
+from ottla.tables.names import CHECK_COLUMNS, RAW_COLUMNS
 from ottla.tables.ranges import Bound, TopicSource
+from ottla.tables.raw_bytes import SELF_DESCRIBING, checks_of
 from ottla.tables.sampling import ScanOptions
 from ottla.tables.scan import TopicScan
 from ottla.whole_files import replacing
@@ -126,11 +128,16 @@ class TopicTable:
         for name in raw:
             if name not in schema.names:
                 schema = schema.append(pa.field(name, pa.binary()))
-        schema = schema.with_metadata({METADATA_KEY: json.dumps(about)})
+        checked = self._parts_to_check(schema)
+        file_schema = pa.schema(
+            [*schema, *(pa.field(CHECK_COLUMNS[part], pa.binary()) for part in checked)],
+            {METADATA_KEY: json.dumps(about)},
+        )
         rows = 0
-        with replacing(path) as file, parquet.ParquetWriter(file, schema, compression="zstd") as writer:
+        with replacing(path) as file, parquet.ParquetWriter(file, file_schema, compression="zstd") as writer:
             for batch in scan.batches(schema, raw):
-                writer.write_batch(self._announced(batch))
+                checks = [checks_of(batch, part, has_fields=scan.has_fields) for part in checked]
+                writer.write_batch(pa.record_batch([*self._announced(batch).columns, *checks], file_schema.names))
                 rows += len(batch)
         return rows
 
@@ -148,6 +155,14 @@ class TopicTable:
             if name in scan.schema.names and not is_as_stored and (part == "key" or is_bare):
                 raw.append(raw_name)
         return raw
+
+    def _parts_to_check(self, schema: pa.Schema) -> list[str]:
+        """Return which of "value" and "key" have bytes that `produce` could not decode as this table does."""
+        scan = self._scan
+        has_options = scan.options.keeps_errors
+        parts = [part for part, name in RAW_COLUMNS.items() if name in schema.names]
+        parts = [part for part in parts if CHECK_COLUMNS[part] not in schema.names]  # a field may have that name
+        return [part for part in parts if has_options or scan.decoders[part].format not in SELF_DESCRIBING]
 
     def _read_all(self) -> pa.Table:
         batches = self._scan.retrying(lambda: list(self._scan.batches(self._present_schema())))

@@ -5,6 +5,7 @@ from datetime import UTC, date, datetime
 from decimal import Decimal
 from pathlib import Path
 
+import polars
 import pyarrow as pa
 import pytest
 from pyarrow import parquet
@@ -120,6 +121,79 @@ def test_an_export_keeps_the_bytes_of_bare_values(ottla, ottla_broker, values, o
     assert ottla("export", "t", "t.parquet", *options).code == 0
     assert ottla("produce", "copy", "t.parquet", "-i", "parquet", "-q") == (0, "", "")
     assert [(one.key, one.value) for one in ottla_broker.records("copy")] == [(b"1.0", value) for value in values]
+
+
+def edit(name, cells, *, without=()):
+    """Replace a column of the export, as a script would."""
+    table = parquet.read_table("t.parquet").drop_columns(list(without))
+    parquet.write_table(table.set_column(table.schema.get_field_index(name), name, pa.array(cells)), "t.parquet")
+
+
+def copied(ottla, ottla_broker, *words):
+    result = ottla("produce", "copy", "t.parquet", "-i", "parquet", "-q", *words)
+    return result, [(one.key, one.value) for one in ottla_broker.records("copy")]
+
+
+@pytest.mark.parametrize(
+    ("stored", "options", "cells", "sent"),
+    [
+        ([b'"ann"', b'"b\\u006fb"'], (), ["x", "bob"], b'"x"'),
+        ([b"1.10", b"2.20"], (), [0, 2.2], b"0.0"),
+        ([b"1.10", b"2.20"], (), [None, 2.2], b"null"),
+        ([b"1.10", b"NA"], ("--infer-types",), [0.5, None], b"0.5"),
+        ([b"25.12.2026", b"4.5.2026"], ("--infer-types",), [date(2000, 1, 1), date(2026, 5, 4)], b'"2000-01-01"'),
+        ([b"\xff" * 8, bytes(8)], ("--type", "value=bigint"), [7, 0], b"7"),
+    ],
+)
+def test_an_edited_value_is_sent_instead_of_its_stored_bytes(ottla, ottla_broker, stored, options, cells, sent):
+    for value in stored:
+        ottla_broker.produce("t", value)
+    ottla("export", "t", "t.parquet", *options)
+    edit("value", cells)
+    assert copied(ottla, ottla_broker, "--strict") == ((0, "", ""), [(None, sent), (None, stored[1])])
+
+
+def test_an_edited_key_is_sent_instead_of_its_stored_bytes(ottla, ottla_broker):
+    for key in ('{"id": "1", "note": ""}', '{"id": "2", "note": ""}', '{"id": "3", "note": "x"}'):
+        ottla_broker.produce("t", "tea", key=key)
+    ottla("export", "t", "t.parquet", "--infer-types")
+    edit("_key", [{"id": 0, "note": None}, {"id": 2, "note": None}, {"id": 3, "note": ""}])
+    keys = [key for key, _ in copied(ottla, ottla_broker)[1]]
+    assert keys == [b'{"id":0,"note":null}', b'{"id": "2", "note": ""}', b'{"id":3,"note":""}']
+
+
+@pytest.mark.parametrize("has_check", [True, False], ids=["checked", "as-up-to-0.8.0"])
+def test_an_edit_of_a_key_with_a_schema_is_seen_without_the_registry(ottla, ottla_broker, has_check):
+    with sync.RegistryClient(ottla_broker.registry_url) as registry:
+        number = registry.register("t-key", Schema('"string"'))
+    stored = [frame(number, b"\x06ann"), frame(number, b"\x06bob")]
+    for key in stored:
+        ottla_broker.produce("t", "tea", key=key)
+    ottla("export", "t", "t.parquet", "--registry", ottla_broker.registry_url)
+    edit("_key", ["x", "bob"], without=[] if has_check else ["_raw_key_check"])
+    result, records = copied(ottla, ottla_broker, "--strict")
+    assert [key for key, _ in records] == [b"x" if has_check else stored[0], stored[1]]
+    assert (result.code, "remove the column _raw_key" in result.err) == (0, not has_check)
+
+
+@pytest.mark.parametrize("without", [(), ("_raw_check", "_raw_key_check")], ids=["checked", "as-up-to-0.8.0"])
+def test_an_edited_row_with_an_error_does_not_send_its_stored_bytes(ottla, ottla_broker, without):
+    values = [b'{"name": "ann", "n": "?"}', b'{"name": "bob", "n": "?"}', b'{"name":"eve","n":1}', b"oops"]
+    for value in values:
+        ottla_broker.produce("t", value)
+    ottla("export", "t", "t.parquet", "--on-error", "column", "--type", "n=bigint")
+    edit("name", ["x", "bob", "eve", None], without=without)
+    result, records = copied(ottla, ottla_broker)
+    assert [value for _, value in records] == [b'{"name":"x","n":null}', *values[1:]]
+    assert "row 1 has an _error and was edited" in result.err
+
+
+def test_an_export_that_has_lost_its_metadata_does_not_send_edited_values_as_a_field(ottla, ottla_broker):
+    ottla_broker.produce("t", '"ann"')
+    ottla("export", "t", "t.parquet")
+    polars.read_parquet("t.parquet").with_columns(value=polars.lit("x")).write_parquet("t.parquet")
+    ((_, value),) = copied(ottla, ottla_broker)[1]
+    assert (json.loads(value)["value"], json.loads(value)["_raw"]) == ("x", None)
 
 
 def test_an_export_of_version_0_6_0_is_produced(ottla, ottla_broker):

@@ -15,11 +15,12 @@ from ottla.cli.commands.produce.encoding import SchemaEncoder
 from ottla.cli.commands.produce.sending import InputRecord
 from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.output import Refused
-from ottla.doubts import only_warning
+from ottla.doubts import doubt, only_warning
 from ottla.schemas.wire import KEY_HEADER, VALUE_HEADER
 from ottla.tables.errors import Unfit
+from ottla.tables.names import CHECK_COLUMNS, RAW_COLUMNS, RECORD_COLUMNS, RESERVED
 from ottla.tables.printing import json_texts
-from ottla.tables.scan import ERROR_COLUMNS, RECORD_COLUMNS
+from ottla.tables.raw_bytes import Verdict, verdicts_on
 from ottla.tables.topic import METADATA_KEY
 from ottla.times import IMPLAUSIBLE
 
@@ -47,7 +48,7 @@ class ParquetInput:
             file = parquet.ParquetFile(stream, coerce_int96_timestamp_unit="us", page_checksum_verification=True)
             self._check_columns(file.schema_arrow)
             for batch in file.iter_batches(BATCH_ROWS, use_threads=False):
-                yield self._records(batch, number)
+                yield self._records(self._without_stale_bytes(batch, number), number)
                 number += len(batch)
         except (pa.ArrowException, ValueError, KeyError) as error:
             raise Refused(f"{source}: cannot be read as Parquet: {' '.join(str(error).split())}") from None
@@ -57,7 +58,8 @@ class ParquetInput:
         self._is_export = about is not None and set(RECORD_COLUMNS) <= set(schema.names)
         self._has_fields = not self._is_export or json.loads(about or "")["fields"]
         self._was_json = self._is_export and json.loads(about or "").get("format") == "json"
-        own = (*RECORD_COLUMNS, *ERROR_COLUMNS) if self._is_export else ()
+        checks = [CHECK_COLUMNS[part] for part, name in RAW_COLUMNS.items() if name in schema.names]
+        own = (*RESERVED, *checks) if self._is_export else ()
         self._fields = [name for name in schema.names if name not in own]
         problems = [f"{count} columns are named {name!r}" for name, count in Counter(schema.names).items() if count > 1]
         for name in self._dropped:
@@ -67,6 +69,33 @@ class ParquetInput:
             problems.append("--keep-partition requires a file of `ottla export`")
         if problems:
             raise Refused(f"{self._common.where}: {problems[0]}")
+
+    def _without_stale_bytes(self, batch: pa.RecordBatch, first: int) -> pa.RecordBatch:
+        """Remove the stored bytes of keys and values whose columns have been edited since the export.
+
+        pandas and Polars drop an export's metadata. Its bytes would then be sent as fields, so they are removed too.
+        """
+        conversion, source, names = self._conversion, self._common.where, batch.schema.names
+        has_fields = self._has_fields if self._is_export else "value" not in names
+        if not _comes_from_export(batch.schema):
+            return batch
+        errors = batch["_error"].to_pylist() if "_error" in names else [None] * len(batch)
+        for part, name in RAW_COLUMNS.items():
+            verdicts = verdicts_on(batch, part, has_fields=has_fields)
+            edited = [at for at, verdict in verdicts.items() if verdict is Verdict.EDITED]
+            is_replaced = part in conversion.encoded or (part == "key" and conversion.key_fields)
+            if Verdict.UNKNOWN in verdicts.values() and not is_replaced:
+                with only_warning():  # most files are not edited
+                    doubt(
+                        f"{source}: the bytes in {name} are sent, but cannot be compared with the decoded {part}s; "
+                        f"if you have edited those, remove the column {name} from the file"
+                    )
+            if part == "value" and (unfit := [at for at in edited if errors[at]]):
+                problem = "has an _error and was edited, so it is sent from its columns, without what did not fit them"
+                doubt(f"{source}, row {first + min(unfit)} {problem}", problem)
+            if edited:
+                batch = _with_nulls(batch, [name, CHECK_COLUMNS[part], "_error"], edited)
+        return batch
 
     def _records(self, batch: pa.RecordBatch, first: int) -> Iterator[InputRecord]:
         conversion, source = self._conversion, self._common.where
@@ -135,8 +164,24 @@ class ParquetInput:
             from ottla.tables.spellings import spelling_for  # needs the `schemas` extra
 
             texts = json_texts(array, spelling_for(*encoder.schema, is_export=self._is_export))
-        elif array.type in (pa.string(), pa.binary()) and not is_json:
+        elif array.type in (pa.string(), pa.large_string(), pa.binary()) and not is_json:
             return list(array.cast(pa.binary()).to_pylist())
         else:
             texts = json_texts(array)
         return [None if text == "null" else text.encode() for text in texts]
+
+
+def _comes_from_export(schema: pa.Schema) -> bool:
+    """Other tools also write a column `_raw`, which is a field like any other."""
+    return METADATA_KEY.encode() in (schema.metadata or {}) or len(RESERVED.intersection(schema.names)) > 1
+
+
+def _with_nulls(batch: pa.RecordBatch, names: Sequence[str], rows: Sequence[int]) -> pa.RecordBatch:
+    """Set these rows to null in those of the columns that exist."""
+    for index, name in enumerate(batch.schema.names):
+        if name in names:
+            cells = batch[index].to_pylist()
+            for at in rows:
+                cells[at] = None
+            batch = batch.set_column(index, name, pa.array(cells, batch[index].type))
+    return batch
