@@ -74,7 +74,7 @@ NUMERALS = Topic([f'{{"id": 1, "x": "{text}", "name": "ann"}}' for text in ("9.4
         "select x from (select id, x from t) order by 1",
         "select * from t order by 2",
         "(select x from t) order by 1",
-        "select * exclude (id) replace (length(x) as x) from t",
+        "select * exclude (id) replace (max(x) over () as x) from t",
         "select x y from t order by y",
         "select max(z) from (select y as z from (select t.x as y from t))",
         "with u as (select x as y from t) select max(y) from u",
@@ -84,13 +84,22 @@ NUMERALS = Topic([f'{{"id": 1, "x": "{text}", "name": "ann"}}' for text in ("9.4
         "from t where '25' in (select x from t)",
         "from t a join t b using (x)",
         "from t a join t b on a.x < b.x",
-        "select /* é */ length(x) from t",
+        "select /* é */ min(x) from t",
         "select x from t group by x having x > '1'",
         "select max(columns(*)) from t",
         "select rank() over (order by x) from t",
         "select max(y) from t, unnest([x]) u(y)",
-        "select id from t union all (select length(x) from t)",
+        "select id from t union all (select count(distinct x) from t)",
         "pivot t on id using max(x)",
+        "select max(x)::double from t",
+        "select cast(max(trim(t.x)) as double) as x from t",
+        "select cast(case when x > '9' then 1 end as int) from t",
+        "from t where x in ('n/a', '25')",
+        "from t where x not between '1' and '9'",
+        "select x::double as y from t order by x",
+        "select trim(x) as x from t order by x",
+        "select max(y) from (select case when id = 1 then x end y from t)",
+        "select (select x from t order by x limit 1)::double",
         "summarize t",
     ],
 )
@@ -117,6 +126,30 @@ def test_a_query_that_uses_a_field_as_text_is_answered_with_one_warning(ask, war
 )
 def test_selecting_or_grouping_by_it_draws_no_warning(ask, warned, topic, text):
     ask(topic, text)
+    assert warned == []
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "from t where name = 'ann' or 'bob' = name or name in ('eve', 'joe') or name like 'a%' order by name",
+        "select max(x::double), min(cast(t.x as double)), sum(try_cast(o.x[1] as int)), max(o['x'][1]::int) from t",
+        "select max(trim(x)::double), max(cast(nullif(x, '') as double)), max((x)::double) from t",
+        "select sum(case when x = '' then null else x end::double) from t where x <> 'NA' and x is not null",
+        "select max(replace(price, ',', '.')::double), max(strptime(day, '%b %d %Y')) from t",
+        "select split_part(day, ' ', 3), day[1:3], count(day) from t where day like 'Jan%' group by all order by 1",
+        "select x::double as x from t order by x",
+        "select x::double x from t order by x",
+        "select max(y::double) from (select trim(x) as y from t group by trim(x))",
+        "select x::double from t order by 1 desc",
+        "select strptime(day, '%b %d %Y') as day from t order by all",
+        "with u as (select cast(x as double) x from t), v as (select x as y from u) select max(y) from v",
+        "select max(x) from (select * replace (x::double as x) from t) where x > 1",
+    ],
+)
+def test_a_word_a_cast_and_parsing_draw_no_warning(ask, warned, text):
+    row = {"x": "9.5", "o": {"x": ["1"]}, "price": "9,5", "day": "Jan 1 2000"}
+    ask(Topic([json.dumps(row | {"name": name}) for name in ("ann", "")]), text)
     assert warned == []
 
 

@@ -15,6 +15,7 @@ import pyarrow.compute as pc
 from pyarrow import types
 
 from ottla.tables.errors import Path, Unfit
+from ottla.tables.notation import Notation
 from ottla.tables.printing import UNITS, json_texts
 from ottla.tables.strings import MISSING, Reading, nulled, parsed
 
@@ -49,6 +50,7 @@ class ReadAs(NamedTuple):
         is_partial: Whether further top-level fields are left out, instead of being reported.
         is_lenient: Whether a field that does not fit is null, and a further one is left out, at any depth.
         inferred: The fields of strings whose type was inferred from those.
+        notation: How the strings of the given fields spell numbers and times.
     """
 
     type: pa.DataType
@@ -56,6 +58,7 @@ class ReadAs(NamedTuple):
     is_partial: bool = False
     is_lenient: bool = False
     inferred: Mapping[Path, Reading] | None = None
+    notation: Notation = Notation()
 
     def inside(self, kind: pa.DataType) -> ReadAs:
         """Return what a field or the items are read as."""
@@ -227,7 +230,7 @@ def converted(array: pa.Array, target: ReadAs, defaults: Mapping[Path, pa.Array]
         keys = converted(array.keys, ReadAs(kind.key_type), {}, path)
         return pa.MapArray.from_arrays(array.offsets, keys, inner(array.items, kind.item_type), kind, mask=nulls)
     try:
-        return _cast(array, kind, path, is_given=path in target.given)
+        return _cast(array, target, path)
     except pa.ArrowInvalid as error:
         if not target.is_lenient:
             raise Unfit(error, path) from None
@@ -237,11 +240,11 @@ def converted(array: pa.Array, target: ReadAs, defaults: Mapping[Path, pa.Array]
     return pa.concat_arrays([inner(array[:middle], kind), inner(array[middle:], kind)])
 
 
-def _cast(array: pa.Array, kind: pa.DataType, path: Path, *, is_given: bool) -> pa.Array:
+def _cast(array: pa.Array, target: ReadAs, path: Path) -> pa.Array:
     """Convert the values of a leaf. Raises `ArrowInvalid`."""
-    source = array.type
+    source, kind, is_given = array.type, target.type, path in target.given
     if is_given and source == pa.string() and (types.is_primitive(kind) or types.is_decimal(kind)):
-        return parsed(nulled(array, MISSING), kind)
+        return parsed(target.notation.all_usual(nulled(array, MISSING), kind), kind)
     if is_given and source == pa.binary() and not path and kind in (pa.int64(), pa.float64()):
         return pa.array([None if data is None else _java_number(data, kind) for data in array.to_pylist()], kind)
     if is_given and _is_number_or_text(source) and _is_number_or_text(kind):

@@ -159,6 +159,7 @@ def _converter(target: ReadAs, path: Path) -> Converter:
     name = "an object" if dict in accepted else "an array" if list in accepted else target.type
 
     is_given = path in target.given and target.type not in (pa.string(), pa.binary(), JSON)
+    has_notation = is_given and target.notation.applies_to(target.type)
     # `array_of` checks the range of these types, but for whole rows.
     checks_range = target.is_lenient and (types.is_decimal(target.type) or types.is_timestamp(target.type))
 
@@ -167,9 +168,11 @@ def _converter(target: ReadAs, path: Path) -> Converter:
             return None
         try:
             if type(value) in accepted:
+                is_rewritten = has_notation and type(value) is str
+                result = convert(target.notation.usual(value.strip(" "), target.type) if is_rewritten else value)
                 if checks_range:
-                    pa.scalar(convert(value), target.type)
-                return convert(value)
+                    pa.scalar(result, target.type)
+                return result
         except Unfit:
             raise
         except (ValueError, OverflowError, KeyError):

@@ -23,6 +23,7 @@ from ottla.tables.decoding import Format, PartDecoder
 from ottla.tables.errors import Path
 from ottla.tables.json_types import names_inside
 from ottla.tables.json_values import parse
+from ottla.tables.notation import Notation
 from ottla.tables.ranges import TopicSource
 from ottla.tables.readers import FormatReader
 from ottla.tables.strings import Reading
@@ -48,6 +49,7 @@ class ScanOptions:
         widens: Whether the records alone decide the types: looking further may change any.
         infer_types: None if the user has not chosen, which is like False, except that a query may warn.
         inferred: The types that `infer_types` has found for the fields of strings.
+        notation: How strings spell numbers and times, for `types` and `infer_types`.
     """
 
     latest: bool = False
@@ -63,6 +65,7 @@ class ScanOptions:
     widens: bool = False
     infer_types: bool | None = None
     inferred: Mapping[Path, Reading] = field(default_factory=dict)
+    notation: Notation = field(default_factory=Notation)
 
 
 def decoders_for(source: TopicSource, ranges: Ranges, options: ScanOptions) -> dict[str, PartDecoder]:

@@ -100,7 +100,7 @@ class TopicScan:
         return TopicScan(self.source, ends, self.decoders, replace(self.options, keeps_errors=True))
 
     def _string_types(self) -> dict[Path, Reading]:
-        inferences = [StringInference(path) for path in self.paths_of(pa.string())]
+        inferences = [StringInference(path, self.options.notation) for path in self.paths_of(pa.string())]
         for batch in self.batches():
             for inference in inferences:
                 inference.add(batch)
@@ -222,7 +222,7 @@ class TopicScan:
             targets["value"] = ReadAs(pa.struct(fields), self.given_paths, is_partial=self.options.columns is not None)
         elif fields:
             targets["value"] = self._column_target("value", columns["value"])
-        return targets
+        return {part: target._replace(notation=self.options.notation) for part, target in targets.items()}
 
     def _column_target(self, column: str, kind: pa.DataType) -> ReadAs:
         """For a part that is a single column. Its decoder's paths do not begin with the column's name."""

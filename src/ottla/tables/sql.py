@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import count, pairwise
 from tempfile import SpooledTemporaryFile
 from typing import Any, Final
@@ -22,8 +22,9 @@ from ottla.doubts import doubt, only_warning
 from ottla.tables.columns import JSON, NO_FIELDS, mixed_in, replaced
 from ottla.tables.errors import Path, TableError
 from ottla.tables.scan import TopicScan
-from ottla.tables.statements import UsedNames, check_is_query, mentions, tokens_of
-from ottla.tables.string_types import StringInference
+from ottla.tables.statements import check_is_query, mentions, tokens_of
+from ottla.tables.text_advice import TextAdvice, listed
+from ottla.tables.used_names import Treatment, UsedNames
 
 BATCH_ROWS: Final = 10_000
 RESULT_BYTES: Final = 8 * 1024 * 1024
@@ -171,10 +172,10 @@ class _Attempt:
             elif stream.json_paths and ("JSON" in problem or "Failed to cast value" in problem):
                 hints.append(_json_advice(stream.scan.topic, stream.json_paths))
             elif stream.strings and "JSON" in problem:
-                name = ".".join(stream.strings[0].path)
+                name = ".".join(stream.strings[0])
                 hints.append(f"{name!r} holds strings; --type {name}=json reads it as JSON")
             elif stream.strings and "VARCHAR" in problem:
-                hints.append(_STILL_TEXT if stream.scan.options.infer_types else "For other types, add --infer-types")
+                hints += stream.advice_on_strings()
         return TableError(" ".join([problem, *(f"({hint})" for hint in dict.fromkeys(hints))]))
 
     def _objects_named(self, scan: TopicScan) -> list[str]:
@@ -190,7 +191,7 @@ class _Stream:
     Attributes:
         renamed: The fields that have another name in SQL.
         json_paths: The fields of JSON that the query uses, unless the user has set their type.
-        strings: The same for strings, with what `--infer-types` would make of those that were read.
+        strings: The same for strings.
     """
 
     def __init__(self, scan: TopicScan, used: UsedNames, errors: list[Exception]) -> None:
@@ -198,8 +199,10 @@ class _Stream:
         self.renamed: dict[str, str] = {}
         self._columns = replaced(pa.struct(scan.schema), {NO_FIELDS: JSON})
         self._schema = pa.schema(_for_duckdb(self._columns, self.renamed))
-        self.json_paths = list(filter(used.include, scan.paths_of(JSON)))
-        self.strings = [StringInference(path) for path in scan.paths_of(pa.string()) if used.include(path)]
+        self.json_paths = list(filter(used.of, scan.paths_of(JSON)))
+        self.strings = list(filter(used.of, scan.paths_of(pa.string())))
+        self._uncast_json = [path for path in self.json_paths if used.of(path) != Treatment.CAST]
+        self._advice = TextAdvice(scan, used)
         self._mixed: set[Path] = set()
         self.was_read = False
 
@@ -214,40 +217,36 @@ class _Stream:
             self.was_read = True
             for batch in self.scan.batches(pa.schema(self._columns)):
                 if self.scan.options.infer_types is not False:
-                    self._mixed |= mixed_in(batch, self.json_paths)
-                    for inference in self.strings:
-                        inference.add(batch)
+                    self._mixed |= mixed_in(batch, self._uncast_json)
+                    self._advice.add(batch)
                 arrays = [one.view(kind) for one, kind in zip(batch.columns, self._schema.types, strict=True)]
                 yield pa.RecordBatch.from_arrays(arrays, schema=self._schema)
         except Exception as error:
             self._errors.append(error)
             raise
 
+    def advice_on_strings(self) -> list[str]:
+        """Say what would give the strings a type. DuckDB refuses `sum(text)` before it reads a row, so read them."""
+        with suppress(TableError):  # the query's own error comes first
+            for batch in self.scan.batches() if self._advice.watches_fields else ():
+                self._advice.add(batch)
+        problems = list(self._advice.problems())
+        if self.scan.options.infer_types:
+            return [_STILL_TEXT, *problems]
+        return problems or ["For other types, add --infer-types"]
+
     def used_as_text(self) -> Iterator[str]:
         """Name the fields that the query has used as text although they hold other values, with the remedy."""
-        if changed := [inference.path for inference in self.strings if inference.changes_values]:
-            yield (
-                f"the query uses {_listed(changed)} of {self.scan.topic!r} as text; add --infer-types to read strings "
-                "as numbers, booleans and times, and empty ones as null"
-            )
-        if dates := [inference.path for inference in self.strings if inference.has_ambiguous_dates]:
-            yield (
-                f"the dates in {_listed(dates)} of {self.scan.topic!r} stay text, since the day or the month may come "
-                f"first; set --type {'.'.join(dates[0])}=string, and convert them with strptime"
-            )
+        yield from self._advice.problems()
         if self._mixed:
             yield _json_advice(self.scan.topic, sorted(self._mixed))
 
 
 def _json_advice(topic: str, paths: list[Path]) -> str:
     return (
-        f"no single type holds the values in {_listed(paths)} of {topic!r}, so they are JSON, which SQL compares as "
+        f"no single type holds the values in {listed(paths)} of {topic!r}, so they are JSON, which SQL compares as "
         f"text; set --type {'.'.join(paths[0])}=double, string or json"
     )
-
-
-def _listed(paths: list[Path]) -> str:
-    return ", ".join(repr(".".join(path)) for path in paths)
 
 
 def _for_duckdb(kind: pa.DataType, renamed: dict[str, str]) -> pa.DataType:

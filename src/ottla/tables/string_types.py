@@ -11,6 +11,7 @@ from ottla.schemas.json_text import Number
 from ottla.tables.columns import JSON, values_at, with_room
 from ottla.tables.errors import Path
 from ottla.tables.json_types import Inference
+from ottla.tables.notation import Notation
 from ottla.tables.strings import BOOLEANS, DAY_FIRST, MISSING_OR_NAN, MONTH_FIRST, YEAR_LAST, Reading, nulled
 
 _NUMBER: Final = r"-?((0|[1-9]\d{0,99})(\.\d{0,99})?|\.\d{1,99})(e[+-]?\d{1,3})?|-?inf(inity)?"
@@ -27,53 +28,75 @@ _PATTERNS: Final = {
     **{Reading(pa.timestamp(unit, zone)): _TIMESTAMP for unit in ("us", "ns") for zone in (None, "UTC")},
 }
 """The types other than numbers, in the order of preference. Arrow's parser then checks the calendar and the zone."""
+ISO_TIMES: Final = [reading for reading in _PATTERNS if pa.types.is_temporal(reading.type) and not reading.iso_order]
 
 
 class StringInference:
     """The types that all strings of one field have had so far. Each further string can only rule some out."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, notation: Notation) -> None:
         self.path = path
+        self._notation = notation
         self._candidates = list(_PATTERNS)
         self._numbers: Inference | None = Inference()
-        self._has_values = self._has_empty = False
+        self._has_values = self._has_empty = self._has_missing = False
 
     def add(self, batch: pa.RecordBatch) -> None:
         texts = values_at(batch[self.path[0]], self.path[1:])
         self._has_empty = self._has_empty or bool(pc.any(pc.equal(texts, "")).as_py())
         if not self._candidates and self._numbers is None:
             return
-        values = nulled(pc.unique(texts), MISSING_OR_NAN).drop_null()
+        distinct = pc.unique(texts).drop_null()
+        values = nulled(distinct, MISSING_OR_NAN).drop_null()
+        self._has_missing = self._has_missing or len(values) < len(distinct)
         if len(values) == 0:
             return
         self._has_values = True
-        self._candidates = [reading for reading in self._candidates if _are_all(values, reading)]
-        if self._numbers is not None and _match_all(values, _NUMBER):
-            self._numbers.add(list(map(_number, _representatives(values))))
-        else:
-            self._numbers = None
-
-    @property
-    def has_ambiguous_dates(self) -> bool:
-        """Whether all values are like 04/05/2026, which is in April or in May."""
-        return self._candidates == [DAY_FIRST, MONTH_FIRST]
+        if self._candidates:
+            self._candidates = fitting(self._candidates, self._notation.all_usual(values, pa.date32()))
+        if self._numbers is not None:
+            numerals = self._notation.all_usual(values, pa.float64())
+            if are_numbers(numerals):
+                self._numbers.add(list(map(_number, _representatives(numerals))))
+            else:
+                self._numbers = None
 
     @property
     def reading(self) -> Reading:
-        """The type of all values, which is string if they have no other."""
+        """The type of all values, which is string if they have no other.
+
+        Values such as 20260504 are both numbers and dates only if the user has given that format, so dates come first.
+        """
+        is_ambiguous = self._candidates == [DAY_FIRST, MONTH_FIRST]  # 04/05/2026 is in April or in May
+        if self._has_values and self._candidates and not is_ambiguous:
+            return self._candidates[0]._replace(notation=self._notation)
         if self._has_values and self._numbers is not None and self._numbers.type() != JSON:
-            return Reading(with_room(self._numbers.type()))
-        is_decided = self._has_values and self._candidates and not self.has_ambiguous_dates
-        return self._candidates[0] if is_decided else Reading(pa.string())
+            return Reading(with_room(self._numbers.type()), notation=self._notation)
+        return Reading(pa.string())
 
     @property
-    def changes_values(self) -> bool:
-        """Whether any string would become another value or null."""
-        return self._has_empty or self.reading.type != pa.string()
+    def makes_nulls(self) -> bool:
+        """Whether any string would become null."""
+        return self._has_empty or (self._has_missing and self.reading.type != pa.string())
+
+
+def distinct_values(batch: pa.RecordBatch, path: Path) -> pa.Array:
+    """Return the strings of a field that do not stand for a missing value."""
+    return nulled(pc.unique(values_at(batch[path[0]], path[1:])), MISSING_OR_NAN).drop_null()
+
+
+def are_numbers(values: pa.Array) -> bool:
+    """Return whether all strings are numbers in the usual spelling."""
+    return _match_all(values, _NUMBER)
+
+
+def fitting(readings: list[Reading], values: pa.Array) -> list[Reading]:
+    """Return those readings of booleans and times that all strings have."""
+    return [reading for reading in readings if _are_all(values, reading)]
 
 
 def _match_all(values: pa.Array, pattern: str) -> bool:
-    return bool(pc.all(pc.match_substring_regex(values, f"^({pattern})$", ignore_case=True)).as_py())
+    return bool(pc.match_substring_regex(values, f"^({pattern})$", ignore_case=True).false_count == 0)
 
 
 def _are_all(values: pa.Array, reading: Reading) -> bool:

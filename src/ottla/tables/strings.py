@@ -9,6 +9,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import types
 
+from ottla.tables.notation import Notation
+
 MISSING: Final = frozenset({"", "na", "n/a", "#n/a", "#na", "<na>", "nat", "null", "none", "\\n"})
 """What stands for a missing number, boolean or time, in lower case. `\\N` is PostgreSQL's and MySQL's."""
 MISSING_OR_NAN: Final = MISSING | {"nan", "-nan"}
@@ -32,12 +34,13 @@ class Reading(NamedTuple):
 
     type: pa.DataType
     iso_order: str = ""
+    notation: Notation = Notation()
 
     def of(self, texts: pa.Array) -> pa.Array:
         """Convert strings. In text, a word such as NA is a value, as for Namibia. Raises `ArrowInvalid`."""
         if self.type == pa.string():
             return pc.if_else(pc.equal(texts, ""), None, texts)
-        texts = nulled(texts, MISSING_OR_NAN)
+        texts = self.notation.all_usual(nulled(texts, MISSING_OR_NAN), self.type)
         if self.iso_order:
             texts = pc.replace_substring_regex(texts, YEAR_LAST, self.iso_order)
         return parsed(texts, self.type)

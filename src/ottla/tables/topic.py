@@ -15,12 +15,14 @@ import pyarrow as pa
 from ottla.client.cluster import ClusterSettings
 from ottla.client.registry.client import RegistryClient
 from ottla.client.validation import conform, wrong_type
+from ottla.schemas.numerals import DECIMAL_MARKS
 from ottla.search.fetching import Ranges
 from ottla.tables.choosing import parse_type
 from ottla.tables.columns import JSON, NO_FIELDS, mapped, mixed_in
 from ottla.tables.decoding import Format, PartDecoder
 from ottla.tables.json_values import python_value
 from ottla.tables.names import CHECK_COLUMNS, RAW_COLUMNS
+from ottla.tables.notation import Notation, checked_formats
 from ottla.tables.ranges import Bound, TopicSource
 from ottla.tables.raw_bytes import SELF_DESCRIBING, checks_of
 from ottla.tables.sampling import ScanOptions
@@ -159,7 +161,7 @@ class TopicTable:
     def _parts_to_check(self, schema: pa.Schema) -> list[str]:
         """Return which of "value" and "key" have bytes that `produce` could not decode as this table does."""
         scan = self._scan
-        has_options = scan.options.keeps_errors
+        has_options = scan.options.keeps_errors or any(scan.options.notation)
         parts = [part for part, name in RAW_COLUMNS.items() if name in schema.names]
         parts = [part for part in parts if CHECK_COLUMNS[part] not in schema.names]  # a field may have that name
         return [part for part in parts if has_options or scan.decoders[part].format not in SELF_DESCRIBING]
@@ -203,6 +205,8 @@ def read_topic(
     columns: Sequence[str] | None = None,
     types: Mapping[str, Any] | None = None,
     infer_types: bool = False,
+    decimal_mark: Literal[".", ","] | None = None,
+    time_format: str | Sequence[str] | None = None,
     sample: int | None = 1000,
     on_error: Literal["raise", "column"] = "raise",
     progress: bool = True,
@@ -227,6 +231,10 @@ def read_topic(
         types: The types of single fields, such as `{"after.price": "decimal(9,2)"}`, by name or as `pyarrow.DataType`.
         infer_types: Give each field of strings the number, boolean, date or time type that all its values have. Empty
             strings are then null, and in such a field so are words like "NA". This reads the range once in advance.
+        decimal_mark: The mark in strings that `types` or `infer_types` reads as numbers. It also allows separators of
+            thousands, as in "1.234,50".
+        time_format: A format of `datetime.strptime`, or several, for strings that `types` or `infer_types` reads as
+            dates and times. ISO 8601 needs none.
         sample: How many offsets at each end of the range decide the formats and columns. None reads all for that.
         on_error: Whether a record that does not fit raises, or fills the columns `_error`, `_raw` and `_raw_key`.
         progress: Show the progress of long reads, if standard error is a terminal.
@@ -256,6 +264,9 @@ def read_topic(
     ):
         raise ValueError(f"columns must be a list of one or more names, not {columns!r}")
     given = conform("types", types, Mapping[str, Any] | None) or {}
+    notation = _checked_notation(decimal_mark, time_format)
+    if any(notation) and not (given or infer_types):
+        raise ValueError("decimal_mark and time_format require infer_types=True or types")
     client = RegistryClient(registry) if isinstance(registry, str) else registry
     source = TopicSource(
         bootstrap, conform("topic", topic, str), conform("cluster", cluster, ClusterSettings | None), progress
@@ -269,6 +280,7 @@ def read_topic(
         columns=columns,
         types={name: _checked_type(name, kind) for name, kind in given.items()},
         infer_types=conform("infer_types", infer_types, bool),
+        notation=notation,
         sample=sample,
         keeps_errors=on_error == "column",
     )
@@ -293,6 +305,15 @@ def _checked_type(name: str, kind: Any) -> pa.DataType:
     if not isinstance(kind, str | pa.DataType):
         raise wrong_type(f"types[{name!r}]", kind, "a type's name or a pyarrow.DataType")
     return parse_type(kind) if isinstance(kind, str) else kind
+
+
+def _checked_notation(decimal_mark: str | None, time_format: str | Sequence[str] | None) -> Notation:
+    if decimal_mark is not None and decimal_mark not in DECIMAL_MARKS:
+        raise ValueError(f"decimal_mark is {decimal_mark!r}; expected '.' or ','")
+    if isinstance(time_format, str):
+        time_format = [time_format]
+    formats = conform("time_format", time_format, Sequence[str] | None)
+    return Notation(decimal_mark, checked_formats(formats or ()))
 
 
 def _check_choice(name: str, given: str, choices: tuple[str, ...]) -> None:

@@ -215,6 +215,21 @@ def test_the_cells_of_a_csv_file_get_their_types_on_request(ottla, tmp_path):
     assert columns == {"distance": [0, 0.4, None], "paid": [True, False, False]}
 
 
+def test_the_user_says_how_numbers_and_times_are_written(ottla, ottla_broker):
+    rows = "price;at\n1.234,50;25.12.2025 8:26\n99,95;2.1.2026 9:05\n"
+    ottla("produce", "sales", "--input", "csv", "--key-field", "price", stdin=rows.encode())
+    query = ("sql", 'select max(price) p, max("at") a from sales', "--csv")
+    options = ("--decimal-mark", ",", "--time-format", "%d.%m.%Y %H:%M")
+    (warning,) = ottla(*query, "--infer-types").err.splitlines()
+    assert ("--decimal-mark ','" in warning, "--time-format '%d.%m.%Y %H:%M'" in warning) == (True, True)
+    for typing in (["--infer-types"], ["--type", "price=double", "--type", "at=timestamp"]):
+        assert ottla(*query, *typing, *options) == (0, "p,a\n1234.5,2026-01-02T09:05:00.000000\n", "")
+    assert (ottla(*query, *options).code, ottla(*query, "--infer-types", "--time-format", "dd.MM").code) == (2, 2)
+    ottla("export", "sales", "sales.parquet", "--infer-types", *options)
+    ottla("produce", "copy", "sales.parquet", "--input", "parquet")
+    assert [one.key for one in ottla_broker.records("copy")] == [b"1.234,50", b"99,95"]
+
+
 def test_show_tables_lists_the_topics(ottla, ottla_broker):
     ottla_broker.create_topic("empty")
     assert ottla("sql", "SHOW TABLES;", "--csv") == (0, "name\nempty\norders\n", "")

@@ -24,9 +24,11 @@ from ottla.cli.common.options import (
 from ottla.cli.common.output import Refused, Unreachable, no_topic
 from ottla.client.positions import READ_FROM, READ_UNTIL
 from ottla.errors import UnknownTopicOrPartition
+from ottla.schemas.numerals import DECIMAL_MARKS
 
 if TYPE_CHECKING:
     from ottla.client.registry.client import RegistryClient
+    from ottla.tables.notation import Notation
     from ottla.tables.readers import FormatReader
     from ottla.tables.scan import TopicScan
 
@@ -85,6 +87,18 @@ _OPTIONS: Final = (
         help="Read strings as the numbers, booleans, dates or times that they all are, and empty ones as null.",
     ),
     click.option(
+        "--decimal-mark",
+        type=click.Choice(DECIMAL_MARKS),
+        help="For --infer-types and --type: the mark in numbers, which may then have separators of thousands.",
+    ),
+    click.option(
+        "--time-format",
+        "time_formats",
+        multiple=True,
+        metavar="FORMAT",
+        help="For --infer-types and --type: a format of strptime, such as '%d.%m.%Y %H:%M'; repeat for more.",
+    ),
+    click.option(
         "--sample",
         default="1000",
         show_default=True,
@@ -124,10 +138,13 @@ def table_options(command: F) -> F:
             **{name: arguments.pop(name) for name in _ARGUMENTS},
             columns=arguments.pop("columns") or None,
             types=dict(map(_named_type, arguments.pop("types"))),
+            notation=_notation(arguments.pop("decimal_mark"), arguments.pop("time_formats")),
             keeps_errors=arguments.pop("on_error") == "column",
             registry=_registry(),
             widens=True,
         )
+        if any(options.notation) and not (options.infer_types or options.types):
+            raise click.UsageError("--decimal-mark and --time-format require --infer-types or --type")
         if (proto := arguments.pop("proto")) is not None:
             options = replace(options, readers=_proto_readers(proto, options.format, options.key_format))
 
@@ -182,6 +199,15 @@ def _named_type(text: str) -> tuple[str, Any]:
         return name, parse_type(kind)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--type") from None
+
+
+def _notation(decimal_mark: str | None, time_formats: tuple[str, ...]) -> Notation:
+    from ottla.tables.notation import Notation, checked_formats
+
+    try:
+        return Notation(decimal_mark, checked_formats(time_formats))
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--time-format") from None
 
 
 def _proto_readers(proto: ProtoOptions, value_format: str, key_format: str) -> dict[str, FormatReader]:

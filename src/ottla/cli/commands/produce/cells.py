@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from ottla.doubts import Doubt
 from ottla.schemas.json_text import bounded_number, is_numeral, load_value, shown
+from ottla.schemas.numerals import plain_numeral
 from ottla.schemas.shapes import Kind, Shape
 from ottla.times import ExactTime, is_plausible_field
 
@@ -26,10 +27,6 @@ _NAMES: Final = {
 }
 _PLAIN_NUMBER: Final = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,3})?", re.ASCII)
 _INTEGER: Final = re.compile(r"([+-]?\d{1,1000})(\.0*)?", re.ASCII)
-_GROUPED: Final = {
-    mark: re.compile(rf"[+-]?[1-9]\d{{0,2}}([{other} '\xa0\u202f])\d{{3}}(\1\d{{3}})*(\{mark}\d*)?")
-    for mark, other in (".,", ",.")
-}
 _AMBIGUOUS: Final = re.compile(r"[+-]?[1-9]\d{0,2}([.,])\d{3}")
 _ONE_NAME: Final = re.compile(r'\{\s*"([^"]*)"\s*:')
 _PER_MS: Final = {Kind.MILLISECONDS: 1, Kind.MICROSECONDS: 10**3, Kind.NANOSECONDS: 10**6}
@@ -108,10 +105,7 @@ def _number(text: str, kinds: Kind, numbers: Numbers) -> Any:
             raise ValueError(f"{found[1]!r} in {shown(text)} may mark decimals or thousands; set --decimal-mark")
         is_comma = plain.rfind(",") > plain.rfind(".") and plain.count(",") == 1
         mark = "," if is_comma or plain.count(".") > 1 else "."
-    if grouped := _GROUPED[mark].fullmatch(plain):
-        plain = plain.replace(grouped[1], "")
-    if mark == ",":
-        plain = "" if "." in plain else plain.replace(",", ".")
+    plain = plain_numeral(plain, mark) or ""
     whole = _INTEGER.fullmatch(plain)
     if whole and (Kind.INTEGER in kinds or (Kind.NUMBER in kinds and not whole[2])):
         return int(whole[1])
