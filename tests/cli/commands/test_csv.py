@@ -2,11 +2,13 @@
 
 import codecs
 import json
+import subprocess
 import uuid
 
 import pytest
 
 from ottla.cli.common import input_lines
+from tests.support.process import OTTLA
 
 PLAIN = 'id,name,note\n1,Müller,"a, ""b""\nc"\n2,bob,\n'
 RECORDS = [("1", '{"id":"1","name":"Müller","note":"a, \\"b\\"\\nc"}'), ("2", '{"id":"2","name":"bob","note":""}')]
@@ -74,6 +76,62 @@ def test_a_bad_file_is_refused_with_its_cause_after_the_rows_before_it(load, dat
     result, records = load(data, "-i", "csv")
     assert (result.code, len(records)) == (1, sent)
     assert message in result.err
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ("name\nann\nZoë\n", "-i csv"),
+        ('{"a": 1}\n{"a": 2}\n{"a": "ë"}\n', "--key-field a"),
+        ('{"value": 1}\n{"value": 2}\n{"value": "ë"}\n', "-i json"),
+        ("ann\nbob\nZoë\n", "--encoding utf-8"),
+    ],
+)
+def test_no_row_is_sent_if_any_file_has_another_encoding(load, tmp_path, text, words):
+    files = [tmp_path / "good", tmp_path / "bad"]
+    files[0].write_bytes(text.encode())
+    files[1].write_bytes(text.encode("cp1252"))
+    result, records = load("", *map(str, files), *words.split())
+    assert (result.code, records, "bad, line 3" in result.err, "--encoding" in result.err) == (1, [], True, True)
+    assert "a second run would send them again" in load(text.encode("cp1252"), *words.split())[0].err
+
+
+def test_a_file_as_standard_input_is_checked_from_its_position(address, ottla, tmp_path):
+    ottla("topics", "create", topic := uuid.uuid4().hex)
+    (tmp_path / "in.csv").write_bytes("title\nname\nann\nZoë\n".encode("cp1252"))
+    for words, code in (([], 1), (["--encoding", "cp1252"], 0)):
+        with open(tmp_path / "in.csv", "rb", buffering=0) as file:
+            file.seek(len("title\n"))
+            command = [*OTTLA, "produce", topic, "-b", address, "-i", "csv", *words]
+            assert subprocess.run(command, stdin=file, timeout=60, check=False).returncode == code
+    assert ottla("consume", topic, "--until", "end").out == '{"name":"ann"}\n{"name":"Zoë"}\n'
+
+
+ARRAY = [{"id": 1}, {"id": 2}]
+
+
+@pytest.mark.parametrize(
+    ("text", "words", "code", "sent"),
+    [
+        (json.dumps(ARRAY) + "\n", "", 0, 1),
+        ("[1, 2]", "", 0, 1),
+        (json.dumps(ARRAY, indent=2), "", 1, 0),
+        ('\ufeff[{"id": 1},\r\n {"id": 2}]', "", 1, 0),
+        (json.dumps(ARRAY), "--key-field id", 1, 0),
+        (json.dumps(ARRAY, indent=2), "-i json", 1, 0),
+        (json.dumps(ARRAY * 100_000), "", 1, 0),
+    ],
+    ids=lambda value: str(value)[:15],
+)
+def test_a_file_with_one_json_array_gets_the_command_for_its_elements(load, tmp_path, text, words, code, sent):
+    (file := tmp_path / "in.json").write_bytes(text.encode())
+    result, records = load("", str(file), "--strict", *words.split())
+    assert (result.code, len(records), result.err.count("jq -c '.[]' ")) == (code, sent, 1)
+
+
+@pytest.mark.parametrize("text", ['[{"id": 1}]\n[{"id": 2}]\n', "[main] started\n", "[1, 2]\n"])
+def test_lines_that_are_meant_as_they_are_get_no_advice_about_arrays(load, text):
+    assert load(text, "--strict") == ((0, "", ""), [(None, line) for line in text.splitlines()])
 
 
 def test_options_describe_what_the_file_does_not_show(load):

@@ -179,7 +179,7 @@ def test_a_query_can_be_explained(ottla, start):
 def test_only_csv_for_a_spreadsheet_guards_formulas(ottla):
     query = """select '=1+1' "@a", -2 b"""
     assert ottla("sql", query, "--csv").out == "@a,b\n=1+1,-2\n"
-    assert ottla("sql", query, "--spreadsheet").out == "'@a,b\n'=1+1,-2\n"
+    assert ottla("sql", query, "--spreadsheet").out == "\ufeff'@a,b\n'=1+1,-2\n"
 
 
 def test_the_commands_look_beyond_the_sample(ottla, ottla_broker):
@@ -228,6 +228,16 @@ def test_the_user_says_how_numbers_and_times_are_written(ottla, ottla_broker):
     ottla("export", "sales", "sales.parquet", "--infer-types", *options)
     ottla("produce", "copy", "sales.parquet", "--input", "parquet")
     assert [one.key for one in ottla_broker.records("copy")] == [b"1.234,50", b"99,95"]
+
+
+def test_an_exported_csv_file_is_loaded_with_the_options_that_its_warning_names(ottla, ottla_broker):
+    ottla("export", "orders", "orders.csv")
+    result = ottla("produce", "nested", "orders.csv", "--input", "csv", "--strict", "--quiet")
+    assert (result.code, "the single column `value`" in result.err) == (0, True)
+    options = result.err.partition(", add ")[2].partition(" (")[0].split()
+    assert ottla("produce", "copy", "orders.csv", "--input", "csv", "--strict", "--quiet", *options) == (0, "", "")
+    query = "select _key, id, item from %s"
+    assert ottla("sql", query % "copy") == ottla("sql", query % "orders")
 
 
 def test_show_tables_lists_the_topics(ottla, ottla_broker):

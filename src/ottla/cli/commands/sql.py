@@ -30,7 +30,7 @@ from ottla.cli.common.tables import Topics, require_tables, table_errors, table_
 @click.argument("query")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 @click.option("--csv", "as_csv", is_flag=True, help="Print CSV with a header.")
-@click.option("--spreadsheet", is_flag=True, help="Like --csv, with an apostrophe before what could be a formula.")
+@click.option("--spreadsheet", is_flag=True, help="CSV for Excel: with a byte order mark, and without formulas.")
 @click.option("--topic", "named", multiple=True, metavar="NAME", help="A topic whose name looks like a file's.")
 @table_options
 def sql(

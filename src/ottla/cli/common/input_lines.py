@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import codecs
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import BinaryIO, Final
 
 from ottla.cli.common.options import BINARY
@@ -49,6 +49,7 @@ async def read_lines(
     delimiter: bytes = b"\n",
     encoding: str | None = None,
     expects_nul: bool = False,
+    on_first_line: Callable[[bytes], None] | None = None,
 ) -> AsyncIterator[list[bytes]]:
     """Yield lists of lines, without delimiters, as soon as they are complete. The last line needs no delimiter.
 
@@ -59,6 +60,7 @@ async def read_lines(
         delimiter: What ends a line. For a newline, a preceding CR is removed too.
         encoding: An encoding to convert to UTF-8, or `BINARY` to neither check nor clean up the input.
         expects_nul: NUL bytes separate fields, so they are no sign of UTF-16.
+        on_first_line: Is called with that line, or with its start if it is too long.
 
     Raises:
         MessageTooLarge: A line is too long. All earlier lines have been yielded.
@@ -69,6 +71,8 @@ async def read_lines(
         async for found in _split(_decoded_chunks(stream, encoding), delimiter, max_bytes + len(codecs.BOM_UTF8) + 1):
             if count == 0 and encoding != BINARY:
                 _check_first_line(found[0], source, delimiter, expects_nul=expects_nul)
+                if on_first_line is not None:
+                    on_first_line(found[0].removeprefix(codecs.BOM_UTF8))
             ending = b"\r" if delimiter == b"\n" else b""
             # Concatenated files have byte order marks after the first line too.
             lines = (

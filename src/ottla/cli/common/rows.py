@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import json
 import re
 import shutil
@@ -40,6 +41,8 @@ def print_json_lines(names: Sequence[str], rows: Iterable[Row]) -> None:
 
 def print_csv(names: Sequence[str], rows: Iterable[Row], *, is_for_spreadsheet: bool) -> None:
     is_terminal = sys.stdout.isatty()
+    if is_for_spreadsheet and not is_terminal:
+        sys.stdout.buffer.write(codecs.BOM_UTF8)  # or Excel assumes the system's code page
     for line in csv_lines(names, rows, is_for_spreadsheet=is_for_spreadsheet):
         sys.stdout.buffer.write((escape(line) if is_terminal else line).encode() + b"\n")
 

@@ -122,8 +122,9 @@ def produce(
 
     Plain JSON lines need no option: each line is a value. --input json is for the output of `consume --json`.
 
-    An invalid line stops the command after all earlier lines are sent. A record may be as large as the topic allows, up
-    to max.request.size (100,000,000 bytes). --json reports counts, sizes and each partition's first and last offset.
+    An invalid line stops the command after all earlier lines are sent; only a file's encoding is checked first. A
+    record may be as large as the topic allows, up to max.request.size (100,000,000 bytes). --json reports counts, sizes
+    and each partition's first and last offset.
 
     A row of CSV becomes a JSON object of strings. With a schema, values are read as JSON, and cells are converted to
     the types of their fields. --registry alone implies --encode. What `consume --decode --json` printed is written
@@ -276,8 +277,11 @@ class ProduceReport:
         elif not self._is_quiet or problem is not None or is_interrupted:
             failed = f", {failed_count:,} failed" if failed_count else ""
             say(f"{count_text(count, 'record')} in {seconds:.2f} s ({rate:,.0f}/s){failed}")
-        if problem is not None:
-            say_error(describe_error(problem) if isinstance(problem, KafkaError) else str(problem))
+        if isinstance(problem, KafkaError):
+            say_error(describe_error(problem))
+        elif problem is not None:
+            repeats = " (the records before it were sent, and a second run would send them again)" if count else ""
+            say_error(f"{problem}{repeats}")
 
     def _document(
         self, count: int, failed_count: int, seconds: float, rate: float, problem: Exception | None

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass
 from typing import BinaryIO, Final, NamedTuple
 
+from ottla.cli.commands.produce.record_columns import warn_of_record_columns
 from ottla.cli.common.input_lines import read_text_lines, too_large
 from ottla.cli.common.output import Refused, count_text, say
 from ottla.config.values import INT32_MAX
@@ -156,6 +157,7 @@ class _Table:
                 raise Refused(f"{self._where()} looks like a comment instead of the header; use --skip-lines")
             if any(map(_NUMBER.fullmatch, self._columns)):
                 doubt(f"{self._where()} is taken as the header; if the file has none, name the columns with --columns")
+            warn_of_record_columns(self._source, self._columns, self._dropped)
             return None
         expected = len(self._columns)
         if len(cells) < expected or any(map(str.strip, cells[expected:])):

@@ -12,6 +12,7 @@ import pyarrow as pa
 from pyarrow import parquet
 
 from ottla.cli.commands.produce.encoding import SchemaEncoder
+from ottla.cli.commands.produce.record_columns import warn_of_record_columns
 from ottla.cli.commands.produce.sending import InputRecord
 from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.output import Refused
@@ -69,6 +70,8 @@ class ParquetInput:
             problems.append("--keep-partition requires a file of `ottla export`")
         if problems:
             raise Refused(f"{self._common.where}: {problems[0]}")
+        if not self._is_export:
+            warn_of_record_columns(self._common.where, self._fields, self._dropped)
 
     def _without_stale_bytes(self, batch: pa.RecordBatch, first: int) -> pa.RecordBatch:
         """Remove the stored bytes of keys and values whose columns have been edited since the export.

@@ -4,24 +4,30 @@ from __future__ import annotations
 
 import asyncio
 import codecs
+import os
 import re
+import stat
 import sys
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
-from contextlib import nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from typing import BinaryIO, Final, TypeVar
 
 from ottla.cli.commands.produce.csv_input import CsvOptions, CsvRow, read_rows
+from ottla.cli.commands.produce.json_arrays import ArrayWatch
 from ottla.cli.commands.produce.json_input import DecodedRecord, JsonParser
 from ottla.cli.commands.produce.sending import InputRecord
 from ottla.cli.commands.produce.values import Conversion
-from ottla.cli.common.input_lines import read_lines, read_whole
+from ottla.cli.common.input_lines import read_lines, read_text_lines, read_whole
+from ottla.cli.common.options import BINARY
 from ottla.cli.common.output import Refused
 from ottla.doubts import Doubt, doubt
+from ottla.errors import MessageTooLarge
 from ottla.records.record import Headers
 
 _JSON_BYTES_PER_BYTE: Final = len(r"\u0000")
 _JSON_ENVELOPE_BYTES: Final = 4096
+_STANDARD_INPUT: Final = "standard input"
 _RECORDS_AHEAD: Final = 100
 _JSON_LINE: Final = re.compile(rb'\{"topic":"[^"]+","partition":\d+,"offset":\d+,"timestamp_ms":')
 
@@ -51,14 +57,55 @@ class InputReader:
         max_bytes = max_record_bytes
         if self.form == "json" or (self.conversion is not None and self.conversion.encoded):
             max_bytes = min(max_bytes * _JSON_BYTES_PER_BYTE + _JSON_ENVELOPE_BYTES, 2 * max_request_bytes)
+        for file in filter(_is_regular, files):
+            with _opened(file) as (stream, source), _rewinding(stream), suppress(MessageTooLarge):
+                await self._check_encoding(stream, source, max_bytes)
         for file in files:
-            source = "standard input" if file == "-" else file
+            with _opened(file) as (stream, source):
+                async for records in self._read_stream(stream, source, max_bytes):
+                    yield records
+
+    async def _check_encoding(self, stream: BinaryIO, source: str, max_bytes: int) -> None:
+        """Read a file in advance. After a refusal half way, a run with --encoding would send the first rows twice."""
+        if self.form == "csv":
+            async for _ in read_text_lines(stream, source, max_bytes, self.encoding):
+                pass
+        elif self.form == "whole" and self.encoding is not None:
+            await read_whole(stream, source, max_bytes, self.encoding)
+        elif self.form in ("lines", "json"):
+            number = 1
+            async for lines in self._lines(stream, source, max_bytes):
+                if self._parses_lines:
+                    self._check_utf8(lines, source, number)
+                elif self.encoding in (None, BINARY):
+                    return  # any bytes will do, unless the first line shows UTF-16
+                number += len(lines)
+
+    @property
+    def _parses_lines(self) -> bool:
+        """Whether the values are read as JSON, instead of being sent as they are."""
+        return self.form == "json" or (self.conversion is not None and self.conversion.reads_values)
+
+    def _check_utf8(self, lines: list[bytes], source: str, first_number: int) -> None:
+        for number, line in enumerate(lines, first_number):
+            value = line if self.key_separator is None else line.partition(self.key_separator)[2]
             try:
-                with nullcontext(sys.stdin.buffer) if file == "-" else open(file, "rb") as stream:
-                    async for records in self._read_stream(stream, source, max_bytes):
-                        yield records
-            except OSError as error:
-                raise Refused(f"{source}: {error.strerror or error}") from None
+                value.decode()
+            except UnicodeDecodeError:
+                raise Refused(f"{source}, line {number}: not UTF-8; set --encoding") from None
+
+    def _lines(
+        self, stream: BinaryIO, source: str, max_bytes: int, on_first_line: Callable[[bytes], None] | None = None
+    ) -> AsyncIterator[list[bytes]]:
+        return read_lines(
+            stream,
+            source,
+            max_bytes,
+            delimiter=self.delimiter,
+            encoding=self.encoding,
+            expects_nul=b"\0" in (self.key_separator or b""),
+            on_first_line=on_first_line,
+        )
 
     async def _read_stream(self, stream: BinaryIO, source: str, max_bytes: int) -> AsyncIterator[Iterable[InputRecord]]:
         if self.form == "whole":
@@ -83,6 +130,12 @@ class InputReader:
                 yield run
                 await asyncio.sleep(0)  # reading never waits, and a signal must be handled
             return
+        async for records in self._read_lines(stream, source, max_bytes, conversion):
+            yield records
+
+    async def _read_lines(
+        self, stream: BinaryIO, source: str, max_bytes: int, conversion: Conversion
+    ) -> AsyncIterator[Iterable[InputRecord]]:
         parser = JsonParser(
             self.key,
             self.headers,
@@ -92,17 +145,24 @@ class InputReader:
             local=conversion.local,
             replays=conversion.replayer is not None,
         )
-        expects_nul = b"\0" in (self.key_separator or b"")
+        sends_text = not self._parses_lines and self.key_separator is None and self.delimiter == b"\n"
+        array = ArrayWatch(None if source == _STANDARD_INPUT else source, sends_text=sends_text)
         number = 1
-        async for lines in read_lines(
-            stream, source, max_bytes, delimiter=self.delimiter, encoding=self.encoding, expects_nul=expects_nul
-        ):
-            if self.form == "json":
-                async for records in _replayed(_parse_lazily(parser.parse, lines, source, number), conversion):
-                    yield records
-            else:
-                yield self._converted(_parse_lazily(self._parse_line, lines, source, number))
-            number += len(lines)
+        try:
+            async for lines in self._lines(stream, source, max_bytes, array.see_first):
+                array.add(lines)
+                if self.form == "json":
+                    parsed = array.explaining(_parse_lazily(parser.parse, lines, source, number))
+                    async for records in _replayed(parsed, conversion):
+                        yield records
+                else:
+                    yield array.explaining(self._converted(_parse_lazily(self._parse_line, lines, source, number)))
+                number += len(lines)
+        except MessageTooLarge as error:
+            if number == 1 and array.may_be_array:
+                raise MessageTooLarge(f"{error} ({array.advice})") from None
+            raise
+        array.finish()
 
     def _converted(self, records: Iterable[InputRecord]) -> Iterable[InputRecord]:
         return records if self.conversion is None else map(self.conversion.apply, records)
@@ -127,6 +187,35 @@ class InputReader:
             if key.count(b"{") > key.count(b"}") and key.lstrip(b"[{ ").startswith(b'"'):
                 doubt(f"{where}: the key separator cuts a JSON object in two; see --key-field", "key separator")
         return InputRecord(where, key, None if value == self.null else value, self.headers, self.partition)
+
+
+@contextmanager
+def _opened(file: str) -> Iterator[tuple[BinaryIO, str]]:
+    """Provide the stream, and its name in messages."""
+    source = _STANDARD_INPUT if file == "-" else file
+    try:
+        with nullcontext(sys.stdin.buffer) if file == "-" else open(file, "rb") as stream:
+            yield stream, source
+    except OSError as error:
+        raise Refused(f"{source}: {error.strerror or error}") from None
+
+
+def _is_regular(file: str) -> bool:
+    """Return whether the input can be read twice. Standard input can if it is redirected from a file."""
+    try:
+        return stat.S_ISREG(os.stat(sys.stdin.fileno() if file == "-" else file).st_mode)
+    except OSError:
+        return False
+
+
+@contextmanager
+def _rewinding(stream: BinaryIO) -> Iterator[None]:
+    """Return to the present position, which standard input may have inherited. Lines are read without a buffer."""
+    position = os.lseek(stream.fileno(), 0, os.SEEK_CUR)
+    try:
+        yield
+    finally:
+        os.lseek(stream.fileno(), position, os.SEEK_SET)
 
 
 async def _replayed(records: Iterable[DecodedRecord], conversion: Conversion) -> AsyncIterator[list[InputRecord]]:

@@ -1,0 +1,25 @@
+"""Warn of a file whose columns are those of an exported record, and would become fields of the values."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable, Sequence
+
+from ottla.doubts import doubt, only_warning
+from ottla.tables.names import RESERVED
+
+
+def warn_of_record_columns(source: str, columns: Iterable[str], dropped: Sequence[str]) -> None:
+    """Say why such values cannot be queried as before. They are valid, so a strict command goes on too."""
+    left_out = {name.casefold() for name in dropped}
+    names = [name for name in columns if name.lower() in RESERVED and name.casefold() not in left_out]
+    if not names:
+        return
+    options = ["--key-field _key"] if "_key" in names else []
+    options += [f"--drop-column {shlex.quote(name)}" for name in names]
+    with only_warning():
+        doubt(
+            f"{source} has columns that `ottla sql` uses for the record itself, so it will show each row as the single "
+            f"column `value`; to keep the columns, add {' '.join(options)} (only an unconverted Parquet file of "
+            "`ottla export` also restores headers, timestamps and tombstones)"
+        )
