@@ -235,6 +235,12 @@ def test_a_query_that_needs_a_map_names_the_option(ask, use):
     assert len(ask(SPARSE, f"select {use} from t", types={"m": MAP})) == 15
 
 
+def test_the_members_of_a_map_draw_the_warning_about_text_but_its_keys_do_not(ask, warned):
+    for use, count in (("max(m['a'])", 1), ("max(m.a::int), max(map_keys(m))", 0)):
+        ask(Topic(['{"m": {"a": "1"}}']), f"select {use} from t", types={"m": MAP})
+        assert len(warned) == count
+
+
 def test_what_is_no_object_does_not_fit_a_map():
     with pytest.raises(RecordMismatch, match="m: expected an object"):
         Topic(['{"m": {"a": 1}}', '{"m": 2}']).table(types={"m": MAP}).to_arrow()

@@ -52,8 +52,9 @@ class StringInference:
         if len(values) == 0:
             return
         self._has_values = True
-        if self._candidates:
-            self._candidates = fitting(self._candidates, self._notation.all_usual(values, pa.date32()))
+        for some in (values[:1], values):  # the first rules out most fields, and trying a time format is slow
+            if self._candidates:
+                self._candidates = fitting(self._candidates, self._notation.all_usual(some, pa.date32()))
         if self._numbers is not None:
             numerals = self._notation.all_usual(values, pa.float64())
             if are_numbers(numerals):

@@ -32,9 +32,9 @@ _CASTS: Final = ("cast", "try_cast", "date")
 _TEXT_FUNCTIONS: Final = re.compile(
     r"(try_)?strptime|replace|translate|regexp_\w+|split(_part)?|str(ing)?_(split\w*|to_array)|substr(ing)?|left|right"
     r"|(char_|str)?len(gth)?|contains|(starts|ends)_with|prefix|suffix|instr|strpos|position|concat(_ws)?|[lr]pad"
-    r"|format|printf|json\w*|from_json\w*|typeof|list_transform"
+    r"|format|printf|json\w*|from_json\w*|typeof|list_transform|map_(keys|contains)|cardinality"
 )
-"""They parse or search text. Any other function may compare its arguments, as `max` and `greatest` do."""
+"""They parse or search text, or look at a map's keys. Any other function may compare its arguments, as `max` does."""
 _NULL_FUNCTIONS: Final = ("count", "coalesce", "ifnull")
 _PASSING_FUNCTIONS: Final = re.compile(r"[lr]?trim|lower|upper|nullif|coalesce|ifnull|if|unnest")
 """They give their argument back, more or less, so what happens to their result counts."""

@@ -224,6 +224,7 @@ def test_the_user_says_how_numbers_and_times_are_written(ottla, ottla_broker):
     assert ("--decimal-mark ','" in warning, "--time-format '%d.%m.%Y %H:%M'" in warning) == (True, True)
     for typing in (["--infer-types"], ["--type", "price=double", "--type", "at=timestamp"]):
         assert ottla(*query, *typing, *options) == (0, "p,a\n1234.5,2026-01-02T09:05:00.000000\n", "")
+    assert "--decimal-mark and --time-format read" in ottla(*query, "--type", "price=double").err
     assert (ottla(*query, *options).code, ottla(*query, "--infer-types", "--time-format", "dd.MM").code) == (2, 2)
     ottla("export", "sales", "sales.parquet", "--infer-types", *options)
     ottla("produce", "copy", "sales.parquet", "--input", "parquet")

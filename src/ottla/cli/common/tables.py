@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from ottla.tables.scan import TopicScan
 
 _FORMAT: Final = click.Choice(["auto", "json", "connect", "registry", "text", "bytes"])
+_UNPARSED_STRING: Final = re.compile(r"expected (int|double|decimal|date|timestamp).*, got '.*\d|Failed to parse")
 _ARGUMENTS: Final = ("latest", "format", "key_format", "infer_types", "sample")
 
 
@@ -240,6 +242,8 @@ def table_errors() -> Iterator[None]:
         yield
     except RecordMismatch as error:
         hint = "--on-error column keeps such records, with null for what does not fit, and --column leaves out fields"
+        if _UNPARSED_STRING.search(error.problem):
+            hint = f"--decimal-mark and --time-format read other spellings, {hint}"
         raise Refused(f"{error.topic}-{error.partition} at offset {error.offset}: {error.problem}; {hint}") from None
     except RegistryUnavailable as error:
         raise Unreachable(str(registry_outage(error))) from None  # these commands give 3 for any outage
