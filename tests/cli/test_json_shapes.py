@@ -77,6 +77,7 @@ WORDS: Final = {
     "backup verify": ("nightly",),
     "backup restore": ("nightly", "--data", "restored"),
     "backup keep-expired": ("--data", "copy"),
+    "backup report-failure": ("--data", "copy"),
     "storage info": ("{data}",),
     "storage verify": ("{stopped}",),
     "storage repair": ("copy",),
@@ -171,7 +172,7 @@ def test_json_output_matches_the_declared_shape(
     if path.startswith("commitlog"):
         with pytest.raises(SystemExit):
             main(["commitlog", "append", "values.log", "first", "second"])
-    if path == "storage repair":
+    if path in ("storage repair", "backup report-failure"):
         shutil.copytree(places["stopped"], "copy")
     if path == "backup keep-expired":
         shutil.copytree(places["stopped"], "copy")

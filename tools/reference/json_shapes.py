@@ -327,6 +327,7 @@ SHAPES: Final[dict[str, Shape]] = {
         "settings": ["text"],
         "expired_topics": ["text"],
     },
+    "backup report-failure": {"file": "text"},
     "backup keep-expired": [{"topic": "text", "retention_ms": "number", "is_own_setting": "yes/no"}],
     "storage info": {
         "directory": "text",

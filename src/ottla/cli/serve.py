@@ -24,7 +24,7 @@ from ottla.cli.common.escaping import escape
 from ottla.cli.common.log_format import JsonLogLines, StandardErrorLog, with_priority
 from ottla.cli.common.queued_output import QueuedOutput
 from ottla.cli.common.signals import StopSignals
-from ottla.cli.serve_config import read_config
+from ottla.cli.serve_config import adopt_addresses, read_config
 from ottla.cli.supervisor import Systemd, open_health_socket
 from ottla.cli.watchdog import LoopWatchdog, WatchedExecutor
 from ottla.config.broker_config import BrokerConfig, ConfigError
@@ -73,6 +73,7 @@ def main(arguments: Sequence[str]) -> int:
         if options.log_format == "json":
             handler.setFormatter(JsonLogLines())
         config = read_config(options)
+        adopt_addresses(options, config)
         if options.check:
             return _check(config, options)
     except OSError as error:
@@ -123,6 +124,11 @@ def serve_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--data", metavar="DIR", help="data directory (log.dirs); ./ottla-data by default")
     parser.add_argument(
+        "--state-dir",
+        metavar="DIR",
+        help="a service's data directory: used if log.dirs is unset, is in /tmp, or leaves out the data that DIR has",
+    )
+    parser.add_argument(
         "--read-only", metavar="DIR", help="serve this data directory without modifying it (several: DIR,DIR)"
     )
     parser.add_argument(
@@ -146,7 +152,9 @@ def serve_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--health-socket", metavar="PATH", help="report readiness here, for `ottla ready --socket`")
     parser.add_argument("--log-format", choices=("text", "json"), default="text", help="format of the log on stderr")
-    parser.add_argument("--http", metavar="HOST:PORT", help="serve /metrics, /healthz, /readyz and the web console")
+    parser.add_argument(
+        "--http", metavar="HOST:PORT", help="serve /metrics, /healthz, /readyz and the web console (ottla.http.address)"
+    )
     parser.add_argument("--console", choices=("on", "read-only", "off"), default="on", help="the mode of the console")
     parser.add_argument(
         "--console-allow-anonymous", action="store_true", help="serve the console off loopback even without a login"
@@ -154,7 +162,9 @@ def serve_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--console-allow-host", action="append", default=[], metavar="NAME", help="a DNS name of the console"
     )
-    parser.add_argument("--registry", metavar="HOST:PORT", help="serve a Confluent-compatible schema registry")
+    parser.add_argument(
+        "--registry", metavar="HOST:PORT", help="serve a Confluent-compatible schema registry (ottla.registry.address)"
+    )
     parser.add_argument("--registry-tls", action="store_true", help="serve it over HTTPS, with the broker's key store")
     parser.add_argument(
         "--registry-allow-anonymous", action="store_true", help="serve the registry off loopback even without a login"

@@ -11,6 +11,7 @@ from ottla.config import container
 from ottla.config.broker_config import BrokerConfig, parse_overrides
 from ottla.config.declared_topics import DECLARED_TOPICS, valid_declarations, with_declared_topics
 from ottla.config.environment import apache_properties, bitnami_properties, environment_topics, environment_warnings
+from ottla.config.jafka_properties import from_jafka, is_jafka
 from ottla.config.listen_flag import listen_properties
 from ottla.config.properties import read_properties, syntax_warnings
 from ottla.config.sources import SettingsSource, merge_sources
@@ -20,6 +21,7 @@ from ottla.storage.logdir.directory import META_PROPERTIES
 Warn = Callable[[str], None]
 
 _ZOOKEEPER_VARIABLES: Final = ("KAFKA_ZOOKEEPER_CONNECT", "KAFKA_CFG_ZOOKEEPER_CONNECT")
+_STORAGE_PREFIXES: Final = ("log.", "metadata.log.dir", "offsets.retention.", "ottla.cluster.", "config.providers")
 
 
 def read_config(options: argparse.Namespace) -> BrokerConfig:
@@ -37,7 +39,7 @@ def read_config(options: argparse.Namespace) -> BrokerConfig:
         properties["node.id"] = stored_node_id(options.read_only)
     if options.container is not None:
         properties |= container.container_defaults(properties, os.environ, options.container)
-    config = BrokerConfig.from_properties(properties)
+    config = _with_state_directory(properties, options, warnings.append)
     if options.container is not None and _holds_unused_data(options.container, config):
         warnings.append(f"the data in {options.container} is not served: log.dirs is {','.join(config.log_dirs)}")
     if bitnami_properties(os.environ):
@@ -48,6 +50,66 @@ def read_config(options: argparse.Namespace) -> BrokerConfig:
         _check_single_node(config, warnings.append)
     config.warnings[:0] = [*warnings, *syntax_warnings(properties)]
     return config
+
+
+def read_storage_config(options: argparse.Namespace) -> BrokerConfig:
+    """Return only the settings that say where the data is and how long it is kept. Raises as `read_config`.
+
+    The others may need secrets from the broker's environment, which a backup job does not have.
+    """
+    properties, _ = merge_sources(_sources(options, _ignore))
+    if is_jafka(properties):
+        properties = from_jafka(properties)
+    needed = {name: value for name, value in properties.items() if name.startswith(_STORAGE_PREFIXES)}
+    return _with_state_directory(needed, options, _ignore)
+
+
+def adopt_addresses(options: argparse.Namespace, config: BrokerConfig) -> None:
+    """Give `--http` and `--registry` the values of their settings. Raises `ConfigError`."""
+    http, registry = config.text("ottla.http.address"), config.text("ottla.registry.address")
+    options.http = _choose_address("ottla.http.address", http, options.http)
+    options.registry = _choose_address("ottla.registry.address", registry, options.registry)
+
+
+def _choose_address(setting: str, address: str | None, flag_value: str | None) -> str | None:
+    if not address or address == flag_value:  # opening the port reports an invalid flag
+        return flag_value
+    from ottla.web.listening import parse_address
+
+    parse_address(setting, address)
+    return address
+
+
+def _ignore(warning: str) -> None:
+    """The broker logs the warnings about its settings."""
+
+
+def _with_state_directory(properties: Mapping[str, str], options: argparse.Namespace, warn: Warn) -> BrokerConfig:
+    """Use `--state-dir` unless the settings name data directories that are safe to use."""
+    config, directory = BrokerConfig.from_properties(properties), options.state_dir
+    if directory is None or options.data is not None or options.read_only is not None:
+        return config
+    if {"log.dirs", "log.dir"} & properties.keys():
+        objection = _object_to_log_dirs(config, directory)
+        if objection is None:
+            return config
+        warn(f"log.dirs={','.join(config.log_dirs)} is ignored, because {objection}")
+    return BrokerConfig.from_properties({**properties, "log.dirs": directory})
+
+
+def _object_to_log_dirs(config: BrokerConfig, directory: str) -> str | None:
+    """The unit of 0.8.0 overrode `log.dirs`, so a file may have a value that never applied, such as Kafka's example."""
+    if _holds_unused_data(directory, config):
+        return (
+            f"the data is in {directory}; add that directory to the setting, or stop the broker and move its contents"
+        )
+    if any(map(_is_temporary, config.log_dirs)) and not _is_temporary(directory):
+        return f"a service loses its temporary files when it stops; the data is in {directory}"
+    return None
+
+
+def _is_temporary(path: str) -> bool:
+    return os.path.join(os.path.abspath(path), "").startswith(("/tmp/", "/var/tmp/"))
 
 
 def _with_topics(properties: Mapping[str, str], flags: Iterable[str], warn: Warn) -> dict[str, str]:
@@ -87,6 +149,10 @@ def _main_sources(options: argparse.Namespace, warn: Warn) -> Iterator[SettingsS
         yield SettingsSource("--data", {"log.dirs": options.data})
     if options.read_only is not None:
         yield SettingsSource("--read-only", {"log.dirs": options.read_only})
+    if options.http is not None:
+        yield SettingsSource("--http", {"ottla.http.address": options.http})
+    if options.registry is not None:
+        yield SettingsSource("--registry", {"ottla.registry.address": options.registry})
 
 
 def _file_source(path: str, warn: Warn) -> SettingsSource:
@@ -148,7 +214,8 @@ def _check_single_node(config: BrokerConfig, warn: Warn) -> None:
 
 
 def _holds_unused_data(directory: str, config: BrokerConfig) -> bool:
-    is_used = os.path.realpath(directory) in map(os.path.realpath, config.log_dirs)
+    used = filter(None, [*config.log_dirs, config.text("metadata.log.dir")])
+    is_used = os.path.realpath(directory) in map(os.path.realpath, used)
     return not is_used and _is_formatted(directory)
 
 

@@ -868,6 +868,9 @@ OTTLA_SETTINGS: Final = table(
     Setting("ottla.flush.policy", STRING, "fsync", one_of("fsync", "os"), HIGH, READ_ONLY,
             doc="When records are acknowledged and become visible. `fsync`: once they are on disk, so they survive "
                 "power loss. `os`: once they are in the page cache, so they survive a broker crash, as in Kafka."),
+    Setting("ottla.http.address", STRING, None, None, MEDIUM, READ_ONLY,
+            doc="`HOST:PORT` on which `ottla serve` offers metrics, health checks and the web console; also set by "
+                "`--http`. If unset or empty, no port opens."),
     Setting("ottla.jaas.file", STRING, None, None, LOW, READ_ONLY,
             doc="Static JAAS file with a `KafkaServer` section. Also read from `-Djava.security.auth.login.config` "
                 "in `KAFKA_OPTS`."),
@@ -914,6 +917,9 @@ OTTLA_SETTINGS: Final = table(
     Setting("ottla.queued.max.response.bytes", LONG, 67_108_864, at_least(1024), MEDIUM, READ_ONLY,
             doc="Memory for requests in progress and unsent responses. Near it, fetches return less and large "
                 "responses wait. Fetch sessions may take the same amount again."),
+    Setting("ottla.registry.address", STRING, None, None, MEDIUM, READ_ONLY,
+            doc="`HOST:PORT` on which `ottla serve` offers the schema registry; also set by `--registry`. If unset "
+                "or empty, no port opens."),
     Setting("ottla.scram.initial.users", PASSWORD, None, None, MEDIUM, READ_ONLY,
             doc="SCRAM users to create at startup if there are none, such as "
                 "`SCRAM-SHA-512=[name=admin,password=secret]`."),

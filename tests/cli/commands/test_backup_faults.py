@@ -95,6 +95,27 @@ def test_only_a_backup_that_was_sent_renews_the_time_of_the_last_one(ottla):
     assert ottla("backup", "verify", "far").code == 0
 
 
+@pytest.mark.skipif(sys.platform == "win32", reason="cmd.exe has no pipefail")
+@pytest.mark.parametrize(("source", "code"), [("backup", 0), ("missing", 1)])
+def test_a_pipeline_that_sends_fails_with_any_of_its_commands(ottla, source, code):
+    sent = create(ottla, "--send", f"tar -cf - {source} | cat > far.tar")
+    assert (sent.code, LAST_BACKUP.exists()) == (code, code == 0)
+
+
+def test_a_pipeline_that_no_shell_can_check_draws_a_warning(ottla, monkeypatch):
+    monkeypatch.setattr("ottla.cli.backup_send._find_shell", lambda: None)
+    sent = create(ottla, "--send", "echo | sort")
+    assert (sent.code, "only the last command of a pipeline" in sent.err) == (0, True)
+
+
+@pytest.mark.parametrize(("words", "directory"), [(["--data", "restored"], "restored"), (["--in-place"], "backup")])
+def test_a_restored_backup_counts_as_the_last_one(ottla, words, directory):
+    """The alert for an overdue backup would be silent on a rebuilt host whose nightly job was forgotten."""
+    time_ms = json.loads(create(ottla, "--json").out)["time_ms"]
+    assert ottla("backup", "restore", "backup", *words).code == 0
+    assert Path(directory, LAST_BACKUP.name).stat().st_mtime_ns == time_ms * 1_000_000
+
+
 def test_nothing_is_sent_if_no_backup_was_written(ottla):
     assert create(ottla, "--send", "mkdir far", data="nowhere").code == 1
     assert not Path("far").exists()

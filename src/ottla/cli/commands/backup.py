@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shlex
-import subprocess
 import sys
 import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -16,16 +15,18 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from ottla.byte_progress import Advance, StartProgress
+from ottla.cli.backup_send import check_send_command, run_send_command
 from ottla.cli.common.options import examples, json_option
 from ottla.cli.common.output import Refused, count_text, print_json, print_line, run_blocking, say, say_error, warn
 from ottla.cli.common.progress import transfer_progress
 from ottla.cli.serve import serve_parser
-from ottla.cli.serve_config import read_config
+from ottla.cli.serve_config import read_storage_config
 from ottla.clock import SystemClock
 from ottla.config.broker_config import BrokerConfig
 from ottla.storage.backup.create import BackupWriter
 from ottla.storage.backup.files import BackupError, LocalBackupFiles
 from ottla.storage.backup.manifest import BackupManifest, directories_in, read_manifest
+from ottla.storage.backup.outcome import record_failure
 from ottla.storage.backup.restore import Damaged, adopt_snapshot, restore_in_place
 from ottla.storage.backup.restore import restore as restore_backup
 from ottla.storage.backup.restore import verify as verify_backup
@@ -52,7 +53,6 @@ _NICENESS: Final = 10
 _LARGE_BYTES: Final = 50_000_000
 _HOURS_IN_TWO_DAYS: Final = 48
 _MS_PER_MINUTE: Final = 60_000
-_STANDARD_ERROR: Final = 2
 
 backup_argument = click.argument("directory", metavar="BACKUP", type=click.Path(exists=True, file_okay=False))
 properties_argument = click.argument(
@@ -60,6 +60,9 @@ properties_argument = click.argument(
 )
 data_option = click.option(
     "--data", metavar="DIR", help="The data directory (log.dirs; several: DIR,DIR). Default: as for `ottla serve`."
+)
+state_option = click.option(
+    "--state-dir", metavar="DIR", help="As for `ottla serve`. Under the systemd unit, it is /var/lib/ottla."
 )
 
 
@@ -72,23 +75,26 @@ def backup() -> None:
 @click.argument("directory", metavar="BACKUP", type=click.Path(file_okay=False))
 @properties_argument
 @data_option
+@state_option
 @click.option(
     "--send",
     metavar="COMMAND",
     help="A shell command that sends BACKUP off the host. The backup counts as done only if this succeeds too.",
 )
 @json_option
-def create(directory: str, properties: str | None, data: str | None, send: str | None, as_json: bool) -> None:
+def create(
+    directory: str, properties: str | None, data: str | None, state_dir: str | None, send: str | None, as_json: bool
+) -> None:
     """Copy one instant of a running or stopped broker into the new directory BACKUP.
 
     Run it on the broker's host, as the broker's user or as root. If a partition is offline, corrupt or unreadable, or a
     log directory is lost, the rest is still written and sent, and the exit code is 1.
     """
-    if send is not None and not send.strip():
-        raise click.UsageError("--send needs a command")
+    if send is not None:
+        check_send_command(send)
 
     def work() -> int:
-        writer = _write_backup(_normalize(directory), _read_config(properties, data))
+        writer = _write_backup(_normalize(directory), _read_config(properties, data, state_dir))
         if as_json:
             details = {"shared_bytes": writer.shared_bytes, "offline_partitions": writer.offline}
             print_json({**_describe(directory, writer.manifest, writer.damage), **details})
@@ -100,7 +106,7 @@ def create(directory: str, properties: str | None, data: str | None, send: str |
         for finding in writer.damage:
             say_error(f"{finding.path}: {finding.problem}")
         if send is not None:
-            _send(send)
+            run_send_command(send)
         if writer.damage:
             raise Refused(f"{directory} has the rest, but cannot bring back the above; keep earlier backups")
         # Without --send, the directory of a stopped broker stays unchanged: it may be a snapshot.
@@ -138,6 +144,7 @@ def verify(directory: str, as_json: bool) -> None:
 @backup_argument
 @properties_argument
 @data_option
+@state_option
 @click.option("--in-place", is_flag=True, help="Turn BACKUP itself into the data directory, instead of copying it.")
 @click.option(
     "--snapshot",
@@ -146,14 +153,20 @@ def verify(directory: str, as_json: bool) -> None:
 )
 @json_option
 def restore(
-    directory: str, properties: str | None, data: str | None, in_place: bool, snapshot: bool, as_json: bool
+    directory: str,
+    properties: str | None,
+    data: str | None,
+    state_dir: str | None,
+    in_place: bool,
+    snapshot: bool,
+    as_json: bool,
 ) -> None:
     """Verify a backup and copy it into an empty data directory.
 
     The first start of the broker then skips the producer ids and leader epochs that clients may still hold, and refuses
     to run without the retention settings of the original. The command names the topics whose records have expired.
     """
-    has_data_directory = data is not None or properties is not None
+    has_data_directory = data is not None or properties is not None or state_dir is not None
     if [in_place, snapshot, has_data_directory].count(True) > 1:
         raise click.UsageError("--in-place, --snapshot and a data directory exclude each other")
 
@@ -161,7 +174,7 @@ def restore(
         files, path = LocalBackupFiles(), _normalize(directory)
         manifest: BackupManifest | None = None
         damage: list[Finding] = []
-        paths = [path] if in_place or snapshot else directory_paths(_read_config(properties, data))
+        paths = [path] if in_place or snapshot else directory_paths(_read_config(properties, data, state_dir))
         with _reporting(as_json), transfer_progress() as start_progress:
             if snapshot:
                 adopt_snapshot(files, path)
@@ -201,15 +214,16 @@ def restore(
 @backup.command("keep-expired", epilog=examples("ottla backup keep-expired --data restored"))
 @properties_argument
 @data_option
+@state_option
 @json_option
-def keep_expired(properties: str | None, data: str | None, as_json: bool) -> None:
+def keep_expired(properties: str | None, data: str | None, state_dir: str | None, as_json: bool) -> None:
     """Keep the records that have expired since a restored backup was taken.
 
     Run it between `restore` and the first start, which then sets retention.ms=-1 on each topic that has such records.
     """
 
     def work() -> int:
-        files, paths = LocalBackupFiles(), directory_paths(_read_config(properties, data))
+        files, paths = LocalBackupFiles(), directory_paths(_read_config(properties, data, state_dir))
         for path in paths:
             if read_state(files, path) != CopyState.RESTORED:
                 raise Refused(f"{path} was not just restored; on a running broker, use `ottla configs set` instead")
@@ -230,6 +244,25 @@ def keep_expired(properties: str | None, data: str | None, as_json: bool) -> Non
     run_blocking(work)
 
 
+@backup.command("report-failure", epilog=examples("ottla backup report-failure --data ottla-data"))
+@properties_argument
+@data_option
+@state_option
+@json_option
+def report_failure(properties: str | None, data: str | None, state_dir: str | None, as_json: bool) -> None:
+    """Tell the broker that a backup job has failed, which raises the alert OttlaBackupFailed until the next success."""
+
+    def work() -> int:
+        with _reporting(as_json):
+            path = record_failure(LocalBackupFiles(), directory_paths(_read_config(properties, data, state_dir)))
+        if as_json:
+            print_json({"file": path})
+        say(f"recorded the failure in {path}")
+        return 0
+
+    run_blocking(work)
+
+
 def _stored_retention(paths: Sequence[str]) -> str:
     return "".join(read_retention(LocalBackupFiles(), path) for path in paths)
 
@@ -237,7 +270,7 @@ def _stored_retention(paths: Sequence[str]) -> str:
 def _config_of_first_start(paths: Sequence[str], properties: str | None) -> BrokerConfig:
     """Without a properties file, assume the retention settings of the original."""
     if properties is not None:
-        return _read_config(properties, None)
+        return _read_config(properties, None, None)
     return BrokerConfig.from_properties(original_settings(_stored_retention(paths)))
 
 
@@ -270,10 +303,10 @@ def _say_if_offsets_expire(manifest: BackupManifest, config: BrokerConfig) -> No
         )
 
 
-def _read_config(properties: str | None, data: str | None) -> BrokerConfig:
+def _read_config(properties: str | None, data: str | None, state_dir: str | None) -> BrokerConfig:
     options = serve_parser().parse_args([])
-    options.properties, options.data = properties, data
-    config = read_config(options)
+    options.properties, options.data, options.state_dir = properties, data, state_dir
+    config = read_storage_config(options)
     if config.is_clustered:
         raise Refused(IN_CLUSTER)
     return config
@@ -287,17 +320,6 @@ def _write_backup(path: str, config: BrokerConfig) -> BackupWriter:
                 if seconds:
                     time.sleep(seconds)
     return writer
-
-
-def _send(command: str) -> None:
-    """Run the command of --send. It has no deadline, because a slow upload is healthy.
-
-    Its output goes to stderr. On stdout it would follow the JSON of --json, which could then not be parsed.
-    """
-    sys.stdout.flush()
-    code = subprocess.run(command, shell=True, stdout=_STANDARD_ERROR, check=False).returncode
-    if code:
-        raise Refused(f"the command of --send ended with exit code {code}, so the backup has not left the host")
 
 
 def _start_politely(start_progress: StartProgress, total_bytes: int) -> Advance:

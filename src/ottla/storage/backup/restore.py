@@ -23,6 +23,7 @@ from ottla.storage.backup.files import (
     write_chunks,
 )
 from ottla.storage.backup.manifest import BackupManifest, StoredFile, directories_in, prefixes
+from ottla.storage.backup.outcome import record_restored_backup
 from ottla.storage.backup.state import STATE_FILE, CopyState, check_usable, write_state
 from ottla.storage.logdir.directory import BOOT_ID, CLUSTER_CACHE_MARKER, META_PROPERTIES
 from ottla.storage.tools.finding import Finding
@@ -113,6 +114,7 @@ def restore(
     with filling(files, directories, CopyState.INCOMPLETE_RESTORE):
         damage = verify(files, backup, manifest, advance, targets)
         check_stored(files, {path: manifest.files[name].size_bytes for name, path in targets.items()})
+        record_restored_backup(files, directories, manifest.time_ms)
         _finish(files, manifest, targets, directories)
     return damage
 
@@ -128,6 +130,7 @@ def restore_in_place(files: BackupFiles, backup: str, manifest: BackupManifest, 
         files.remove(f"{backup}/{MANIFEST_FILE}")
         if backup not in directories:
             files.remove(f"{backup}/{STATE_FILE}")
+        record_restored_backup(files, directories, manifest.time_ms)  # last, because the manifest does not list it
     return damage
 
 
