@@ -120,7 +120,7 @@ test-install: $(INSTALLED) .cache/python-$(NEWEST_PYTHON)/bin/python ## install 
 	@PATH="$$PATH:$(CURDIR)/.cache/python-$(NEWEST_PYTHON)/bin" $(PYTEST) --timeout 900 -m '' tests/install \
 		$(addprefix --ignore=tests/install/,test_image.py test_host.py test_kubernetes.py)
 
-$(HOST_ROOT): tools/host-root requirements-cluster.lock setup.py docs/operations/production.md docs/operations/deployment.md
+$(HOST_ROOT): tools/host-root requirements-cluster.lock contrib/requirements-build.lock $(patsubst %,docs/operations/%.md,production deployment lost-host)
 	@tools/host-root $(@D)
 
 $(KUBERNETES):

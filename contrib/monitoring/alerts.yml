@@ -8,6 +8,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
+      # On a full disk Prometheus stores nothing, not even `up`. This fires before the other alerts resolve for lack of samples.
+      - alert: OttlaSamplesMissing
+        expr: absent_over_time(up{job="ottla"}[1m])
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus has no samples of the job ottla, so no other alert can fire; check its disk and its log."
       - alert: OttlaNotReady
         expr: ottla_ready == 0
         for: 2m

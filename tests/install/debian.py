@@ -17,7 +17,12 @@ BASE = ROOT / ".cache/host-root"
 SECONDS = 1800
 REBOOT = 133  # the exit code of systemd-nspawn
 CGROUPS = Path("/sys/fs/cgroup")
-VARIABLES = {"PATH": "/usr/sbin:/usr/bin", "HOME": "/root", "LANG": "C.UTF-8", "DEBIAN_FRONTEND": "noninteractive"}
+VARIABLES = {
+    "PATH": "/usr/local/bin:/usr/sbin:/usr/bin",
+    "HOME": "/root",
+    "LANG": "C.UTF-8",
+    "DEBIAN_FRONTEND": "noninteractive",
+}
 BUILD_VARIABLES = ("OTTLA_COMPILE", "OTTLA_OPT_LEVEL")  # to shorten a run
 
 

@@ -4,8 +4,11 @@ The test supplies only what the pages ask of the reader: a certificate, names fo
 restic repository. Each test leaves its host with a running broker, because the next one may use it.
 """
 
+import json
+import os
 import re
 import shlex
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -25,6 +28,7 @@ ADMIN = "--config /etc/ottla/admin.properties"
 LIVE = "/etc/letsencrypt/live/kafka.example.com"
 NAMES = ("kafka.example.com", "smtp.example.com")
 SETTINGS = "/etc/ottla/server.properties"
+RESTIC_ENV = "RESTIC_REPOSITORY=/srv/far-away\nexport RESTIC_PASSWORD='open $esame'\n"
 ALERT_SECONDS = 600  # a scrape and an evaluation each minute, and Alertmanager's delay
 
 
@@ -32,14 +36,40 @@ def commands(page, test):
     return [block.text for block in left_to(ROOT / "docs/operations" / page, NAME + test)]
 
 
-def supply_what_the_reader_has(host):
+def supply_what_the_reader_has(host, restic_env="RESTIC_REPOSITORY=/srv/far-away\nRESTIC_PASSWORD=test\n"):
     authority = create_authority()
     pair = issue_certificate(authority, "broker", NAMES)
     host.write(f"{LIVE}/privkey.pem", pair.key)
     host.write(f"{LIVE}/fullchain.pem", pair.certificate)
     host.write("/usr/local/share/ca-certificates/test.crt", authority.certificate)
-    host.write("/etc/ottla/restic.env", "RESTIC_REPOSITORY=/srv/far-away\nRESTIC_PASSWORD=test\n")
+    host.write("/etc/ottla/restic.env", restic_env)
+    trust_and_resolve_the_names(host)
+
+
+def trust_and_resolve_the_names(host):
     host.run(f"update-ca-certificates; echo 127.0.0.1 {' '.join(NAMES)} >> /etc/hosts")
+
+
+def start_mail_server(host, keys=LIVE):
+    host.write("/srv/mail_server.py", Path(__file__).with_name("mail_server.py").read_text())
+    host.write(
+        "/etc/systemd/system/mail.service",
+        f"[Service]\nExecStart=python3 /srv/mail_server.py {keys}/fullchain.pem {keys}/privkey.pem\n"
+        "StandardOutput=append:/srv/mail\n[Install]\nWantedBy=multi-user.target\n",
+    )
+    host.run("systemctl enable --now mail")
+
+
+def read_url(host, url):
+    return host.run(f"python3 -c 'import urllib.request as u; print(u.urlopen(\"{url}\").read().decode())'")
+
+
+def read_metric(host, name):
+    return float(re.search(rf"(?m)^{name} (\S+)", read_url(host, "http://127.0.0.1:9080/metrics"))[1])
+
+
+def snapshots(host):
+    return json.loads(host.run("set -a; . /etc/ottla/restic.env; restic snapshots --tag ottla --json"))
 
 
 def as_user(name, words):
@@ -75,10 +105,11 @@ def make_a_new_release(host, number):
 
 @pytest.fixture(scope="module")
 def with_packages(tmp_path_factory):
-    """The root file system of an empty host after the first commands of the production guide."""
+    """The root file system of an empty host with the packages of the production guide."""
     with booted(tmp_path_factory.mktemp("packages")) as host:
         assert host.attempt("command -v python3 gcc restic").returncode
-        host.run(commands("production.md", "test_the_page_sets_up_a_secured_broker")[0])
+        steps = "\n".join(commands("production.md", "test_the_page_sets_up_a_secured_broker"))
+        host.run("\n".join(re.findall(r"(?m)^apt-get .*", steps)))
         host.run("apt-get clean")
         host.power_off()
         yield host.root
@@ -90,15 +121,9 @@ def with_packages(tmp_path_factory):
 @pytest.fixture(scope="module")
 def production(tmp_path_factory, with_packages):
     with booted(tmp_path_factory.mktemp("production"), with_packages) as host:
-        supply_what_the_reader_has(host)
+        supply_what_the_reader_has(host, RESTIC_ENV)
         _, *steps = commands("production.md", "test_the_page_sets_up_a_secured_broker")
-        host.write("/srv/mail_server.py", Path(__file__).with_name("mail_server.py").read_text())
-        host.write(
-            "/etc/systemd/system/mail.service",
-            f"[Service]\nExecStart=python3 /srv/mail_server.py {LIVE}/fullchain.pem {LIVE}/privkey.pem\n"
-            "StandardOutput=append:/srv/mail\n[Install]\nWantedBy=multi-user.target\n",
-        )
-        host.run("systemctl enable --now mail")
+        start_mail_server(host)
         for step in steps:
             host.run(step)
         produce(host, "coffee")
@@ -118,7 +143,9 @@ def test_the_page_sets_up_a_secured_broker(production):
     wait_until(lambda: "Trial" in subjects(host), "the trial alert", seconds=ALERT_SECONDS)
 
     certificate = commands("production.md", "test_the_page_sets_up_a_secured_broker")[1]
-    host.run(f"sh -c {shlex.quote(certificate.splitlines()[-1])}")  # as certbot runs its hook
+    hook = certificate.splitlines()[-1]
+    host.run(f"which {shlex.quote(hook.split()[0])}; sh -c {shlex.quote(hook)}")  # as certbot checks and runs it
+    assert "esame" not in host.run("journalctl")
 
 
 def test_repeating_the_installation_changes_nothing(production):
@@ -177,19 +204,13 @@ def test_a_warning_and_an_outage_show_in_systemd(production):
 
 
 def test_a_failed_upload_sends_a_mail_and_a_good_one_ends_the_alert(production):
-    def read_metric(name):
-        metrics = host.run(
-            "python3 -c 'import urllib.request as u; print(u.urlopen(\"http://127.0.0.1:9080/metrics\").read().decode())'"
-        )
-        return float(re.search(rf"(?m)^{name} (\S+)", metrics)[1])
-
     host = production
-    last_backup = read_metric("ottla_last_backup_timestamp_seconds")
+    last_backup = read_metric(host, "ottla_last_backup_timestamp_seconds")
     host.run("mv /srv/far-away /srv/unreachable")
     assert host.attempt("systemctl start ottla-backup").returncode
     host.run("mv /srv/unreachable /srv/far-away")
     wait_until(lambda: "[FIRING:1] OttlaBackupFailed" in subjects(host), "the mail", seconds=ALERT_SECONDS)
-    assert read_metric("ottla_last_backup_timestamp_seconds") == last_backup
+    assert read_metric(host, "ottla_last_backup_timestamp_seconds") == last_backup
 
     host.run("systemctl start ottla-backup")
     query = "amtool --alertmanager.url http://127.0.0.1:9093 alert query"
@@ -209,13 +230,8 @@ def test_the_timer_takes_a_backup_that_restores_the_lost_data(production):
     host.run("rm /etc/systemd/system/ottla-backup.timer.d/soon.conf; systemctl daemon-reload")
     assert host.show("ottla-backup", "Result") == "success"
 
-    host.run(f"""
-        systemctl stop ottla
-        find /var/lib/ottla -mindepth 1 -delete
-        (set -a && . /etc/ottla/restic.env && restic restore latest --tag ottla --target /root/fetched)
-        {OTTLA} backup restore /root/fetched/var/lib/ottla-backup --data /var/lib/ottla
-        systemctl start ottla
-    """)
+    *_, data, start, _ = commands("lost-host.md", "test_a_lost_host_is_rebuilt_from_the_repository_alone")
+    host.run(f"systemctl stop ottla; find /var/lib/ottla -mindepth 1 -delete\n{data}\n{start}")
     produce(host, "after-the-restore")
     assert {"coffee", "before-the-night", "after-the-restore"} <= orders(host)
 
@@ -242,6 +258,76 @@ def test_the_broker_and_the_nightly_job_wait_for_a_late_disk(production):
 
     host.run("touch /run/disk-is-there; systemctl start ottla-backup")
     assert "coffee" in orders(host)
+
+
+def test_a_disk_is_added_in_the_settings_alone(production):
+    host = production
+    host.run("""
+        mkdir /srv/disk2 /mnt/disk2
+        echo /srv/disk2 /mnt/disk2 none bind,nofail,x-systemd.before=ottla.service 0 0 >> /etc/fstab
+        systemctl daemon-reload
+        mount /mnt/disk2
+    """)
+    host.run(*commands("deployment.md", "test_a_disk_is_added_in_the_settings_alone"))
+    assert "mnt-disk2.mount" in host.show("ottla", "After")
+    host.run(f"ottla topics create wide --partitions 2 {ADMIN}; echo far | ottla produce wide {ADMIN}")
+    host.run("test -d /mnt/disk2/ottla/wide-0; systemctl start ottla-backup")
+
+
+def test_a_lost_password_is_replaced_in_the_data_of_the_service(production):
+    host = production
+    (rescue,) = commands("../security/sasl.md", "test_a_lost_password_is_replaced_in_the_data_of_the_service")
+    host.write("/root/rescue", rescue)
+    host.run("systemd-run --unit new-password --working-directory /root/ottla bash -e /root/rescue")
+    host.run("""
+        ottla ready -b 127.0.0.1:19092 --timeout 120
+        openssl rand -hex 24 > ~/shop.password
+        ottla users set shop -b 127.0.0.1:19092 < ~/shop.password
+    """)
+    assert "billing" in host.run("ottla users list -b 127.0.0.1:19092")
+    assert ":9080" not in host.run("ss --listening --tcp --numeric")
+    host.run("systemctl stop new-password; systemctl start ottla")
+    produce(host, "with-the-new-password")
+    assert {"coffee", "with-the-new-password"} <= orders(host)
+
+
+def test_a_lost_host_is_rebuilt_from_the_repository_alone(production, tmp_path):
+    """The new host also gets what is outside the old one: the mail server's authority and a client's password."""
+    packages, *steps, nightly = commands("lost-host.md", "test_a_lost_host_is_rebuilt_from_the_repository_alone")
+    drop_in = "/etc/systemd/system/ottla.service.d/limit.conf"
+    production.write(drop_in, "[Service]\nLimitNOFILE=54321\n")
+    produce(production, "before-the-loss")
+    production.run(f"systemctl daemon-reload; systemctl start ottla-backup; rm {drop_in}; systemctl daemon-reload")
+    last_backup = read_metric(production, "ottla_last_backup_timestamp_seconds")
+
+    with booted(tmp_path) as host:
+        for path in ("srv/far-away", "usr/local/share/ca-certificates/test.crt", "root/shop.password"):
+            subprocess.run(["cp", "--archive", production.root / path, host.root / path], check=True)
+        trust_and_resolve_the_names(host)
+        host.run("groupadd --system first; groupadd --system second")  # the groups get other numbers
+        host.run(packages)
+        assert host.run("id -g ottla") != production.run("id -g ottla")
+        host.write("/etc/ottla/restic.env", RESTIC_ENV)
+        if "/mnt/disk2" in production.run(f"cat {SETTINGS}"):
+            host.run("install -d -m 700 -o ottla -g ottla /mnt/disk2/ottla")
+        host.run("\n".join(steps))
+        assert 0 <= last_backup - read_metric(host, "ottla_last_backup_timestamp_seconds") < ALERT_SECONDS
+        host.run(nightly)
+        assert len(snapshots(host)) == len(snapshots(production)) + 1
+        start_mail_server(host, keys="/etc/ottla")
+
+        host.reboot()
+        assert host.run("systemctl is-system-running --wait") == "running"
+        host.run("systemctl is-active --quiet ottla-backup.timer")
+        assert host.show("ottla", "LimitNOFILE") == "54321"
+        produce(host, "on-the-new-host")
+        assert orders(host) == orders(production) | {"on-the-new-host"}
+        assert "AUTHORIZATION_FAILED" in host.attempt(as_user("shop", "consume orders --until end")).stderr
+        listening = {line.split()[3] for line in host.run("ss --listening --tcp --numeric --no-header").splitlines()}
+        assert {address for address in listening if not address.startswith("127.0.0.1:")} == {"0.0.0.0:9092"}
+
+        assert host.attempt("mv /srv/far-away /srv/unreachable; systemctl start ottla-backup").returncode
+        wait_until(lambda: "[FIRING:1] OttlaBackupFailed" in subjects(host), "the mail", seconds=ALERT_SECONDS)
 
 
 def test_the_script_installs_upgrades_and_rolls_back(production):
@@ -278,6 +364,68 @@ def test_the_script_installs_upgrades_and_rolls_back(production):
         host.run(rollback)
         assert version(host) == __version__
     assert {"coffee", "on-the-new-release"} <= orders(host)
+
+
+def test_a_release_that_was_started_and_stopped_by_hand_is_the_way_back(production):
+    host = production
+    make_a_new_release(host, "99.1.0")
+    host.run(f"cp {SETTINGS} /tmp/settings; echo node.id=2 >> {SETTINGS}")
+    assert "did not start" in host.attempt("contrib/install").stderr
+    host.run(f"systemctl stop ottla; systemctl reset-failed; cp /tmp/settings {SETTINGS}")
+    host.run("systemctl start ottla; systemctl stop ottla")
+
+    make_a_new_release(host, "99.2.0")
+    host.run("contrib/install; contrib/install --rollback")
+    assert version(host) == "99.1.0"
+
+
+def test_a_wheel_needs_no_compiler_and_uninstalling_leaves_the_data(tmp_path, with_packages):
+    build, install = commands("deployment.md", "test_a_wheel_needs_no_compiler_and_uninstalling_leaves_the_data")
+    with booted(tmp_path, with_packages) as host:
+        host.run(build.replace("OTTLA_COMPILE=1", f"OTTLA_COMPILE={os.environ.get('OTTLA_COMPILE', '1')}"))
+        host.run("rm /usr/bin/*gcc* /usr/bin/cc /srv/wheels/setuptools-*; install -D -m 644 /dev/null " + SETTINGS)
+        host.run("cp dist/*.whl /tmp/ottla-0.1.0-py3-none-any.whl")
+        assert "expected a wheel named" in host.attempt("contrib/install --wheel /tmp/ottla-0.1.0-*").stderr
+        host.run("mount -t tmpfs -o size=100M tmpfs /opt")
+        assert "free some space" in host.attempt(install).stderr
+        host.run(f"umount /opt\n{install}")
+        assert re.fullmatch(r"/usr/bin/python3\.\d+", host.run("readlink /opt/ottla/bin/python3.[0-9]*"))
+        host.run("echo kept | ottla produce orders; systemctl enable --now ottla-backup.timer")
+
+        for _ in range(2):
+            host.run("contrib/install --uninstall")
+        assert host.run("find /opt /usr/local/bin /etc/systemd -name '*ottla*'; ls /etc/ottla") == "server.properties"
+        assert host.attempt("pgrep --uid ottla").returncode == 1
+        host.run(install)
+        assert orders(host, login="") == {"kept"}
+
+
+# ---- hosts that were set up for 0.8.0
+
+
+def test_a_production_host_of_0_8_0_keeps_working_and_can_lose_its_drop_in(tmp_path, with_packages):
+    def check(expected_version):
+        assert (version(host), orders(host)) == (expected_version, {"old"})
+        began = float(host.run("date +%s"))
+        host.run("systemctl start ottla-backup")
+        assert read_metric(host, "ottla_last_backup_timestamp_seconds") >= began
+
+    with booted(tmp_path, with_packages) as host:
+        (clone := host.root / "root/0.8.0").mkdir()
+        extract("0.8.0", clone)
+        supply_what_the_reader_has(host)
+        _, *steps = blocks(clone / "docs/operations/production.md")
+        for step in steps:
+            host.run(step.text, "/root/0.8.0")
+        produce(host, "old")
+
+        assert "a drop-in passes --data" in host.run("contrib/install 2>&1")
+        check(__version__)
+        host.run("contrib/install --rollback")
+        check("0.8.0.dev0")
+        host.run("contrib/install")
+        host.run(*commands("../upgrading.md", "test_a_production_host_of_0_8_0_keeps_working_and_can_lose_its_drop_in"))
+        check(__version__)
 
 
 # ---- hosts that were set up for 0.7.0

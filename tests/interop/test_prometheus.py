@@ -74,7 +74,7 @@ def prometheus(tmp_path):
 
 def test_every_query_finds_data_and_the_right_alerts_start(prometheus):
     (group,) = wait_until(lambda: prometheus("rules")["groups"])
-    tested_below = ("OttlaOperationHung", "OttlaSizeCapDeleting")  # their series are absent here
+    tested_below = ("OttlaOperationHung", "OttlaSizeCapDeleting", "OttlaSamplesMissing")  # these find nothing here
     rules = [rule for rule in group["rules"] if rule["name"] not in tested_below]
     without_thresholds = [re.sub(r" (==|<|>) [\d.]+$", "", rule["query"]) for rule in rules]
     panels = json.loads((CONTRIB / "grafana-dashboard.json").read_text())["panels"]
@@ -112,7 +112,17 @@ def check_firing(directory, alert, series, firing_by_minute, interval="1m"):
 def test_a_hang_that_comes_and_goes_raises_an_alert(tmp_path):
     """Each hang is too short for the alerts about outages and problems, and they are too rare to count as flapping."""
     series = {'ottla_problems{instance="b",kind="hang",severity="outage"}': "_ 1 stale _x7 1 stale"}
+    series['up{instance="b",job="ottla"}'] = "1x30"
     check_firing(tmp_path, ".+", series, {0: False, 1: True, 9: True, 20: True, 30: False})
+
+
+def test_an_alert_fires_when_the_samples_stop_and_before_the_others_resolve(tmp_path):
+    """As on a full disk, not even a mark of staleness is stored. The first scrape is late, as after a reboot."""
+    series = {'up{instance="b",job="ottla"}': "_ 1x9 _x29 1x9", 'ottla_ready{instance="b"}': "_ 0x9"}
+    check_firing(
+        tmp_path, "OttlaSamplesMissing", series, {0: False, 2: False, 11: False, 14: True, 35: True, 42: False}
+    )
+    check_firing(tmp_path, "OttlaNotReady", series, {14: True, 16: False})
 
 
 def test_restarts_that_no_scrape_sees_raise_an_alert_but_an_upgrade_and_its_rollback_do_not(tmp_path):

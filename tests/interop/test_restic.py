@@ -29,6 +29,7 @@ class Host:
             (self.units / unit.name).write_text(self.moved(unit.read_text()))
         (root / "etc/ottla").mkdir()
         (root / "etc/ottla/restic.env").touch()
+        (root / "etc/ottla/server.properties").touch()
         (root / "lines").write_text("one\ntwo\n")
 
     def moved(self, text):
@@ -59,6 +60,9 @@ class Host:
         command = shlex.split(line.removeprefix("-"))
         code = subprocess.run(command, env=self.environment | variables, check=False, timeout=120).returncode
         return code == 0 or line.startswith("-")
+
+    def fetched_files(self):
+        return self.shell("restic ls latest --tag ottla")
 
     def snapshots(self, options=""):
         return [one["time"][:16] for one in json.loads(self.shell(f"restic snapshots --json {options}"))]
@@ -148,3 +152,31 @@ def test_the_job_can_keep_its_copy_on_the_disk_of_the_data(host, request):
         assert host.run_job()
     host.shell(f"restic restore latest --tag ottla --target drill\nottla backup verify drill{host.data}/.backup")
     assert not (host.data / ".backup").exists()
+
+
+def test_the_latest_snapshot_is_never_a_failed_one_and_has_the_settings_of_the_host(host):
+    settings = ("etc/systemd/system/ottla.service.d/local.conf", "etc/prometheus/rules.yml", "etc/default/prometheus")
+    for name in settings:
+        (host.root / name).parent.mkdir(exist_ok=True)
+        (host.root / name).touch()
+    host.shell("restic init")
+    with serving([OTTLA, "serve", "--data", host.data, "--listen", "127.0.0.1:0"]) as broker:
+        ottla("produce", "parcels", host.root / "lines", "-b", broker.address)
+        assert host.run_job()
+        whole = host.fetched_files()
+        host.shell("restic backup --tag ottla --tag failed lines")  # as the job of 0.8.0 has left it
+        segment = host.data / f"parcels-0/{0:020}.log"
+        segment.write_bytes(segment.read_bytes().replace(b"two", b"six"))
+        assert not host.run_job()
+    assert host.fetched_files().splitlines()[1:] == whole.splitlines()[1:]
+    assert all(name in whole for name in settings)
+    assert len(host.snapshots("--tag failed")) == 2
+
+
+def test_the_snapshots_of_a_former_host_expire(host):
+    unit = host.units / "ottla-backup.service"
+    unit.write_text(re.sub(r"(--keep-daily|--keep-monthly) \d+", r"\1 1", unit.read_text()))
+    host.shell("restic init\nrestic backup --host former --tag ottla --time '2020-01-01 03:00:00' lines")
+    with serving([OTTLA, "serve", "--data", host.data, "--listen", "127.0.0.1:0"]):
+        assert host.run_job()
+    assert host.snapshots("--host former") == []

@@ -30,7 +30,7 @@ def test_the_unit_starts_what_the_command_line_takes() -> None:
     options = serve_parser().parse_args(words)
 
     assert (program, command) == ("/opt/ottla/bin/ottla", "serve")
-    assert options.data == f"/var/lib/{service['StateDirectory']}"
+    assert options.state_dir == f"/var/lib/{service['StateDirectory']}"
     assert options.properties == f"/etc/{service['ConfigurationDirectory']}/server.properties"
 
 
@@ -68,3 +68,21 @@ def test_the_script_knows_the_units_that_were_copied_by_hand(tmp_path) -> None:
             pytest.skip(str(error))
         for file in tmp_path.glob("contrib/ottla*"):
             assert hashlib.sha256(file.read_bytes()).hexdigest() in script, (version, file.name)
+
+
+def test_the_nightly_job_finds_the_data_as_the_service_does() -> None:
+    _, _, *words = shlex.split(unit()["Service"]["ExecStart"])
+    commands = re.findall(
+        r"(?m)^Exec.*/ottla backup .*", (CONTRIB / "ottla-backup.service").read_text(encoding="utf-8")
+    )
+    assert len(commands) == 2
+    assert all(shlex.join(words) in command for command in commands)
+
+
+def test_the_script_builds_with_the_tools_that_the_tests_use() -> None:
+    def read_pins(path):
+        return set(re.findall(r"(?m)^[\w.-]+==\S+", path.read_text(encoding="utf-8")))
+
+    tools = read_pins(CONTRIB / "requirements-build.lock")
+    assert tools <= read_pins(ROOT / "requirements-dev.lock"), "run `make lock`"
+    assert {"setuptools", "mypy"} <= {pin.partition("==")[0] for pin in tools}
