@@ -23,6 +23,7 @@ from benchmarks.systems import ROOT
 PAGE: Final = ROOT / "docs/performance.md"
 COMMANDS: Final = {
     "handlers": "handlers --rounds 1",
+    "stages": "stages",
     "tables": "tables --records 100000",
     "groups": "groups --seconds 15",
     "transactions": "transactions --seconds 0.5",
