@@ -397,6 +397,29 @@ async def test_a_replay_writes_the_outputs_of_each_letter_once(script):
     assert await numbers() == [0, 3, 2, 1]
 
 
+@pytest.mark.parametrize("use", ["send", "transaction", "commit", "transform"])
+@staged
+async def test_nothing_else_writes_with_the_producer_until_the_call_has_ended(script, use):
+    async def handle(record):
+        calls = {
+            "send": lambda: producer.send("out", b"9"),
+            "transaction": producer.begin_transaction,
+            "commit": producer.commit_transaction,
+            "transform": lambda: new_consumer().transform(Copier(), producer),
+        }
+        with pytest.raises(RuntimeError, match="`transform` is using this producer"):
+            await calls[use]()
+        return NewRecord("out", record.value)
+
+    await prepare(script, 2)
+    async with new_producer(script) as producer, new_consumer() as consumer:
+        await consumer.subscribe("t")
+        await consumer.transform(handle, producer, until_end=True)
+        async with producer.transaction():
+            await producer.send("out", b"2")
+    assert await numbers() == [0, 1, 2]
+
+
 @pytest.mark.parametrize("setting", ["transactional_id", "isolation_level", "group"])
 @staged
 async def test_a_missing_setting_is_named(script, setting):

@@ -801,7 +801,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
 
         Args:
             handler: Takes a record, and returns a list of `NewRecord`, a single one, or None.
-            producer: A producer with a `transactional_id` that no other process uses. Do not use it meanwhile.
+            producer: A producer with a `transactional_id` that no other process uses. Only this call can write with it.
             concurrency: As for `process`.
             order: As for `process`.
             until_end: As for `process`.

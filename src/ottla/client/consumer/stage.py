@@ -176,7 +176,7 @@ class Stage:
 
     def _share_of(self, state: PartitionState, limit: int) -> Share | None:
         window, commits = self._windows.get(state), self._commits
-        if not state.has_position or (commits is not None and not commits.can_commit(state)):
+        if not state.has_position or state.is_in_doubt or (commits is not None and not commits.can_commit(state)):
             return None
         jobs, next_offset = ([], None) if window is None else self._schedule.finished_run(window, limit)
         offset = state.position if next_offset is None else min(next_offset, state.position)
@@ -191,6 +191,7 @@ class Stage:
     # ---- transactions
 
     async def _run(self) -> None:
+        self._writer.reserve()
         await self._settle()  # an earlier call may have left a transaction
         if self._commits is not None:
             await self._commits.wait_for_earlier()

@@ -30,6 +30,7 @@ def check_transactional(producer: Producer) -> TransactionManager:
     if not isinstance(producer, Producer):
         raise wrong_type("producer", producer, "an asyncio `Producer`, like the consumer")
     transactions = producer._require_transactions()
+    transactions.check_unreserved()
     if transactions.is_forgotten:
         raise RuntimeError("the producer has an open transaction; commit or abort it first")
     return transactions
@@ -109,6 +110,10 @@ class OutputWriter:
     def has_failed(self) -> bool:
         """Whether the producer can begin no further transaction."""
         return self._transactions.state is TransactionPhase.FAILED and not self._transactions.may_resume
+
+    def reserve(self) -> None:
+        """Keep the producer for the calling task, until that ends."""
+        self._transactions.reserve()
 
     async def begin(self) -> None:
         await self._producer.begin_transaction()

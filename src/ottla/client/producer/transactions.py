@@ -127,6 +127,8 @@ class TransactionManager:
         self._is_commit_requested = False
         self.is_commit_in_doubt = False
         """EndTxn may have committed the transaction. This stays set if the producer fails before it knows."""
+        self._owner: asyncio.Task[object] | None = None
+        """The task of `transform` that has reserved the producer, until it ends."""
         self._began_at = 0.0
         """The loop time at which the last transaction began."""
         self._is_fenced = False
@@ -145,6 +147,20 @@ class TransactionManager:
         if self.state not in states:
             raise RuntimeError(f"cannot {action}: {self.state.value}")
 
+    def reserve(self) -> None:
+        """Let only the calling task write. A record or a commit of anyone else would not match its offsets."""
+        self.check_unreserved()
+        self._owner = asyncio.current_task()
+
+    def check_unreserved(self) -> None:
+        """Raise if `transform` is using the producer. Any thread may call this."""
+        if (owner := self._owner) is not None and not owner.done() and not owner.cancelling():
+            raise RuntimeError("`transform` is using this producer; return a NewRecord, or use another producer")
+
+    def _check_caller(self) -> None:
+        if asyncio.current_task() is not self._owner:
+            self.check_unreserved()
+
     @property
     def is_forgotten(self) -> bool:
         """Whether the open transaction could commit, but the application has not tried to end it."""
@@ -158,6 +174,8 @@ class TransactionManager:
 
     def open_number(self) -> int:
         """Return the number of the open transaction, or raise if there is none. Any thread may call this."""
+        if self._owner is not None:
+            self.check_unreserved()
         number = self.number
         if self.state is not TransactionPhase.OPEN:
             self._require("send", TransactionPhase.OPEN)
@@ -281,6 +299,7 @@ class TransactionManager:
 
     async def begin(self, discard: Discard) -> None:
         """Open a transaction, after ending an interrupted one. The coordinator learns of it on the first write."""
+        self._check_caller()
         async with self._turn():
             if self._is_abandoned and self.state is TransactionPhase.COMMITTING:
                 await self._commit()
@@ -332,6 +351,7 @@ class TransactionManager:
         self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata], group: GroupMetadata | str
     ) -> None:
         """Add a group's offsets to the transaction. Any failure, even cancellation, prevents its commit."""
+        self._check_caller()
         number = self.number
         try:
             async with self._turn():
@@ -424,6 +444,7 @@ class TransactionManager:
 
     async def commit(self, flush: Callable[[], Awaitable[None]]) -> None:
         """Flush and commit, or repeat a commit whose outcome is unknown."""
+        self._check_caller()
         self._is_commit_requested = True
         async with self._ending("commit", TransactionPhase.COMMITTING):
             if self.state is not TransactionPhase.COMMITTING:
