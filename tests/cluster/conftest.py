@@ -8,6 +8,9 @@ that `ON_DATABASE` selects, and with OTTLA_TEST_STORE=database or s3 on that.
 from __future__ import annotations
 
 import os
+import socket
+import threading
+from types import SimpleNamespace
 
 import pytest
 
@@ -52,6 +55,23 @@ def store_url(request):
 @pytest.fixture
 def cluster_settings(database_url, store_url):
     return {"ottla.cluster.database": database_url, "ottla.cluster.store": store_url}
+
+
+@pytest.fixture
+def slow_lookups(monkeypatch):
+    """The first lookup of `name` takes `seconds`, as with a silent name server. It is the name of 127.0.0.1."""
+    lookups, is_over, look_up = SimpleNamespace(name="slow.test", seconds=60), threading.Event(), socket.getaddrinfo
+
+    def look_up_slowly(host, *arguments, **options):
+        if host == lookups.name:
+            host = "127.0.0.1"
+            is_over.wait(lookups.seconds)
+            is_over.set()
+        return look_up(host, *arguments, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up_slowly)
+    yield lookups
+    is_over.set()
 
 
 @pytest.fixture(autouse=True)

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from contextlib import closing, suppress
+from dataclasses import replace
 
 import asyncpg
 import pytest
@@ -11,6 +12,7 @@ from ottla.cluster import connector, stalled_sessions
 from ottla.cluster.database import Database
 from ottla.cluster.database_url import parse_database_url
 from ottla.cluster.errors import ClusterError, DatabaseError
+from ottla.cluster.limits import COMMAND_LIMITS
 from ottla.cluster.services import open_services
 from tests.cluster.proxy import Proxy
 from tests.cluster.services import PgBouncer, Postgres
@@ -24,9 +26,9 @@ async def query(session, statement="select 1", timeout=60):
         return await connection.fetchval(statement)
 
 
-def run(url, scenario):
+def run(url, scenario, **limits):
     async def main():
-        with closing(Database(url)) as database:
+        with closing(Database(url, limits=replace(COMMAND_LIMITS, **limits))) as database:
             return await scenario(database)
 
     return asyncio.run(main())
@@ -156,9 +158,7 @@ def test_all_sessions_leave_a_silent_host_together(postgres, database_url):
         run(database_url.replace("@", f"@127.0.0.1:{find_free_port()},127.0.0.1:{first.port},"), scenario)
 
 
-def test_a_primary_whose_standby_was_promoted_is_left_for_good(postgres, monkeypatch):
-    monkeypatch.setattr("ottla.cluster.connector.NEXT_HOST_SECONDS", 60)  # or a slow connect lets the other host win
-
+def test_a_primary_whose_standby_was_promoted_is_left_for_good(postgres):
     async def scenario(database):
         session = database.session()
         with pytest.raises(DatabaseError, match="no response"):
@@ -173,13 +173,23 @@ def test_a_primary_whose_standby_was_promoted_is_left_for_good(postgres, monkeyp
     with Postgres() as old, Postgres(primary=old) as new, Proxy(new.port) as second:
         old.require_standby()
         new.promote()
-        run(f"postgresql://ottla@127.0.0.1:{old.port},127.0.0.1:{second.port}/postgres", scenario)
+        url = f"postgresql://ottla@127.0.0.1:{old.port},127.0.0.1:{second.port}/postgres"
+        run(url, scenario, next_host_seconds=60)  # or a slow connect lets the other host win
 
 
-def test_an_idle_connection_that_went_silent_is_replaced_before_use(postgres, database_url, monkeypatch):
-    monkeypatch.setattr("ottla.cluster.database.IDLE_SECONDS", 0)
-    monkeypatch.setattr("ottla.cluster.database.PING_SECONDS", 0.1)
+@pytest.mark.parametrize("sslmode", ["prefer", "disable"])
+def test_a_slow_lookup_does_not_count_as_connecting(database_url, slow_lookups, sslmode):
+    url = f"{database_url.replace('127.0.0.1', slow_lookups.name)}?sslmode={sslmode}"
+    slow_lookups.seconds = 2.6
+    assert run(url, lambda database: query(database.session()), connect_seconds=2.5) == 1
 
+
+def test_a_lookup_that_hangs_fails_at_its_own_limit(database_url, slow_lookups):
+    with pytest.raises(DatabaseError, match="timed out"):
+        run(database_url.replace("127.0.0.1", slow_lookups.name), Database.connect, lookup_seconds=0.05)
+
+
+def test_an_idle_connection_that_went_silent_is_replaced_before_use(postgres, database_url):
     async def scenario(database):
         session = database.session()
         await query(session)
@@ -187,7 +197,7 @@ def test_an_idle_connection_that_went_silent_is_replaced_before_use(postgres, da
         assert await query(session, timeout=10) == 1
 
     with Proxy(postgres.port) as proxy:
-        run(proxy.route(database_url), scenario)
+        run(proxy.route(database_url), scenario, idle_seconds=0, ping_seconds=0.1)
 
 
 def test_a_stall_during_a_query_is_a_database_error(database_url):
@@ -226,7 +236,7 @@ def test_a_pooler_that_shares_sessions_is_refused_before_they_are_changed(postgr
         assert postgres.sql(changes, pooler.route(database_url)) == ""
 
 
-def test_only_ottlas_stalled_sessions_are_ended(database_url, monkeypatch):
+def test_only_ottlas_stalled_sessions_are_ended(database_url):
     async def stall(connection):
         await connection.execute("begin; select pg_current_xact_id()")
         await connection.prepare("select 1")
@@ -237,7 +247,7 @@ def test_only_ottlas_stalled_sessions_are_ended(database_url, monkeypatch):
 
         async def has_ended():
             async with database.session().use() as connection:
-                await stalled_sessions.end_stalled_sessions(connection)
+                await stalled_sessions.end_stalled_sessions(connection, stall_seconds=0)
             return own.is_closed()
 
         await until(has_ended)
@@ -245,7 +255,6 @@ def test_only_ottlas_stalled_sessions_are_ended(database_url, monkeypatch):
             assert await connection.fetchval("select 1") == 1
             await connection.close()
 
-    monkeypatch.setattr(stalled_sessions, "STALL_SECONDS", 0)
     run(database_url, scenario)
 
 
@@ -277,14 +286,13 @@ def test_a_session_that_cannot_send_its_result_is_ended_once_its_process_has_giv
 
             await until(lambda: has_blocked(2))
             async with session.use() as connection:
-                await stalled_sessions.end_stalled_sessions(connection)
+                await stalled_sessions.end_stalled_sessions(connection, stall_seconds=0)
             await until(lambda: has_blocked(1), seconds=20)
         proxy.restore()
         assert await slow == "SELECT 32"
         with pytest.raises(DatabaseError):
             await lost
 
-    monkeypatch.setattr(stalled_sessions, "STALL_SECONDS", 0)
     monkeypatch.setattr(stalled_sessions, "UNSTATED_SECONDS", 60 if is_stated else 0)
     with Proxy(postgres.port) as proxy:
         run(proxy.route(database_url), scenario)

@@ -29,9 +29,8 @@ def small_disk(path):
 
 
 @pytest.fixture
-def nodes(tmp_path, store_url, monkeypatch):
+def nodes(tmp_path, store_url):
     """The whole data directory is on the small disk, except PostgreSQL's log."""
-    monkeypatch.setattr("ottla.cluster.control.monitor.MAX_INTERVAL_SECONDS", 0.5)
     with Postgres() as server:
         url, data, original = server.create_database(), server.directory / "data", server.directory / "original"
         server.stop()
@@ -41,7 +40,9 @@ def nodes(tmp_path, store_url, monkeypatch):
             (data / "pg_wal").symlink_to((original / "pg_wal").rename(server.directory / "pg_wal"))
             subprocess.run(["cp", "-aT", original, data], check=True)
             server.start()
-            yield Nodes(tmp_path, server, {"ottla.cluster.database": url, "ottla.cluster.store": store_url})
+            nodes = Nodes(tmp_path, server, {"ottla.cluster.database": url, "ottla.cluster.store": store_url})
+            nodes.limits["round_seconds"] = 0.5
+            yield nodes
             server.stop()
 
 

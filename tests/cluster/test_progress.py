@@ -3,12 +3,14 @@
 import asyncio
 import sys
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 import uvloop
 
 from ottla.cluster.database import Database
 from ottla.cluster.errors import DatabaseError
+from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from tests.cluster.degraded.services import SlowLink
 from tests.cluster.proxy import Proxy
 from tests.support.polling import until
@@ -46,11 +48,10 @@ def test_slow_statements_and_transfers_outlast_the_limit_but_a_silent_connection
 
 
 @pytest.mark.parametrize("run_loop", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
-def test_an_idle_connection_that_the_server_has_closed_is_replaced(postgres, database_url, monkeypatch, run_loop):
-    monkeypatch.setattr("ottla.cluster.database.IDLE_SECONDS", 0)
+def test_an_idle_connection_that_the_server_has_closed_is_replaced(postgres, database_url, run_loop):
 
     async def scenario():
-        with closing(Database(database_url)) as database:
+        with closing(Database(database_url, limits=replace(COMMAND_LIMITS, idle_seconds=0))) as database:
             session = database.session()
             async with session.use() as first:
                 pass
@@ -62,17 +63,15 @@ def test_an_idle_connection_that_the_server_has_closed_is_replaced(postgres, dat
     assert run_loop(scenario())
 
 
-@pytest.mark.parametrize(("lease_ms", "expected"), [(500, "5s/20s"), (10_000, "5s/20s"), (25_000, "12s/50s")])
+@pytest.mark.parametrize(("lease_ms", "expected"), [(500, "5s/20s"), (10_000, "5s/20s"), (24_000, "12s/48s")])
 def test_a_longer_lease_stretches_the_servers_limits(database_url, lease_ms, expected):
     limits = "select current_setting('idle_in_transaction_session_timeout') || '/' || current_setting('lock_timeout')"
-    assert asyncio.run(run(database_url, limits, lease_ms=lease_ms)) == expected
+    assert asyncio.run(run(database_url, limits, limits=Limits.for_lease(lease_ms))) == expected
 
 
-def test_a_longer_lease_stretches_a_sessions_limit(postgres, database_url):
-    with Proxy(postgres.port) as proxy, pytest.raises(DatabaseError, match=r"no response within 0\.6 s"):
-        asyncio.run(
-            run(proxy.route(database_url), "select", timeout=0.2, before=proxy.responses.clear, lease_ms=30_000)
-        )
+def test_a_longer_lease_stretches_a_sessions_limit(database_url):
+    stated = "select objid::integer from pg_locks where pid = pg_backend_pid() and objsubid = 2"
+    assert asyncio.run(run(database_url, stated, timeout=None, limits=Limits.for_lease(30_000))) == 30
 
 
 def test_after_a_slow_use_sessions_ask_other_processes_for_more_time(database_url):

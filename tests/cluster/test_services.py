@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
 from ottla.cluster.database import Database
 from ottla.cluster.errors import ClusterError, CorruptData, DatabaseError, MissingObject, StoreError
+from ottla.cluster.limits import COMMAND_LIMITS
 from ottla.cluster.services import MARKER_KEY, open_services
 from ottla.cluster.store import ObjectStore
 from tests.cluster.services import SECRET_KEY
@@ -127,13 +129,9 @@ def test_a_newer_schema_is_refused(postgres, database_url, store_url):
     ("statement", "timeout", "expected"),
     [("select pg_sleep(60)", 0.05, "no response"), ("do $$ begin raise warning 'unsure'; end $$", 10, "unsure")],
 )
-def test_a_session_fails_on_timeouts_and_warnings_and_reconnects(
-    database_url, statement, timeout, expected, monkeypatch
-):
-    monkeypatch.setattr("ottla.cluster.progress.MAX_WORK_SECONDS", 0.2)
-
+def test_a_session_fails_on_timeouts_and_warnings_and_reconnects(database_url, statement, timeout, expected):
     async def scenario():
-        session = Database(database_url).session()
+        session = Database(database_url, limits=replace(COMMAND_LIMITS, work_seconds=0.2)).session()
         with pytest.raises(DatabaseError, match=expected):
             async with session.use(timeout) as connection:
                 await connection.execute(statement)

@@ -9,12 +9,14 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from ottla.cluster.errors import StoreError
-from ottla.cluster.store import PART_BYTES, REQUEST_SECONDS, ObjectStore
+from ottla.cluster.limits import Limits
+from ottla.cluster.store import PART_BYTES, ObjectStore
 from ottla.cluster.transfers import Lane
 from ottla.waits import BACKGROUND_SECONDS
 
 MIB = 1 << 20
 PACKET_BYTES = 16 << 10
+REQUEST_SECONDS = Limits.for_lease(10_000).transfer_seconds
 
 
 class HurriedLoop(asyncio.SelectorEventLoop):
@@ -46,13 +48,12 @@ def now():
 class Link:
     """Stands in for obstore. Transfers share the bandwidth equally; while `is_dead`, new ones are lost for good."""
 
-    def __init__(self, bytes_per_second, latency_seconds=0.02):
+    def __init__(self, bytes_per_second, latency_seconds=0.02, lease_ms=10_000):
         self.bytes_per_second, self.latency_seconds = bytes_per_second, latency_seconds
         self.is_dead, self.carried_bytes = False, 0
         self.hanging_keys = set()
         self._wire = asyncio.Lock()
-        self.store = ObjectStore("s3://bucket?endpoint=http://127.0.0.1:1")
-        self.store.follow_lease(1)
+        self.store = ObjectStore("s3://bucket?endpoint=http://127.0.0.1:1", Limits.for_lease(lease_ms))
         self.store._store = self
 
     async def get_range_async(self, key, start, length):
@@ -162,8 +163,7 @@ def test_each_part_of_a_long_upload_counts_as_progress():
 @pytest.mark.parametrize("stretch", [1, 3])
 def test_a_lost_transfer_is_given_up_after_a_limit_that_follows_the_lease(stretch):
     async def scenario():
-        link = Link(10**9)
-        link.store.follow_lease(stretch)
+        link = Link(10**9, lease_ms=10_000 * stretch)
         link.is_dead = True
         with pytest.raises(StoreError, match="timed out"):
             await link.store.put("key", bytes(MIB))

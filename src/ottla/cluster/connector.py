@@ -3,26 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from contextlib import suppress
 from typing import Final, NamedTuple, TypeAlias
 
 import asyncpg
 
+from ottla.cluster import name_lookup
 from ottla.cluster.database_url import INVALID_URL, DatabaseUrl
 from ottla.cluster.errors import ClusterError, DatabaseError
+from ottla.cluster.limits import Limits
 
 Connection: TypeAlias = asyncpg.Connection
 
-NEXT_HOST_SECONDS: Final = 1.0
-"""How long a host may be silent before the next one is tried as well."""
-STALL_SECONDS: Final = 5
-"""How long a transaction may wait for its process. See also `stalled_sessions.py`."""
 SESSION_MARK: Final = int.from_bytes(b"ottla-s")
 """A shared advisory lock that tells Ottla's sessions from those of other programs."""
-TIMEOUT_SECONDS: Final = 10
-"""How long a process waits for a session, unless it has stated a longer limit."""
 LIMIT_MARK: Final = int.from_bytes(b"ottl")
-"""The first key of a shared advisory lock whose second key is that limit, so that other processes can read it."""
+"""The first key of a shared advisory lock whose second key tells other processes how long a session is awaited."""
 DRIVER_ERRORS: Final = (OSError, asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError)
 
 _SETTINGS: Final = {
@@ -38,15 +35,7 @@ _SETTINGS: Final = {
     "tcp_keepalives_interval": "10",
     "tcp_keepalives_count": "3",
 }
-_LIMIT_SECONDS: Final = {
-    # A paused broker must release its lease row, or it could not be fenced.
-    "idle_in_transaction_session_timeout": STALL_SECONDS,
-    # Abandoned statements must not pile up behind a commit that waits for a standby. Two slow commits fit in this.
-    "lock_timeout": 20,
-    # Keepalives do not apply while a result is unsent, and its snapshot would stop all vacuuming for 15 minutes.
-    "tcp_user_timeout": 30,
-}
-_MAX_LIMIT_SECONDS: Final = 2**31 // 1000
+_MAX_TIMEOUT_MS: Final = 2**31 - 1
 UNAVAILABLE_FUNCTION: Final = (
     asyncpg.FeatureNotSupportedError,
     asyncpg.SyntaxOrAccessError,
@@ -73,15 +62,19 @@ class _Primary(NamedTuple):
 class Connector:
     """Opens connections, starting with the host that last gave one."""
 
-    def __init__(self, url: DatabaseUrl, format_version: int, stretch: float) -> None:
+    def __init__(self, url: DatabaseUrl, format_version: int, limits: Limits) -> None:
         self.current_host = 0
         self.former_primaries: list[str] = []
         """The URLs of the hosts that also acted as primaries when all were asked."""
+        self.step_seconds = url.connect_seconds * limits.stretch if url.connect_seconds else limits.connect_seconds
+        self.stated_seconds = math.ceil(limits.statement_seconds)
+        """What a new connection states under `LIMIT_MARK`."""
         self._url = url
-        self._step_seconds = url.connect_seconds * stretch
+        self._limits = limits
         self._set_up_statements = (
-            f"{_set_statements(stretch)} set ottla.format_version = {format_version}; "
-            f"select pg_advisory_lock_shared({SESSION_MARK}), pg_advisory_lock_shared({LIMIT_MARK}, {TIMEOUT_SECONDS})"
+            f"{_set_statements(limits)} set ottla.format_version = {format_version}; "
+            f"select pg_advisory_lock_shared({SESSION_MARK}), "
+            f"pg_advisory_lock_shared({LIMIT_MARK}, {self.stated_seconds})"
         )
         self._hosts_with_own_sessions: set[int] = set()
         self._is_suspect = False
@@ -114,7 +107,8 @@ class Connector:
                         break
                 pending = [attempt for attempt in attempts.values() if not attempt.done()]
                 until = asyncio.ALL_COMPLETED if asks_all else asyncio.FIRST_COMPLETED
-                await asyncio.wait(pending, timeout=None if asks_all else NEXT_HOST_SECONDS, return_when=until)
+                timeout = None if asks_all else self._limits.next_host_seconds
+                await asyncio.wait(pending, timeout=timeout, return_when=until)
                 primaries, reasons = self._judge(attempts)
                 if primaries:
                     host = min(primaries, key=lambda one: primaries[one].lacks_standby)
@@ -149,7 +143,7 @@ class Connector:
             connection = await self._open(host)
             try:
                 await self._check_pooling(host, connection)
-                async with asyncio.timeout(self._step_seconds):
+                async with asyncio.timeout(self.step_seconds):
                     return await self._set_up(connection)
             except BaseException:
                 connection.terminate()
@@ -162,8 +156,9 @@ class Connector:
             raise DatabaseError("the connection was closed") from None
 
     async def _open(self, host: int) -> Connection:
-        async with asyncio.timeout(self._step_seconds):
-            return await asyncpg.connect(self._url.host_urls[host], timeout=None, target_session_attrs="any")
+        return await name_lookup.connect(
+            self._url.host_urls[host], lookup_seconds=self._limits.lookup_seconds, connect_seconds=self.step_seconds
+        )
 
     async def _check_pooling(self, host: int, connection: Connection) -> None:
         """Refuse a pooler that shares server sessions, before any setting can reach its other clients."""
@@ -171,7 +166,7 @@ class Connector:
             return
         other = await self._open(host)
         try:
-            if not await _have_own_sessions(connection, other, self._step_seconds):
+            if not await _have_own_sessions(connection, other, self.step_seconds):
                 raise ClusterError(
                     f"{self._url.host_names[host]} is a pooler in transaction or statement mode, which loses the "
                     "settings that make commits durable; use pool_mode=session, or connect to PostgreSQL directly"
@@ -199,10 +194,18 @@ class Connector:
         return _Primary(connection, system_id, timeline, await is_standby_missing(connection))
 
 
-def _set_statements(stretch: float) -> str:
+def _set_statements(limits: Limits) -> str:
     """Return the settings as statements, because a pooler rejects or silently drops startup parameters."""
-    limits = {name: f"{min(round(seconds * stretch), _MAX_LIMIT_SECONDS)}s" for name, seconds in _LIMIT_SECONDS.items()}
-    return "".join(f"set {name} = '{value}';" for name, value in (_SETTINGS | limits).items())
+    timeouts = {
+        # A paused broker must release its lease row, or it could not be fenced. See also `stalled_sessions.py`.
+        "idle_in_transaction_session_timeout": limits.stall_seconds,
+        # Abandoned statements must not pile up behind a commit that waits for a standby.
+        "lock_timeout": limits.lock_seconds,
+        # Keepalives do not apply while a result is unsent, and its snapshot would stop all vacuuming for 15 minutes.
+        "tcp_user_timeout": limits.unsent_seconds,
+    }
+    values = {name: f"{min(round(seconds * 1000), _MAX_TIMEOUT_MS)}ms" for name, seconds in timeouts.items()}
+    return "".join(f"set {name} = '{value}';" for name, value in (_SETTINGS | values).items())
 
 
 async def is_standby_missing(connection: Connection) -> bool:

@@ -6,27 +6,22 @@ import asyncio
 import math
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import Final, NamedTuple
 
 import asyncpg
 
-from ottla.cluster.connector import DRIVER_ERRORS, LIMIT_MARK, TIMEOUT_SECONDS, Connection, Connector, describe_error
+from ottla.cluster.connector import DRIVER_ERRORS, LIMIT_MARK, Connection, Connector, describe_error
 from ottla.cluster.database_url import parse_database_url
 from ottla.cluster.errors import ClusterError, DatabaseError, DatabaseFull, ServiceError
+from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.progress import Progress, find_working_processes
 from ottla.cluster.schema import FORMAT_VERSION
 from ottla.waits import Waits
 
 __all__ = ["Connection", "Database", "DatabaseSession"]
 
-IDLE_SECONDS: Final = 1.0
-"""A connection that was unused for this long is tested first, because a firewall may have dropped it silently."""
-PING_SECONDS: Final = 2.0
-AWAITED_SECONDS: Final = 10
-"""A broker is not ready while clients have waited this long for the database or the store, including retries."""
-DEFAULT_LEASE_MS: Final = 10_000
 _RETRIED_WITHIN_SECONDS: Final = 5.0
 _SLOWNESS_KEPT_SECONDS: Final = 600.0
 
@@ -42,16 +37,10 @@ class _Failure(NamedTuple):
 class Database:
     """The cluster's database. If the URL lists several hosts, connections go to the primary."""
 
-    def __init__(self, url: str, format_version: int = FORMAT_VERSION, lease_ms: int = 0) -> None:
-        """Leases are granted only while the cluster has this version. Only a broker gives its `lease_ms`.
-
-        Raises `ClusterError` for a malformed URL.
-        """
-        self.lease_ms = lease_ms
+    def __init__(self, url: str, format_version: int = FORMAT_VERSION, limits: Limits = COMMAND_LIMITS) -> None:
+        """Leases are granted only while the cluster has this version. Raises `ClusterError` for a malformed URL."""
+        self.limits = limits
         self.url = parsed = parse_database_url(url)
-        self.stretch = max(lease_ms / DEFAULT_LEASE_MS, 1.0)
-        """The factor for all time limits, which are written for the default lease. Sessions apply it themselves."""
-        self.awaited_seconds = round(AWAITED_SECONDS * self.stretch)
         self.on_commit: Callable[[float], None] = lambda seconds: None
         """Receives the duration of each fenced commit."""
         self.confirmed_commits = 0
@@ -62,7 +51,7 @@ class Database:
         """The URL without credentials and parameters."""
         self.sessions: set[DatabaseSession] = set()
         """Those that have been used and not closed."""
-        self.connector = Connector(parsed, format_version, self.stretch)
+        self.connector = Connector(parsed, format_version, limits)
         self._retried: dict[object, ServiceError] = {}
         self._host = self.connector.current_host
         self._inquiry: asyncio.Task[None] | None = None
@@ -96,7 +85,7 @@ class Database:
         """
         write = object()
         try:
-            with self.waits.begin(what, True, self.awaited_seconds):
+            with self.waits.begin(what, True, self.limits.awaited_seconds):
                 yield lambda error: self._retried.update({write: error})
         finally:
             self._retried.pop(write, None)
@@ -125,7 +114,7 @@ class Database:
             connection = await self.connect()
             try:
                 asked_at = time.monotonic()
-                async with asyncio.timeout(PING_SECONDS * self.stretch):
+                async with asyncio.timeout(self.limits.ping_seconds):
                     working = await find_working_processes(connection)
             finally:
                 connection.terminate()
@@ -160,7 +149,7 @@ class DatabaseSession:
         self._problem: str | None = None
         self._failure: _Failure | None = None
         self._used_at = -math.inf
-        self._stated_seconds = TIMEOUT_SECONDS
+        self._stated_seconds = database.connector.stated_seconds
 
     @property
     def lasting_failure(self) -> DatabaseError | None:
@@ -171,13 +160,15 @@ class DatabaseSession:
         return failure.error if is_retried else None
 
     @asynccontextmanager
-    async def use(self, timeout: float = TIMEOUT_SECONDS) -> AsyncIterator[Connection]:
+    async def use(self, timeout: float | None = None) -> AsyncIterator[Connection]:
         """Lend the connection, on which each statement commits by itself. Any exception closes it.
 
         Raises:
-            DatabaseError: A statement failed, the block made no progress for `timeout` seconds times `stretch`, or the
-                server sent a warning, as for a commit that was not replicated. The outcome of writes is then unknown.
+            DatabaseError: A statement failed, the block made no progress for `timeout` seconds (by default
+                `Limits.statement_seconds`), or the server sent a warning, as for a commit that was not replicated. The
+                outcome of writes is then unknown.
         """
+        timeout = timeout or self.database.limits.statement_seconds
         async with self._lock:
             try:
                 connection = await self._live_connection()
@@ -189,9 +180,17 @@ class DatabaseSession:
                 raise
             self._failure, self._used_at = None, time.monotonic()
 
+    def use_briefly(self) -> AbstractAsyncContextManager[Connection]:
+        """Like `use`, with a limit that is short enough to replace a dead connection before the lease expires."""
+        return self.use(self.database.limits.query_seconds)
+
+    def use_patiently(self) -> AbstractAsyncContextManager[Connection]:
+        """Like `use`, for statements that read many rows."""
+        return self.use(self.database.limits.long_query_seconds)
+
     @asynccontextmanager
     async def transaction(
-        self, timeout: float = TIMEOUT_SECONDS, *, is_snapshot: bool = False
+        self, timeout: float | None = None, *, is_snapshot: bool = False
     ) -> AsyncIterator[Connection]:
         """Like `use`, in one transaction. With `is_snapshot`, all its reads see the same state."""
         async with self.use(timeout) as connection:
@@ -199,7 +198,7 @@ class DatabaseSession:
             yield connection
             await connection.execute("commit")
 
-    async def probe(self, size_bytes: int, timeout: float = TIMEOUT_SECONDS) -> None:
+    async def probe(self, size_bytes: int, timeout: float | None = None) -> None:
         """Send this much and receive it back. A link may pass small packets and lose large ones. Raises as `use`."""
         async with self.use(timeout) as connection:
             await connection.fetchval("select $1::bytea", bytes(size_bytes))
@@ -215,14 +214,15 @@ class DatabaseSession:
         self._disconnect()
 
     async def _live_connection(self) -> Connection:
-        if self._connection is not None and time.monotonic() - self._used_at >= IDLE_SECONDS:
-            with suppress(DatabaseError), self._guard(self._connection, PING_SECONDS):
+        limits, connector = self.database.limits, self.database.connector
+        if self._connection is not None and time.monotonic() - self._used_at >= limits.idle_seconds:
+            with suppress(DatabaseError), self._guard(self._connection, limits.ping_seconds):
                 await self._connection.execute("select")
         if self._connection is None or self._connection.is_closed():
             self.database.sessions.add(self)
-            self._connection, self._stated_seconds = await self.database.connect(), TIMEOUT_SECONDS
+            self._connection, self._stated_seconds = await self.database.connect(), connector.stated_seconds
             # The server may have closed it already.
-            with self._guard(self._connection, self.database.url.connect_seconds):
+            with self._guard(self._connection, connector.step_seconds):
                 self._connection.add_log_listener(self._on_warning)
                 self.process_id = await self._connection.fetchval("select pg_backend_pid()")
         return self._connection
@@ -230,7 +230,7 @@ class DatabaseSession:
     def _expected_seconds(self, timeout: float) -> int:
         """Other processes cannot see progress. If they end a slow transfer, its retry gets twice the time."""
         database = self.database
-        return math.ceil(max(max(timeout, TIMEOUT_SECONDS) * database.stretch, 2 * database.slowest_seconds))
+        return math.ceil(max(timeout, database.limits.statement_seconds, 2 * database.slowest_seconds))
 
     async def _state_limit(self, connection: Connection, seconds: int) -> None:
         """Tell other processes how long this one waits for a result. See `stalled_sessions.py`."""
@@ -242,12 +242,11 @@ class DatabaseSession:
             self._stated_seconds = seconds
 
     @contextmanager
-    def _guard(self, connection: Connection, timeout: float) -> Iterator[None]:
+    def _guard(self, connection: Connection, limit: float) -> Iterator[None]:
         self._problem = None
         database = self.database
-        limit = timeout * database.stretch
         on_slow, on_timeout = partial(database.note_slow_use, limit), partial(self._on_timeout, limit)
-        self.progress = progress = Progress(connection, limit, database.stretch, on_slow, on_timeout)
+        self.progress = progress = Progress(connection, limit, database.limits.work_seconds, on_slow, on_timeout)
         try:
             yield
             self._raise_problem()

@@ -11,7 +11,6 @@ from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from ottla.cluster.errors import ClusterError
 
-CONNECT_SECONDS: Final = 5.0
 INVALID_URL: Final = (
     "ottla.cluster.database is not a valid URL; expected postgresql://USER:PASSWORD@HOST:PORT/DATABASE, with special "
     "characters percent-encoded"
@@ -55,7 +54,7 @@ class DatabaseUrl(NamedTuple):
 
     name: str
     host_urls: tuple[str, ...]
-    connect_seconds: float
+    connect_seconds: int | None
     host_names: tuple[str, ...]
     ambiguities: list[str]
     """Where libpq reads the URL differently. Our reading stays, because existing clusters depend on it."""
@@ -81,7 +80,7 @@ def parse_database_url(url: str) -> DatabaseUrl:
     return DatabaseUrl(
         f"postgresql://{','.join(hosts)}{parts['path']}",
         tuple(f"postgresql://{parts['login']}{host}{parts['path']}?{urlencode(parameters)}" for host in hosts),
-        int(timeout) if int(timeout) > 0 else CONNECT_SECONDS,
+        int(timeout) if int(timeout) > 0 else None,
         tuple(f"postgresql://{host}{parts['path']}" for host in hosts),
         list(_find_ambiguities(parts)),
         _find_other_schema(parameters),

@@ -7,14 +7,11 @@ only after the owner's `SharedLog.resign` has completed, or together with fencin
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 from uuid import UUID
 
 from ottla.cluster.database import Connection
 from ottla.model import TopicId
-
-RENEW_EVERY: Final = 0.2
-"""The fraction of the lease timeout after which the control plane, or the next commit of records, renews a lease."""
 
 
 class LeaseListener(Protocol):

@@ -19,8 +19,6 @@ from typing import Final, NamedTuple
 from ottla.cluster.connector import Connection
 
 CHECKS_PER_LIMIT: Final = 3
-MAX_WORK_SECONDS: Final = 30.0
-"""How long a statement may run without a response. Its clients have given up by then, and the server may be hung."""
 PROXY_BYTES_PER_SECOND: Final = 32 << 10
 """A proxy acknowledges bytes before it has passed them on, so it is given the time to do that at this rate."""
 
@@ -48,7 +46,7 @@ class Progress:
         self,
         connection: Connection,
         limit_seconds: float,
-        stretch: float,
+        max_work_seconds: float,
         on_slow: Callable[[float], None],
         on_timeout: Callable[[], None],
     ) -> None:
@@ -56,7 +54,7 @@ class Progress:
         self.working_at = -math.inf
         self._connection = connection
         self._limit_seconds = limit_seconds
-        self._max_work_seconds = MAX_WORK_SECONDS * stretch
+        self._max_work_seconds = max_work_seconds
         self._on_slow = on_slow
         self._on_timeout = on_timeout
         self._started_at = self._checked_at = time.monotonic()

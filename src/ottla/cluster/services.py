@@ -16,6 +16,7 @@ from ottla.cluster.database import Connection, Database, DatabaseSession
 from ottla.cluster.database_store import DATABASE_STORE, DatabaseStore
 from ottla.cluster.errors import ClusterError, MissingObject, StoreError
 from ottla.cluster.failover import rule_out_second_primary
+from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.migrations import SCHEMA_LOCK, migrate, migrate_new_tables
 from ottla.cluster.schema import ACTIVE, CREATING, DATABASE_STORE_VERSION, FORMAT_VERSION, TABLES
 from ottla.cluster.stalled_sessions import ending_stalled_sessions
@@ -55,7 +56,7 @@ async def open_services(
     *,
     cluster_id: str | None = None,
     create_as: str | None = ACTIVE,
-    lease_ms: int = 0,
+    limits: Limits = COMMAND_LIMITS,
 ) -> Services:
     """Connect to a cluster and migrate its tables. The caller checks its `state` and finally calls `database.close`.
 
@@ -64,16 +65,14 @@ async def open_services(
         store_url: The value of `ottla.cluster.store`.
         cluster_id: The id that the cluster must have; by default any, and a random one for a new cluster.
         create_as: The state in which to create a missing cluster. With None it must exist.
-        lease_ms: A broker's `ottla.cluster.lease.ms`, from which its time limits follow.
+        limits: The time limits, which for a broker follow from its lease.
 
     Raises:
         ClusterError: A service is unusable, belongs to another cluster or has a newer format, or the URLs of a new
             cluster are ambiguous.
     """
-    database = Database(database_url, format_version(is_in_database=store_url == DATABASE_STORE), lease_ms)
+    database = Database(database_url, format_version(is_in_database=store_url == DATABASE_STORE), limits)
     store = open_store(database, store_url)
-    if lease_ms and isinstance(store, ObjectStore):
-        store.follow_lease(database.stretch)
     session, ambiguities = database.session(), _describe_ambiguities(database, store)
     try:
         await database.find_primary()
@@ -105,7 +104,7 @@ async def open_services(
 
 def open_store(database: Database, url: str) -> Store:
     """Return the store for a value of `ottla.cluster.store`. Raises `ClusterError`."""
-    return DatabaseStore(database) if url == DATABASE_STORE else ObjectStore(url)
+    return DatabaseStore(database) if url == DATABASE_STORE else ObjectStore(url, database.limits)
 
 
 def format_version(*, is_in_database: bool) -> int:

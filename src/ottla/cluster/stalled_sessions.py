@@ -18,7 +18,7 @@ from typing import Final
 
 import asyncpg
 
-from ottla.cluster.connector import LIMIT_MARK, SESSION_MARK, STALL_SECONDS
+from ottla.cluster.connector import LIMIT_MARK, SESSION_MARK
 from ottla.cluster.database import Connection, Database
 from ottla.cluster.errors import ClusterError
 
@@ -45,10 +45,10 @@ _IS_LOCK_AWAITED: Final = """select true from pg_stat_activity
 _log = logging.getLogger(__name__)
 
 
-async def end_stalled_sessions(connection: Connection, stretch: float = 1.0) -> None:
+async def end_stalled_sessions(connection: Connection, stall_seconds: float) -> None:
     """Roll back the transactions that have waited for their process too long. Other programs' are left alone."""
     try:
-        for _, process_id, _ in await connection.fetch(_END, STALL_SECONDS * stretch, UNSTATED_SECONDS):
+        for _, process_id, _ in await connection.fetch(_END, stall_seconds, UNSTATED_SECONDS):
             _log.warning("ended database session %d, which waited for a paused or unreachable process", process_id)
     except asyncpg.InsufficientPrivilegeError as error:
         _log.debug("cannot end stalled sessions: %s", error)
@@ -71,7 +71,7 @@ async def ending_stalled_sessions(database: Database) -> AsyncIterator[None]:
                 with suppress(ClusterError):  # the block reports the outage
                     async with session.use() as connection:
                         if await connection.fetchval(_IS_LOCK_AWAITED):
-                            await end_stalled_sessions(connection, database.stretch)
+                            await end_stalled_sessions(connection, database.limits.stall_seconds)
 
     watching = asyncio.create_task(watch())
     try:

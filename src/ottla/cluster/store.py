@@ -22,7 +22,8 @@ from obstore.exceptions import AlreadyExistsError, BaseError
 from obstore.store import LocalStore, S3Store
 
 from ottla.cluster.errors import ClusterError, CorruptData, MissingObject, StoreError
-from ottla.cluster.transfers import MAX_LIMIT_SECONDS, Lane, Patience
+from ottla.cluster.limits import COMMAND_LIMITS, Limits
+from ottla.cluster.transfers import Lane, Patience
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.waits import OutsideWait, Waits
 
@@ -31,8 +32,6 @@ T = TypeVar("T")
 PART_BYTES: Final = 8 << 20
 """The part size of multipart uploads."""
 CONCURRENT_PARTS: Final = 2
-REQUEST_SECONDS: Final = 20.0
-"""The limit of a request to a bucket. A broker's transfers get longer if the link is slow."""
 KEY_WRITE_SECONDS: Final = 1.0
 """Cloudflare R2 refuses a write that follows another to the same key within this time."""
 KEY_WRITE_ATTEMPTS: Final = 20
@@ -40,6 +39,9 @@ KEY_WRITE_ATTEMPTS: Final = 20
 
 _S3_URL: Final = r"(?P<name>s3://(?P<bucket>[A-Za-z0-9._-]+)(?P<prefix>/[^?#@\s]*)?)(?:\?(?P<query>[^#@]*))?"
 _ENDPOINT: Final = r"https?://(?:\[[0-9a-fA-F:]+\]|[A-Za-z0-9._-]+)(?::(?P<port>[0-9]{1,5}))?(?:/[A-Za-z0-9._/-]*)?"
+_IP_ENDPOINT: Final = r"https?://(?:\[|[0-9.]+(?:[:/]|$))"
+_NAME_SERVER_SECONDS: Final = 5
+"""How long a resolver waits by default before it asks the next name server."""
 _OVERRIDING_VARIABLE: Final = "AWS_ENDPOINT_URL_S3"
 _ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 _HEADER_VARIABLES: Final = ("AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION")
@@ -146,12 +148,12 @@ class Store(ABC):
 class ObjectStore(Store):
     """The objects under one prefix of a bucket, or in a folder."""
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, limits: Limits = COMMAND_LIMITS) -> None:
         """Parse `s3://BUCKET/PREFIX[?endpoint=URL&region=NAME]` or `file:///PATH`. Raises `ClusterError`."""
         self._marker: tuple[Path, bytes] | None = None
         self._folder: Path | None = None
         self._store: LocalStore | S3Store
-        self._request_seconds: float | None = REQUEST_SECONDS
+        self._request_seconds: float | None = limits.request_seconds
         if url.startswith("file:///"):
             super().__init__(url, f"{url} on {socket.gethostname()}")
             self._folder = Path(unquote(url.removeprefix("file://")))
@@ -162,7 +164,7 @@ class ObjectStore(Store):
         elif match := re.fullmatch(_S3_URL, url):
             options = dict(parse_qsl(match["query"] or ""))
             super().__init__(match["name"], f"{match['name']} at {_endpoint(options) or 'AWS'}")
-            self._store = _open_bucket(match["bucket"], match["prefix"] or "", options)
+            self._store = _open_bucket(match["bucket"], match["prefix"] or "", options, limits)
             if options.get("endpoint", _endpoint(options)).rstrip("/") != _endpoint(options).rstrip("/"):
                 self.ambiguity = f"{_OVERRIDING_VARIABLE} overrides the URL's endpoint; remove one of the two"
         else:
@@ -170,16 +172,9 @@ class ObjectStore(Store):
                 "ottla.cluster.store is not a valid URL; expected database, file:///PATH, or s3://BUCKET/PREFIX with "
                 "credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
             )
-        limit_seconds = MAX_LIMIT_SECONDS if self._folder is None else None
+        limit_seconds = limits.transfer_seconds if self._folder is None else None
         self._patience = {lane: Patience(limit_seconds) for lane in self._lanes}
         self._timed_out_keys: set[str] = set()
-
-    def follow_lease(self, stretch: float) -> None:
-        """Use a broker's limits. It repeats a transfer that times out, whereas a command fails, and so waits longer."""
-        if self._request_seconds is not None:
-            self._request_seconds = REQUEST_SECONDS * stretch
-            for patience in self._patience.values():
-                patience.min_seconds = self._request_seconds
 
     async def within(self, request: Awaitable[T], seconds: float | None) -> T:
         try:
@@ -349,7 +344,7 @@ async def _noting_progress(parts: AsyncIterator[bytes], advance: Callable[[], No
     advance()
 
 
-def _open_bucket(bucket: str, prefix: str, options: dict[str, Any]) -> S3Store:
+def _open_bucket(bucket: str, prefix: str, options: dict[str, Any], limits: Limits) -> S3Store:
     """Validate what obstore would panic on, and create its client. It reads the AWS variables itself."""
     if options.keys() - {"endpoint", "region"}:
         raise ClusterError("ottla.cluster.store has an unknown parameter; expected only endpoint and region")
@@ -360,11 +355,17 @@ def _open_bucket(bucket: str, prefix: str, options: dict[str, Any]) -> S3Store:
     for name, value in [*options.items(), *((name, os.environ.get(name, "")) for name in _HEADER_VARIABLES)]:
         if not re.fullmatch("[!-~]*", value):
             raise ClusterError(f"the store's {name} contains white space or characters outside ASCII")
+    # obstore counts the lookup of a name as part of connecting, and a silent name server takes that long by itself.
+    connect_seconds = limits.connect_seconds + (0 if re.match(_IP_ENDPOINT, endpoint) else _NAME_SERVER_SECONDS)
     try:
         return S3Store(
             bucket,
             prefix=prefix.strip("/") or None,
-            client_options={"allow_http": endpoint.startswith("http://"), "timeout": _NO_TIMEOUT},
+            client_options={
+                "allow_http": endpoint.startswith("http://"),
+                "timeout": _NO_TIMEOUT,
+                "connect_timeout": timedelta(seconds=connect_seconds),
+            },
             retry_config={"max_retries": 2, "retry_timeout": timedelta(seconds=5)},  # callers retry for longer
             **options,
         )

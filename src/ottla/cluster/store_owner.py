@@ -19,8 +19,6 @@ from ottla.cluster.failover import find_missing_standby
 from ottla.cluster.services import CLAIM_KEY, Services, check_marker
 
 CLAIM_VERSION: Final = 1
-QUERY_SECONDS: Final = 3.0
-"""Without progress, and for the default lease."""
 REQUESTS_PER_ROUND: Final = 6
 """From one claim to the next, a broker waits for this many requests that may each be as slow as the claim."""
 
@@ -57,7 +55,7 @@ class Claimant:
         self._number += 1
         started_at, valid_ms = time.monotonic(), self._valid_ms + self._slowness_ms
         claim = StoreClaim(self._writer, self._number, valid_ms, await read_origin(self._session))
-        async with self._session.use(QUERY_SECONDS) as connection:
+        async with self._session.use_briefly() as connection:
             await connection.execute(
                 """insert into claim as old values ($1, $2)
                    on conflict (writer) do update set number = greatest(old.number, excluded.number)""",
@@ -77,7 +75,7 @@ async def verify_owner(
     if claim is None:  # a bucket that was emptied or replaced must not be claimed as if it were new
         await services.store.within(check_marker(services), store_seconds)
         return None
-    async with session.use(QUERY_SECONDS) as connection:
+    async with session.use_briefly() as connection:
         if await _knows(connection, claim):
             return claim
         # A primary whose standby was promoted lacks the latest claims too, but it cannot commit.
@@ -138,7 +136,7 @@ async def read_claim(services: Services, store_seconds: float | None = None) -> 
 
 
 async def is_known(session: DatabaseSession, claim: StoreClaim) -> bool:
-    async with session.use(QUERY_SECONDS) as connection:
+    async with session.use_briefly() as connection:
         return await _knows(connection, claim)
 
 
@@ -148,7 +146,7 @@ async def _knows(connection: Connection, claim: StoreClaim) -> bool:
 
 
 async def read_origin(session: DatabaseSession) -> Origin:
-    async with session.use(QUERY_SECONDS) as connection:
+    async with session.use_briefly() as connection:
         ((tables, server, has_system_id),) = await connection.fetch(
             """select oid || '/' || 'cluster'::regclass::oid, extract(epoch from pg_postmaster_start_time())::text,
                       has_function_privilege('pg_control_system()', 'execute')

@@ -12,6 +12,8 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final, NamedTuple
 
+from ottla.cluster.limits import MAX_TRANSFER_SECONDS
+
 SMALL_BYTES: Final = 64 << 10
 """A smaller transfer never waits for its turn, and its duration says nothing about the link's speed."""
 FIRST_WINDOW_BYTES: Final = 1 << 20
@@ -20,7 +22,6 @@ WINDOW_SECONDS: Final = 10.0
 SLOW_SECONDS: Final = 5.0
 LIMIT_FACTOR: Final = 4
 """A transfer gets this many times as long as the latest slow one took for its size."""
-MAX_LIMIT_SECONDS: Final = 1200.0
 _LATENCY_BYTES: Final = 1 << 20
 """Below this size, a slow transfer may owe its time to latency, so that twice the size need not take twice as long."""
 
@@ -152,7 +153,7 @@ class Patience:
     def _extended_seconds(self, size_bytes: int) -> float:
         if self._slow is None:
             return 0
-        return min(LIMIT_FACTOR * self._slow.seconds * size_bytes / self._slow.size_bytes, MAX_LIMIT_SECONDS)
+        return min(LIMIT_FACTOR * self._slow.seconds * size_bytes / self._slow.size_bytes, MAX_TRANSFER_SECONDS)
 
     def _note(self, size_bytes: int, seconds: float) -> None:
         if seconds >= SLOW_SECONDS:

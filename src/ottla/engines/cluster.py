@@ -16,6 +16,7 @@ from ottla.cluster.data.collector import DELETE_DELAY
 from ottla.cluster.data.log import ClusterLog, ClusterStateStore
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.failover import naming_missing_standby
+from ottla.cluster.limits import Limits
 from ottla.cluster.schema import IMPORTING
 from ottla.cluster.services import Services, open_services
 from ottla.cluster.stalled_sessions import ending_stalled_sessions
@@ -51,6 +52,7 @@ class ClusterEngine:
         self._cleanup = AsyncExitStack()
         self._ignored_cap = config.integer("ottla.log.max.total.bytes")
         self.health = Health()
+        self.limits = Limits.for_lease(config.integer("ottla.cluster.lease.ms"))
 
     async def open(self) -> EngineParts:
         config = self._config
@@ -63,7 +65,7 @@ class ClusterEngine:
                 config.text("ottla.cluster.database") or "",
                 config.text("ottla.cluster.store") or "",
                 cluster_id=config.text("ottla.cluster.id"),
-                lease_ms=config.integer("ottla.cluster.lease.ms"),
+                limits=self.limits,
             )
             self._cleanup.callback(services.database.close)
             services.database.waits = services.store.waits = self.health.waits

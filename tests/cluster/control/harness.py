@@ -4,10 +4,12 @@ import asyncio
 import functools
 import inspect
 from contextlib import AsyncExitStack
+from dataclasses import replace
 
 from ottla.cli.common.cluster_services import existing_cluster
 from ottla.client import Admin
 from ottla.cluster.errors import ClusterError
+from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.tools.health import read_health
 from ottla.cluster.tools.recovery import accept_loss
 from ottla.config.broker_config import BrokerConfig
@@ -46,6 +48,8 @@ class Nodes:
     def __init__(self, folder, postgres, services):
         self.postgres, self.services = postgres, services
         self.running = []
+        self.limits = {}
+        """The fields of `Limits` that differ for the brokers and commands that start from now on."""
         self.cleanup = AsyncExitStack()
         self._folder = folder
         self._starts = 0
@@ -59,6 +63,10 @@ class Nodes:
             "ottla.cluster.database": proxy.route(self.services["ottla.cluster.database"]),
         }
         server = Server(BrokerConfig.from_properties(SETTINGS | self.services | own | (settings or {})))
+        # These brokers have a long lease only to outlast a busy machine, so it must not stretch their other limits.
+        lease_ms, round_seconds = server.config.integer("ottla.cluster.lease.ms"), self.limits.get("round_seconds")
+        limits = Limits.for_lease(lease_ms, stretch=1, round_seconds=round_seconds)
+        server._engine.limits = replace(limits, **self.limits)
         await server.start()
         node = Node(server, proxy, await self.cleanup.enter_async_context(broker_at(server.address)))
         self.running.append(node)
@@ -89,6 +97,7 @@ class Nodes:
     async def tool(self, work, *arguments, **options):
         """Run a function of `cluster.tools`."""
         async with existing_cluster(self.services) as services:
+            services.database.limits = replace(COMMAND_LIMITS, **self.limits)
             return await work(services, *arguments, **options)
 
     async def accept_loss(self):

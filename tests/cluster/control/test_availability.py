@@ -10,6 +10,7 @@ import pytest
 from ottla.cli.commands.ready import why_not_ready
 from ottla.cluster.control.monitor import Monitor
 from ottla.cluster.errors import ClusterError, DatabaseError, StoreError
+from ottla.cluster.limits import COMMAND_LIMITS
 from ottla.cluster.store import ObjectStore
 from ottla.cluster.tools.removal import remove_broker
 from ottla.model import TopicPartition
@@ -95,7 +96,7 @@ async def test_the_only_broker_returns_although_its_large_probes_fail(nodes, dat
 async def test_absences_grow_while_a_fault_recurs_and_end_with_the_last_peer(nodes, monkeypatch):
     monkeypatch.setattr("ottla.cluster.control.monitor.MAX_ABSENCE_ROUNDS", 10**6)
     monkeypatch.setattr("ottla.cluster.control.monitor.ABSENCE_FACTOR", 10**5)
-    monkeypatch.setattr("ottla.cluster.control.monitor.REPORT_ROUNDS", 1000)
+    nodes.limits["report_seconds"] = 100
     faulty, healthy = await nodes.start_all(2)
     for _ in range(2):
         await until(lambda: faulty.control.is_member)
@@ -111,8 +112,7 @@ async def test_absences_grow_while_a_fault_recurs_and_end_with_the_last_peer(nod
 @pytest.mark.parametrize("is_refused", [False, True])
 @clustered
 async def test_an_unreadable_object_is_reported_and_spares_other_topics(nodes, seaweedfs, monkeypatch, is_refused):
-    monkeypatch.setattr("ottla.cluster.control.leadership.SLOW_SECONDS", 0)
-    monkeypatch.setattr("ottla.cluster.control.leadership.RELOAD_SECONDS", 0.2)
+    nodes.limits |= {"load_seconds": 0, "reload_seconds": 0.2}
     node, store, get_range = await nodes.start(1), ObjectStore(nodes.services[STORE]), ObjectStore.get_range
     for topic in ("corrupt", "intact"):
         await node.wire.create(topic)
@@ -149,7 +149,7 @@ def test_a_probe_of_the_cache_never_swallows_a_cancellation(turns):
         finished.set_result(None)
         asyncio.get_running_loop().run_in_executor = lambda *_: asyncio.wrap_future(finished)
         monitor = Monitor.__new__(Monitor)
-        monitor._probe_cache, monitor._stretch = None, 1
+        monitor._probe_cache, monitor._limits = None, COMMAND_LIMITS
         probing = asyncio.create_task(monitor._cache_fault())
         for _ in range(turns):
             await asyncio.sleep(0)
@@ -169,8 +169,8 @@ def test_a_fatal_error_ends_the_process(tmp_path, postgres, database_url, cluste
 
 
 @clustered
-async def test_a_stopped_broker_counts_as_a_replica_until_it_is_removed(nodes, monkeypatch):
-    monkeypatch.setattr("ottla.cluster.control.monitor.REPORT_ROUNDS", 1000)
+async def test_a_stopped_broker_counts_as_a_replica_until_it_is_removed(nodes):
+    nodes.limits["report_seconds"] = 100
     first, second, third = await nodes.start_all(3, {"default.replication.factor": "2"})
     await (await nodes.admin(first)).create_topic("t", partitions=3, replication_factor=3)
     with pytest.raises(ClusterError, match="is running"):

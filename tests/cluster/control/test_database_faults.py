@@ -1,6 +1,7 @@
 """Brokers, `health` and `ready` when the database is full, is read-only or has lost commits."""
 
 import asyncio
+from dataclasses import replace
 from uuid import uuid4
 
 import asyncpg
@@ -26,7 +27,7 @@ FILL_DISK = """create function refuse() returns trigger language plpgsql as 'beg
 @clustered
 async def test_a_full_database_is_an_outage_in_which_retention_continues(nodes, monkeypatch, value):
     monkeypatch.setattr(Maintenance, "start", lambda *_: None)
-    monkeypatch.setattr("ottla.cluster.data.uploader.TIMEOUT_SECONDS", 0)
+    nodes.limits["upload_seconds"] = 0
     node = await nodes.start(1)
     await node.wire.create("t", configs={"retention.bytes": "1"})
     await nodes.start(2, {"auto.leader.rebalance.enable": "false"})
@@ -112,8 +113,8 @@ async def test_health_names_an_unreachable_peer_port(nodes):
     await until(lambda: not reporter.broker.health.problems())
 
 
-async def pause_in_a_metadata_change(nodes, monkeypatch, table="cluster"):
-    monkeypatch.setattr("ottla.cluster.stalled_sessions.STALL_SECONDS", 0.2)
+async def pause_in_a_metadata_change(nodes, database, monkeypatch, table="cluster"):
+    database.limits = replace(database.limits, stall_seconds=0.2)
     monkeypatch.setattr("ottla.cluster.stalled_sessions.POLL_SECONDS", 0.1)
     paused = await Database(nodes.services["ottla.cluster.database"]).connect()
     nodes.cleanup.callback(paused.terminate)
@@ -124,7 +125,7 @@ async def pause_in_a_metadata_change(nodes, monkeypatch, table="cluster"):
 @clustered
 async def test_a_paused_broker_cannot_block_a_command(nodes, monkeypatch):
     async def fence(services):
-        await pause_in_a_metadata_change(nodes, monkeypatch)
+        await pause_in_a_metadata_change(nodes, services.database, monkeypatch)
         return await fence_stopped_brokers(services.database.session(), "an export")
 
     await nodes.stop(await nodes.start(1))
@@ -137,7 +138,7 @@ async def test_a_paused_broker_cannot_keep_another_from_changing_its_lease(nodes
     """The keeper's loop is stopped. It could not help, because the statement that waits has its session."""
     node = await nodes.start(1)
     node.control._tasks.cancel_running()
-    await pause_in_a_metadata_change(nodes, monkeypatch, table)
+    await pause_in_a_metadata_change(nodes, node.control._services.database, monkeypatch, table)
     keeper, lease_id = node.control._keeper, uuid4()
     await keeper.release()
     await keeper.acquire(lease_id, node.control._peer)
@@ -149,7 +150,7 @@ async def test_a_paused_broker_cannot_keep_another_from_changing_its_lease(nodes
 async def test_a_paused_broker_cannot_prevent_a_halt(nodes, monkeypatch):
     node = await nodes.start(1)
     node.control._tasks.cancel_running()
-    await pause_in_a_metadata_change(nodes, monkeypatch)
+    await pause_in_a_metadata_change(nodes, node.control._services.database, monkeypatch)
     node.control.on_regression("commits are lost")
     await until(lambda: node.control._tasks.is_idle)
     assert await nodes.sql("select state from ottla.cluster") == "halted"

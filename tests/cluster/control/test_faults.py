@@ -249,12 +249,12 @@ async def test_a_broker_knows_what_another_has_acknowledged(nodes, monkeypatch):
 
 def no_regression_check(patch):
     patch.setattr(SharedController, "_check_history", lambda *_: None)
-    patch.setattr("ottla.cluster.control.monitor.MAX_INTERVAL_SECONDS", 60)
 
 
 @control(no_regression_check, AssertionError, "kept serving")
 @clustered
 async def test_promoting_an_asynchronous_standby_halts_the_cluster_until_the_loss_is_accepted(nodes):
+    nodes.limits["round_seconds"] = 60  # or a probe of the store could notice the loss instead
     node = await nodes.start(1)
     await node.wire.create("kept")
     await node.wire.append("kept", b"v")

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import time
+from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -10,9 +11,9 @@ import pytest
 from aiokafka import AIOKafkaProducer
 
 from ottla.cluster.control.peers import OVERDUE_SECONDS
-from ottla.cluster.database import AWAITED_SECONDS
 from ottla.cluster.database_store import DatabaseStore
 from ottla.cluster.errors import StoreError
+from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.tools.health import read_health
 from ottla.health import Problem, ProblemKind
 from ottla.model import TopicPartition
@@ -24,7 +25,7 @@ STORE = "ottla.cluster.store"
 AUTHORIZER_CLASS = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 
 
-def hangs(node, seconds=AWAITED_SECONDS):
+def hangs(node, seconds=COMMAND_LIMITS.awaited_seconds):
     """Let the limit pass for all that the broker waits for, and return the resulting problems."""
     for _ in range(seconds + 1):
         node.broker.health.waits.tick()
@@ -213,9 +214,9 @@ async def test_a_broker_that_loses_large_packets_of_the_store_yields(nodes, seaw
 
 @clustered
 async def test_deletions_that_hang_do_not_keep_a_broker_out(nodes, seaweedfs, monkeypatch):
+    nodes.limits["entry_probe_seconds"] = 0.5
     node = await nodes.start(1)
     monkeypatch.setattr(node.control._services.store, "delete", lambda _: asyncio.Future())
-    monkeypatch.setattr("ottla.cluster.control.monitor.FULL_PROBE_SECONDS", 0.5)
     await until(node.control._monitor._can_work)
 
 
@@ -239,7 +240,7 @@ async def test_the_last_broker_returns_to_a_store_that_accepts_only_small_object
 
 
 @clustered
-async def test_a_link_that_loses_large_packets_makes_a_peer_unreachable(nodes, database_store, monkeypatch):
+async def test_a_link_that_loses_large_packets_makes_a_peer_unreachable(nodes, database_store):
     sender, receiver = await nodes.start_all(2)
     watched = await until(lambda: sender.control._keeper.watched.get(receiver.control.metadata.lease_id))
     proxy = nodes.cleanup.enter_context(Proxy(watched.peer.port))
@@ -251,8 +252,26 @@ async def test_a_link_that_loses_large_packets_makes_a_peer_unreachable(nodes, d
 
     await until(is_reachable)
     proxy.lose_large_packets(proxy.requests)
-    monkeypatch.setattr("ottla.cluster.control.peer_network.PROBE_SECONDS", 0.2)
+    network = sender.control.network
+    network._limits = replace(network._limits, peer_probe_seconds=0.2)
     assert await sender.control.find_unreachable_peers() == [f"broker 2 at 127.0.0.1:{proxy.port}"]
+
+
+@clustered
+async def test_a_slow_lookup_does_not_make_a_peer_unreachable(nodes, database_store, slow_lookups):
+    nodes.limits |= {"round_seconds": 60, "peer_connect_seconds": 2.5, "peer_probe_seconds": 2.5}
+    sender, receiver = await nodes.start_all(2)
+    watched = await until(lambda: sender.control._keeper.watched.get(receiver.control.metadata.lease_id))
+    watched.peer, slow_lookups.seconds = watched.peer._replace(host=slow_lookups.name), 2.6
+    await until(lambda: sender.broker.image.broker(2))
+    assert await sender.control.find_unreachable_peers() == []
+
+
+@clustered
+async def test_a_longer_lease_lengthens_the_handshake_with_a_peer(nodes, database_store):
+    nodes.limits["peer_connect_seconds"] = Limits.for_lease(30_000).peer_connect_seconds
+    control = (await nodes.start(1)).control
+    assert control.network._settings(control._peer, bytes(16)).connect_timeout_ms == 9000
 
 
 @clustered

@@ -19,8 +19,8 @@ pytestmark = pytest.mark.usefixtures("database_store")
 
 
 @pytest.fixture(autouse=True)
-def frequent_questions(monkeypatch):
-    monkeypatch.setattr("ottla.cluster.control.plane.ASK_PEERS_SECONDS", 0.05)
+def frequent_questions(nodes):
+    nodes.limits["ask_peers_seconds"] = 0.05
 
 
 def patient_request():

@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 
@@ -27,8 +28,8 @@ async def back_up(nodes):
     return await asyncio.to_thread(nodes.postgres.copy_database, nodes.services[DATABASE])
 
 
-async def start_production(nodes, patch, *, claims_every):
-    patch.setattr("ottla.cluster.control.monitor.MAX_INTERVAL_SECONDS", claims_every)
+async def start_production(nodes, *, claims_every):
+    nodes.limits["round_seconds"] = min(claims_every, 75)
     node = await nodes.start(1, {"ottla.cluster.lease.ms": "300000"})
     await node.wire.create("t")
     await node.wire.append("t", LARGE)
@@ -46,8 +47,8 @@ async def nothing(*_):
 
 
 @clustered
-async def test_a_drill_is_refused_while_production_runs(nodes, monkeypatch):
-    production = await start_production(nodes, monkeypatch, claims_every=0.1)
+async def test_a_drill_is_refused_while_production_runs(nodes):
+    production = await start_production(nodes, claims_every=0.1)
     nodes.services[DATABASE] = await back_up(nodes)
     await nodes.sql("update ottla.lease set timeout_ms = 1")
 
@@ -66,7 +67,7 @@ def trust_the_claim(patch):
 
 @clustered
 async def test_a_physical_copy_with_the_latest_claim_waits_for_the_next_one(nodes, monkeypatch):
-    production = await start_production(nodes, monkeypatch, claims_every=600)
+    production = await start_production(nodes, claims_every=600)
     copy = await asyncio.to_thread(nodes.cleanup.enter_context, Postgres(primary=nodes.postgres))
     await asyncio.to_thread(copy.promote)
     url = nodes.services[DATABASE].replace(f":{nodes.postgres.port}/", f":{copy.port}/")
@@ -82,8 +83,8 @@ async def test_a_physical_copy_with_the_latest_claim_waits_for_the_next_one(node
 
 @control(trust_the_claim, pytest.fail.Exception, "DID NOT RAISE")
 @clustered
-async def test_a_dump_from_just_before_a_crash_is_refused(nodes, monkeypatch):
-    production = await start_production(nodes, monkeypatch, claims_every=600)
+async def test_a_dump_from_just_before_a_crash_is_refused(nodes):
+    production = await start_production(nodes, claims_every=600)
     nodes.services[DATABASE] = await back_up(nodes)
     await nodes.sql("update ottla.lease set timeout_ms = 1")
     await production.wire.append("t", LARGE)
@@ -94,8 +95,8 @@ async def test_a_dump_from_just_before_a_crash_is_refused(nodes, monkeypatch):
 
 
 @clustered
-async def test_a_stopped_cluster_moves_to_another_database_and_retires_the_first(nodes, monkeypatch):
-    await nodes.stop(await start_production(nodes, monkeypatch, claims_every=600))
+async def test_a_stopped_cluster_moves_to_another_database_and_retires_the_first(nodes):
+    await nodes.stop(await start_production(nodes, claims_every=600))
     moved = await nodes.start(1, {DATABASE: await back_up(nodes)})
     assert await moved.wire.append("t", b"v") == 1
     with pytest.raises(StartError, match="outdated copy"):
@@ -105,7 +106,7 @@ async def test_a_stopped_cluster_moves_to_another_database_and_retires_the_first
 @clustered
 async def test_a_mistaken_takeover_keeps_the_newer_objects_and_can_be_undone(nodes, monkeypatch):
     monkeypatch.setattr("ottla.cluster.tools.recovery.MIN_WATCH_SECONDS", 0)
-    production = await start_production(nodes, monkeypatch, claims_every=0.1)
+    production = await start_production(nodes, claims_every=0.1)
     original, nodes.services[DATABASE] = nodes.services[DATABASE], await back_up(nodes)
     await production.wire.append("t", LARGE)
     await nodes.stop(production)
@@ -132,8 +133,8 @@ async def claim(services):
 
 @control(delete_without_proof, pytest.fail.Exception, "DID NOT RAISE")
 @clustered
-async def test_a_replaced_database_deletes_nothing(nodes, monkeypatch):
-    old = await start_production(nodes, monkeypatch, claims_every=600)
+async def test_a_replaced_database_deletes_nothing(nodes):
+    old = await start_production(nodes, claims_every=600)
     await nodes.sql("insert into ottla.garbage values ('key', '2000-01-01')")
     nodes.services[DATABASE] = await back_up(nodes)
     await nodes.tool(claim)
@@ -142,8 +143,8 @@ async def test_a_replaced_database_deletes_nothing(nodes, monkeypatch):
 
 
 @clustered
-async def test_a_broker_rewrites_an_empty_claim_and_halts_at_a_foreign_one(nodes, monkeypatch):
-    node = await start_production(nodes, monkeypatch, claims_every=0.1)
+async def test_a_broker_rewrites_an_empty_claim_and_halts_at_a_foreign_one(nodes):
+    node = await start_production(nodes, claims_every=0.1)
     store = node.control._services.store
     await store.replace(CLAIM_KEY, b"")
     await until(lambda: store.get(CLAIM_KEY))
@@ -162,7 +163,7 @@ async def test_a_broker_rewrites_an_empty_claim_and_halts_at_a_foreign_one(nodes
 @clustered
 async def test_a_drill_on_a_stopped_cluster_deletes_none_of_its_objects(nodes, monkeypatch, accepts_loss):
     monkeypatch.setattr("ottla.cluster.tools.recovery.MIN_WATCH_SECONDS", 0)
-    await nodes.stop(await start_production(nodes, monkeypatch, claims_every=0.1))
+    await nodes.stop(await start_production(nodes, claims_every=0.1))
     original, nodes.services[DATABASE] = nodes.services[DATABASE], await back_up(nodes)
     if accepts_loss:
         await nodes.accept_loss()
@@ -180,18 +181,18 @@ async def test_a_drill_on_a_stopped_cluster_deletes_none_of_its_objects(nodes, m
 
 
 @clustered
-async def test_the_database_of_running_brokers_is_refused_with_a_copy_of_the_store(nodes, monkeypatch, tmp_path):
-    monkeypatch.setattr("ottla.cluster.control.monitor.REPORT_ROUNDS", 1000)
+async def test_the_database_of_running_brokers_is_refused_with_a_copy_of_the_store(nodes, tmp_path):
+    nodes.limits["report_seconds"] = 100
     store, alias, copy = (tmp_path / name for name in ("store", "alias", "copy"))
     store.mkdir()
     alias.symlink_to(store)
     nodes.services[STORE] = store.as_uri()
-    production = await start_production(nodes, monkeypatch, claims_every=0.1)
+    production = await start_production(nodes, claims_every=0.1)
     shutil.copytree(store, copy, ignore=shutil.ignore_patterns("*#*"))  # uploads in progress
     await production.wire.append("t", LARGE)
     await nodes.start(2, {STORE: alias.as_uri()})
 
-    monkeypatch.setattr("ottla.cluster.control.startup.CLAIM_SECONDS", 0.3)
+    nodes.limits["claim_seconds"] = 0.3
     nodes.services[STORE] = copy.as_uri()
     with pytest.raises(ClusterError, match="only a copy of the store"):
         await nodes.accept_loss()
@@ -200,9 +201,9 @@ async def test_the_database_of_running_brokers_is_refused_with_a_copy_of_the_sto
 
 
 @clustered
-async def test_a_store_whose_claims_come_slowly_is_not_taken_for_a_copy(nodes, monkeypatch):
-    monkeypatch.setattr("ottla.cluster.control.startup.CLAIM_SECONDS", 0)
-    production = await start_production(nodes, monkeypatch, claims_every=600)
+async def test_a_store_whose_claims_come_slowly_is_not_taken_for_a_copy(nodes):
+    nodes.limits["claim_seconds"] = 0
+    production = await start_production(nodes, claims_every=600)
     monitor, services = production.control._monitor, production.control._services
     monitor._claimant._valid_ms = 0
     async with monitor._session.use():
@@ -220,7 +221,7 @@ async def test_a_store_whose_claims_come_slowly_is_not_taken_for_a_copy(nodes, m
     await check
 
 
-def test_a_former_primary_is_not_taken_for_a_copy(tmp_path, monkeypatch):
+def test_a_former_primary_is_not_taken_for_a_copy(tmp_path):
     async def scenario():
         url = old.create_database()
         behind = await open_services(url, tmp_path.as_uri())
@@ -228,7 +229,7 @@ def test_a_former_primary_is_not_taken_for_a_copy(tmp_path, monkeypatch):
         ahead = await open_services(url.replace(f":{old.port}/", f":{new.port}/"), tmp_path.as_uri())
         with closing(behind.database), closing(ahead.database):
             await claim(ahead)
-            monkeypatch.setattr("ottla.cluster.store_owner.QUERY_SECONDS", 0.5)
+            behind.database.limits = replace(behind.database.limits, query_seconds=0.5)
             with pytest.raises(DatabaseError, match="no response"):
                 await verify_owner(behind, behind.database.session())
 
@@ -238,8 +239,8 @@ def test_a_former_primary_is_not_taken_for_a_copy(tmp_path, monkeypatch):
 
 
 @clustered
-async def test_an_emptied_bucket_is_an_outage(nodes, monkeypatch):
-    node = await start_production(nodes, monkeypatch, claims_every=0.1)
+async def test_an_emptied_bucket_is_an_outage(nodes):
+    node = await start_production(nodes, claims_every=0.1)
 
     async def is_reported():  # repeated, because a claim of the broker may be in flight
         await node.control._services.store.delete([MARKER_KEY, CLAIM_KEY])
@@ -249,8 +250,8 @@ async def test_an_emptied_bucket_is_an_outage(nodes, monkeypatch):
 
 
 @clustered
-async def test_an_expired_marker_is_written_again_by_a_running_or_a_starting_broker(nodes, monkeypatch, caplog):
-    node = await start_production(nodes, monkeypatch, claims_every=0.1)
+async def test_an_expired_marker_is_written_again_by_a_running_or_a_starting_broker(nodes, caplog):
+    node = await start_production(nodes, claims_every=0.1)
     store = node.control._services.store
     marker = await store.get(MARKER_KEY)
     await store.delete([MARKER_KEY])
@@ -270,8 +271,8 @@ async def test_an_expired_marker_is_written_again_by_a_running_or_a_starting_bro
 
 
 @clustered
-async def test_garbage_whose_row_was_restored_is_kept(nodes, monkeypatch):
-    node = await start_production(nodes, monkeypatch, claims_every=600)
+async def test_garbage_whose_row_was_restored_is_kept(nodes):
+    node = await start_production(nodes, claims_every=600)
     key = await nodes.sql(
         "insert into ottla.garbage select object_key, '2000-01-01' from ottla.wal returning object_key"
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+from dataclasses import replace
 from uuid import uuid4
 
 from ottla.broker.runtime.loop import LoopOffload
@@ -93,6 +94,9 @@ class Node:
 
     def on_storage_failure(self, reason):
         self.events.append(reason)
+
+    def change_limits(self, **changes):
+        self.services.database.limits = replace(self.services.database.limits, **changes)
 
     async def lead(self, *partitions):
         self.cluster.epoch += 1

@@ -8,7 +8,7 @@ import shutil
 
 import pytest
 
-from ottla.cluster.data import committer, uploader
+from ottla.cluster.data import committer
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower
 from ottla.model import TopicPartition
 from tests.cluster.data.harness import LARGE, OTHER, TP, durable, on_loop, settled, topic_id
@@ -84,10 +84,10 @@ async def test_an_outage_pauses_producers_and_loses_nothing(cluster, postgres, s
 
 
 @on_loop
-async def test_a_broker_that_cannot_upload_surrenders(cluster, seaweedfs, monkeypatch):
-    monkeypatch.setattr(uploader, "TIMEOUT_SECONDS", 0)
+async def test_a_broker_that_cannot_upload_surrenders(cluster, seaweedfs):
     with Proxy(seaweedfs.port) as proxy:
         node = await cluster.start(TP, store_url=proxy.route(cluster.store_url))
+        node.change_limits(upload_seconds=0)
         proxy.cut()
         assert isinstance((await settled(node.append(LARGE))).error, NotLeaderOrFollower)
     assert "cannot put objects" in node.events[0]

@@ -7,7 +7,6 @@ from uuid import UUID
 
 import asyncpg
 
-from ottla.cluster.data.maintenance import Maintenance
 from ottla.cluster.errors import ServiceError
 from ottla.cluster.tools.check import check_cluster
 from ottla.cluster.tools.health import read_health
@@ -22,6 +21,13 @@ from tests.support.wire import batches_of, broker_at
 TOPIC = "t"
 LEASE_SECONDS = 20
 STALL_SECONDS = 0.3
+LIMITS = {
+    "renewal_seconds": 0.3,
+    "watch_seconds": 0.16,
+    "round_seconds": 0.4,
+    "join_retry_seconds": 0.1,
+    "stall_seconds": STALL_SECONDS,
+}
 SETTINGS = {
     "ottla.cluster.lease.ms": str(LEASE_SECONDS * 1000),
     "ottla.cluster.delete.delay.ms": "0",
@@ -44,20 +50,10 @@ class Timing(NamedTuple):
     """For the interrupted operation to continue alone, before the broker can learn in other ways that it is fenced."""
 
 
-def hurry(patch):
-    """Shorten the brokers' intervals, and leave the periodic jobs to the test."""
-    patch.setattr("ottla.cluster.control.leases.RENEW_EVERY", 0.015)
-    patch.setattr("ottla.cluster.control.leases.WATCH_EVERY", 0.008)
-    patch.setattr("ottla.cluster.control.monitor.MAX_INTERVAL_SECONDS", 0.4)
-    patch.setattr("ottla.cluster.control.plane.RETRY_SECONDS", 0.1)
-    patch.setattr("ottla.cluster.stalled_sessions.STALL_SECONDS", STALL_SECONDS)
-    patch.setattr("ottla.cluster.database.DEFAULT_LEASE_MS", LEASE_SECONDS * 1000)
-    patch.setattr(Maintenance, "start", lambda *_: None)
-
-
-def _shorten_idle_timeout(query):
+def _restore_idle_timeout(query):
+    """The survivor never pauses, so a busy machine must not end its transactions."""
     name = b"set idle_in_transaction_session_timeout = "
-    return query.replace(name + b"'5s'", name + b"'%dms'" % (STALL_SECONDS * 1000))
+    return query.replace(name + b"'%dms'" % (STALL_SECONDS * 1000), name + b"'5s'")
 
 
 class Scene(Nodes):
@@ -66,6 +62,7 @@ class Scene(Nodes):
     def __init__(self, folder, postgres, database_url, timing):
         services = {"ottla.cluster.database": database_url, "ottla.cluster.store": "database"}
         super().__init__(folder, postgres, services)
+        self.limits |= LIMITS
         self.acknowledged, self.deleted = {}, set()
         """The values by offset, and the offsets that retention or compaction may remove."""
         self.victim = self.survivor = self.paused = None
@@ -74,7 +71,7 @@ class Scene(Nodes):
         self._writes = 0
 
     async def set_up(self, configs):
-        self.links = [Link(self.postgres.port, _shorten_idle_timeout), Link(self.postgres.port)]
+        self.links = [Link(self.postgres.port), Link(self.postgres.port, _restore_idle_timeout)]
         self.link = self.links[0]
         for link in self.links:
             await self.cleanup.enter_async_context(link)

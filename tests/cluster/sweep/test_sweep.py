@@ -1,16 +1,18 @@
 """A fault at each message that a broker sends to PostgreSQL. CI runs a sample, and `make soak` all of them."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
 from ottla.cluster.control import leases, metadata_log
 from ottla.cluster.data import collector, orphans, writer
 from ottla.cluster.data.committer import Committer
+from ottla.cluster.data.maintenance import Maintenance
 from tests.cluster.sweep.faults import KINDS_OF_FAULT, Sweep
 from tests.cluster.sweep.link import Point
 from tests.cluster.sweep.operations import OPERATIONS
-from tests.cluster.sweep.scene import LEASE_SECONDS, hurry
+from tests.cluster.sweep.scene import LEASE_SECONDS
 
 APPEND, UPLOAD = "with held as", "with turn as"
 ATTEMPTS = 3
@@ -21,7 +23,7 @@ DATA_LOSS = "records were lost|the log is corrupt|acknowledged twice"
 
 @pytest.fixture
 def sweep(tmp_path, postgres, database_url, monkeypatch, caplog):
-    hurry(monkeypatch)
+    monkeypatch.setattr(Maintenance, "start", lambda *_: None)  # the periodic jobs are left to the test
     yield Sweep(tmp_path, postgres, database_url)
     logged = [record.exc_info[1] for record in caplog.get_records("call") if record.exc_info]
     # asyncpg leaves a ConnectionError unretrieved if it is cancelled while it connects.
@@ -80,7 +82,7 @@ def fence_late(patch):
     acquire = leases.LeaseKeeper.acquire
 
     async def acquire_for_longer(self, *arguments):
-        self._timeout_ms = LEASE_SECONDS * 1500
+        self._limits = replace(self._limits, lease_seconds=LEASE_SECONDS * 1.5)
         await acquire(self, *arguments)
 
     patch.setattr(leases.LeaseKeeper, "acquire", acquire_for_longer)

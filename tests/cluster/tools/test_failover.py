@@ -28,7 +28,7 @@ def database_url(servers):
     return f"postgresql://app@127.0.0.1:{servers[0].port},127.0.0.1:{servers[1].port}/postgres"
 
 
-def test_the_old_primary_returns(servers, tmp_path, tool, cluster_settings, seaweedfs, monkeypatch):
+def test_the_old_primary_returns(servers, tmp_path, tool, cluster_settings, seaweedfs):
     async def write(broker):
         await broker.append("orders", bytes(500_000))
         assert not (await asyncio.to_thread(tool, "health"))["problems"]
@@ -50,7 +50,6 @@ def test_the_old_primary_returns(servers, tmp_path, tool, cluster_settings, seaw
     for words in (["health"], ["check"], ["accept-loss", "--yes"], ["export", tmp_path / "stale"]):
         message = tool(*words, code=3)
         assert "former primary" in message and "accept-loss" not in message
-    monkeypatch.setattr("ottla.cluster.store_owner.QUERY_SECONDS", 0.5)
     with pytest.raises(StartError, match="unless the standby was promoted"):
         serve(tmp_path / "cache", contents, cluster_settings)
 

@@ -24,7 +24,6 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise
 from ottla.cluster.control.announcements import Announcements
 from ottla.cluster.control.halt import check_active
-from ottla.cluster.control.leases import QUERY_SECONDS
 from ottla.cluster.control.metadata_log import Batch, Proposal, read_batches, read_log, write_snapshot
 from ottla.cluster.database import Connection, DatabaseSession
 from ottla.cluster.errors import CommitsLost, DatabaseError, LeaseLost
@@ -34,7 +33,6 @@ from ottla.model import TopicId
 from ottla.random_ids import random_uuid
 
 POLL_SECONDS: Final = 0.1
-CHANGE_TIMEOUT_SECONDS: Final = 15.0
 
 _POLL: Final = """select state, metadata_end,
     (select attempt_id from metadata where base_offset < $1 order by base_offset desc limit 1) as last_attempt
@@ -120,7 +118,7 @@ class SharedController(MetadataController):
 
     def _submit(self, decide: Decide[ResultT], *, needs_space: bool) -> Steps[Committed[ResultT]]:
         future = asyncio.create_task(self._await_peers(self.propose(decide), self._announced_end))
-        timer = future.get_loop().call_later(CHANGE_TIMEOUT_SECONDS * self._session.database.stretch, future.cancel)
+        timer = future.get_loop().call_later(self._session.database.limits.change_seconds, future.cancel)
         ended: Promise[object] = Promise()
         future.add_done_callback(ended.resolve)
         yield from ended.wait()
@@ -159,7 +157,7 @@ class SharedController(MetadataController):
                 await self._catch_up()
                 if announced != self._announcements.confirmed_count:
                     with suppress(DatabaseError):
-                        async with self._session.use(QUERY_SECONDS) as connection:
+                        async with self._session.use_briefly() as connection:
                             await self._announcements.confirm(connection, self.end_offset, announced)
                 future = next((one for one in self._changes if not one.done()), None)
                 if future is not None and self.lease_id is not None:
@@ -213,7 +211,7 @@ class SharedController(MetadataController):
         """Replay and return the new batches, retrying while the database is unavailable."""
         call_soon = asyncio.get_running_loop().call_soon
         database = self._session.database
-        with database.waits.begin("reading the metadata", True, database.awaited_seconds):
+        with database.waits.begin("reading the metadata", True, database.limits.awaited_seconds):
             while True:
                 waiters, self._refreshes = self._refreshes, []
                 is_current = False
@@ -229,7 +227,7 @@ class SharedController(MetadataController):
                 await asyncio.sleep(POLL_SECONDS)
 
     async def _read(self) -> Sequence[Batch]:
-        async with self._session.use(QUERY_SECONDS) as connection:  # a silent connection keeps old ACLs in force
+        async with self._session.use_briefly() as connection:  # a silent connection keeps old ACLs in force
             await self._announcements.listen(connection)
             if not await self._is_behind(connection):
                 return ()

@@ -23,16 +23,13 @@ from ottla.broker.runtime.lease import Lease
 from ottla.broker.runtime.shards import ShardSet
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise, wait_for
+from ottla.cluster.limits import Limits
 from ottla.engine import Offload, SharedLog, Ticket
 from ottla.errors import KafkaError, NotLeaderOrFollower, RequestTimedOut
 from ottla.health import Problem, ProblemKind
 
 BRIEF_WAIT_SECONDS: Final = 2.0
 """How long a request waits for metadata or for a load, unless it has its own timeout."""
-RELOAD_SECONDS: Final = 10.0
-"""The delay before a partition that failed to load is tried again."""
-SLOW_SECONDS: Final = 15.0
-"""A load or handover that takes longer is reported as an outage."""
 
 _log = logging.getLogger(__name__)
 
@@ -67,12 +64,9 @@ class ClusterLeadership:
         offload: Offload,
         refresh: Callable[[Callable[[bool], None]], None],
         on_failure: Callable[[Exception], None],
-        stretch: float,
+        limits: Limits,
     ) -> None:
-        """`refresh` replays all committed metadata and reports to its callback whether that succeeded.
-
-        `stretch` is that of `Database`.
-        """
+        """`refresh` replays all committed metadata and reports to its callback whether that succeeded."""
         self.log = log
         self.lease = lease
         self.has_lapsed = False
@@ -80,7 +74,7 @@ class ClusterLeadership:
         self._offload = offload
         self._refresh = refresh
         self._on_failure = on_failure
-        self._stretch = stretch
+        self._limits = limits
         self._is_started = False
         self._tenures: dict[Partition, _Tenure] = {}
         self._waiters: dict[Promise[bool], None] = {}
@@ -115,7 +109,7 @@ class ClusterLeadership:
             if tenure.phase is _Phase.FAILED and not has_moved:
                 remedy = "put the object back, or run `ottla cluster accept-loss`"
                 yield Problem(ProblemKind.LOAD, name, f"{partition.load_error}; {remedy}", is_outage=True)
-            elif seconds >= SLOW_SECONDS * self._stretch:
+            elif seconds >= self._limits.load_seconds:
                 activity = "draining" if tenure.phase is _Phase.LEAVING else "loading"
                 yield Problem(ProblemKind.LOAD, name, f"{name} has been {activity} for {seconds:.0f} s", is_outage=True)
 
@@ -223,7 +217,7 @@ class ClusterLeadership:
             _log.error("cannot load %s, will retry: %s", partition.topic_partition, loaded.error)
             tenure.phase = _Phase.FAILED
             self._stop_serving(partition)
-            self._broker.timers.call_at(self.deadline(RELOAD_SECONDS), partial(self._load, tenure))
+            self._broker.timers.call_at(self.deadline(self._limits.reload_seconds), partial(self._load, tenure))
         partition.load_error = loaded.error
         self.notify()
 

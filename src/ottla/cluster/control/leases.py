@@ -21,17 +21,8 @@ from ottla.broker.metadata.image import MetadataView
 from ottla.cluster.control.peer_identity import PeerIdentity
 from ottla.cluster.database import Connection, DatabaseSession
 from ottla.cluster.errors import DatabaseError
-from ottla.cluster.ownership import RENEW_EVERY
 from ottla.cluster.stalled_sessions import end_stalled_sessions, ending_stalled_sessions
 
-# Fractions of the lease timeout.
-WATCH_EVERY: Final = 0.05
-COUNT_FOR: Final = 0.3
-"""How long after its own beat a broker counts the silence of others."""
-SERVE_FOR: Final = 0.8
-
-QUERY_SECONDS: Final = 3.0
-"""Short enough to replace a dead connection before a default lease expires."""
 _POLL_SECONDS: Final = 0.1
 
 _RENEW: Final = """update lease set beat = beat + 1
@@ -71,15 +62,14 @@ class WatchedLease:
 class LeaseKeeper:
     """Holds one lease at a time. Keep `run` running. Nothing else may use `session`, or renewals would wait for it."""
 
-    def __init__(self, session: DatabaseSession, view: MetadataView, holder: LeaseHolder, timeout_ms: int) -> None:
+    def __init__(self, session: DatabaseSession, view: MetadataView, holder: LeaseHolder) -> None:
         self.watched: dict[UUID, WatchedLease] = {}
         self.failure: str | None = None
         """The latest error since the lease was last renewed."""
         self._session = session
         self._view = view
         self._holder = holder
-        self._timeout_ms = timeout_ms
-        self._timeout = timeout_ms / 1000
+        self._limits = session.database.limits
         self._lease_id: UUID | None = None
         self._released_id: UUID | None = None
         self._beat = 0
@@ -101,7 +91,7 @@ class LeaseKeeper:
             async with self._session.use() as connection:
                 await connection.execute(
                     "insert into lease (id, node_id, timeout_ms, peer) values ($1, $2, $3, $4)",
-                    *(lease_id, self._view.node_id, self._timeout_ms, peer.to_json()),
+                    *(lease_id, self._view.node_id, round(self._limits.lease_seconds * 1000), peer.to_json()),
                 )
             self._lease_id = lease_id
             self._note_own_renewal(0, sent_at)
@@ -117,7 +107,7 @@ class LeaseKeeper:
             return
         confirmed = self._holder.confirmed_seq
         async with ending_stalled_sessions(self._session.database):  # as in `acquire`, for a lock on the lease's row
-            async with self._session.use(QUERY_SECONDS) as connection:
+            async with self._session.use_briefly() as connection:
                 fence = "update lease set fenced = true where id = $1 returning seq"
                 seq = await connection.fetchval(fence, self._released_id)
             self._released_id = None
@@ -134,17 +124,17 @@ class LeaseKeeper:
                 await self._keep(self._lease_id)
             else:  # a stalled session may keep this broker from joining
                 with suppress(DatabaseError):
-                    async with self._session.use(QUERY_SECONDS) as connection:
-                        await end_stalled_sessions(connection, self._session.database.stretch)
+                    async with self._session.use_briefly() as connection:
+                        await end_stalled_sessions(connection, self._limits.stall_seconds)
             with suppress(TimeoutError):
-                async with asyncio.timeout(min(self._timeout * WATCH_EVERY, 1)):
+                async with asyncio.timeout(self._limits.watch_seconds):
                     await self._is_due.wait()
 
     async def _keep(self, lease_id: UUID) -> None:
         try:
             # Before the query, so that a broker that registers meanwhile is not mistaken for a fenced one.
             registered = {UUID(bytes=one.incarnation_id) for one in self._view.brokers() if not one.is_fenced}
-            async with self._session.use(QUERY_SECONDS) as connection:
+            async with self._session.use_briefly() as connection:
                 await self._watch(connection, lease_id)
             if lease_id != self._lease_id:
                 return
@@ -164,9 +154,9 @@ class LeaseKeeper:
 
     async def _renew(self, lease_id: UUID) -> None:
         sent_at, confirmed = time.monotonic(), self._holder.confirmed_seq
-        async with self._session.use(QUERY_SECONDS) as connection:
+        async with self._session.use_briefly() as connection:
             # First, because one of this broker's own may lock its lease.
-            await end_stalled_sessions(connection, self._session.database.stretch)
+            await end_stalled_sessions(connection, self._limits.stall_seconds)
             row = await connection.fetchrow(_RENEW, lease_id)
         if row is None or lease_id != self._lease_id:
             return
@@ -182,7 +172,7 @@ class LeaseKeeper:
 
     def _note_own_renewal(self, beat: int, sent_at: float) -> None:
         assert self._session.progress is not None
-        self._renew_at = sent_at + self._timeout * RENEW_EVERY
+        self._renew_at = sent_at + self._limits.renewal_seconds
         self._note_beat(beat, unseen_at=max(sent_at, self._session.progress.working_at))
 
     def _note_beat(self, beat: int, unseen_at: float) -> None:
@@ -191,7 +181,7 @@ class LeaseKeeper:
             _log.info("the database is available again")
         self.failure = None
         self._beat, self._beat_seen_at = beat, time.monotonic()
-        self._serves_until = max(self._serves_until, unseen_at + self._timeout * SERVE_FOR)
+        self._serves_until = max(self._serves_until, unseen_at + self._limits.serving_seconds)
         self._holder.on_renewed(self._serves_until)
 
     async def _watch(self, connection: Connection, own_id: UUID) -> None:
@@ -205,13 +195,13 @@ class LeaseKeeper:
         # A beat alone proves nothing. A former primary shows an unreplicated one after a restart.
         is_confirmed = self._session.database.confirmed_commits > self._commits_when_asked
         if own_beat > self._beat and is_confirmed and own_id == self._lease_id:
-            self._renew_at = now + self._timeout * RENEW_EVERY
+            self._renew_at = now + self._limits.renewal_seconds
             self._note_beat(own_beat, unseen_at=self._asked_at)
         if own_beat <= self._beat:
             self._asked_at, self._commits_when_asked = asked_at, commits
         # After a longer gap, or without a recent beat, this broker or the database stalled, and so may have the others.
-        can_commit = now - self._beat_seen_at <= self._timeout * COUNT_FOR
-        elapsed = min(now - self._watched_at, self._timeout * RENEW_EVERY) if can_commit else 0.0
+        can_commit = now - self._beat_seen_at <= self._limits.counting_seconds
+        elapsed = min(now - self._watched_at, self._limits.renewal_seconds) if can_commit else 0.0
         self._watched_at = now
         watched = {}
         for lease_id, beat, timeout_ms, peer in rows:

@@ -4,8 +4,6 @@ A fault that all brokers share is only reported: giving up partitions would stop
 
 Probes are larger than a packet, because a link with the wrong MTU passes lease renewals and loses records. The store is
 probed only while real work fails or is slow, since its requests cost money.
-
-Times are those for the default lease, and are multiplied by `Database.stretch`.
 """
 
 from __future__ import annotations
@@ -20,7 +18,6 @@ from contextlib import AsyncExitStack, closing, suppress
 from typing import Final, Protocol
 
 from ottla.cluster.control.access_settings import AUTHORIZER, access_settings, disagreements
-from ottla.cluster.control.leases import QUERY_SECONDS
 from ottla.cluster.control.reports import Report, can_another_lead, publish_report, read_reports, withdraw_report
 from ottla.cluster.database import DatabaseSession
 from ottla.cluster.errors import ClusterError, DatabaseError, DatabaseFull, ServiceError, StoreError, StoreFull
@@ -30,10 +27,6 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.replication import REPLICATION_FACTORS
 from ottla.health import MAX_LISTED, Health, Problem, ProblemKind
 
-MAX_INTERVAL_SECONDS: Final = 2.5
-PROBE_SECONDS: Final = 10.0
-"""For each request of a test."""
-FULL_PROBE_SECONDS: Final = 60.0
 PACKETS_PROBE_BYTES: Final = 16 << 10
 FULL_PROBE_BYTES: Final = 1 << 20
 """The size of real work, which must pass before a broker takes partitions back from one that can lead."""
@@ -45,8 +38,6 @@ ROUNDS: Final = 4
 """The intervals per lease timeout, for which a claim is valid, and for which a fault is tolerated."""
 MIN_FAILURES: Final = 3
 """In a row, before partitions move. Two are common in a store that refuses some requests of every broker."""
-REPORT_ROUNDS: Final = 4
-"""The intervals after which the report of a crashed broker expires."""
 BRIEF_PROBLEM_CHARACTERS: Final = 400
 """With one problem of this many ASCII characters, a report fits a packet."""
 DATA_CONNECTIONS: Final = 3
@@ -119,9 +110,9 @@ class Monitor:
         self._health = health
         self._member = member
         self._probe_cache = probe_cache
-        self._interval = min(config.integer("ottla.cluster.lease.ms") / 1000 / ROUNDS, MAX_INTERVAL_SECONDS)
-        self._stretch = services.database.stretch
-        self._claimant = Claimant(services, session, round(self._interval * ROUNDS * 1000))
+        self._limits = services.database.limits
+        self._interval = self._limits.round_seconds
+        self._claimant = Claimant(services, session, round(self._limits.report_seconds * 1000))
         self._claim: StoreClaim | None = None
         self._store_failures = 0
         self._probe_pause = _Pause()
@@ -147,14 +138,14 @@ class Monitor:
 
     async def read_peers(self) -> dict[int, Report]:
         """Raises `DatabaseError`."""
-        async with self._other_session.use(QUERY_SECONDS) as connection:
+        async with self._other_session.use_briefly() as connection:
             return {node: report for node, report in (await read_reports(connection)).items() if node != self._node_id}
 
     async def sign_off(self, *, trusts_database: bool) -> None:
         """Withdraw the report, and make a last claim that covers all of this broker's commits."""
         if self._has_reported:
             with suppress(ClusterError):
-                async with self._session.use(QUERY_SECONDS) as connection:
+                async with self._session.use_briefly() as connection:
                     await withdraw_report(connection, self._node_id)
                 if trusts_database:
                     await self.claim_store()
@@ -201,14 +192,14 @@ class Monitor:
 
     async def _database_fault(self) -> str | None:
         try:
-            await self._other_session.probe(PACKETS_PROBE_BYTES, QUERY_SECONDS)
+            await self._other_session.probe(PACKETS_PROBE_BYTES, self._limits.query_seconds)
         except DatabaseError as error:
             return f"cannot exchange {PACKETS_PROBE_BYTES >> 10} KiB with the database: {error}"
         return None
 
     async def _store_fault(self) -> str | None:
         """Read the claim, and write one if no other broker has. Probe too if real work has failed or is slow."""
-        store, seconds = self._services.store, PROBE_SECONDS * self._stretch
+        store, seconds = self._services.store, self._limits.probe_seconds
         failures, should_probe = store.failure_count, self._should_probe_store()
         try:
             previous, self._claim = self._claim, await verify_owner(self._services, self._session, seconds)
@@ -244,7 +235,7 @@ class Monitor:
 
     async def _cache_fault(self) -> str | None:
         try:
-            async with asyncio.timeout(PROBE_SECONDS * self._stretch):
+            async with asyncio.timeout(self._limits.probe_seconds):
                 await asyncio.to_thread(self._probe_cache)
         except OSError as error:
             return f"cannot write to the cache: {str(error) or 'timed out'}"
@@ -277,7 +268,7 @@ class Monitor:
 
     def _is_outdone(self) -> bool:
         """Whether another broker has stayed healthy for so long that it would have noticed if it shared the fault."""
-        tolerated_seconds = ROUNDS * self._interval * self._stretch
+        tolerated_seconds = self._limits.tolerated_seconds
         return self._outdone_since is not None and time.monotonic() - self._outdone_since >= tolerated_seconds
 
     # -- reports --
@@ -296,15 +287,15 @@ class Monitor:
         report = self._new_report()
         self._has_reported = True
         # A report shows only when it has committed, and must last until the next one has.
-        valid_seconds = self._interval * REPORT_ROUNDS + 2 * self._report_seconds
+        valid_seconds = self._limits.report_seconds + 2 * self._report_seconds
         started_at = time.monotonic()
         try:
-            async with self._session.use(QUERY_SECONDS) as connection:
+            async with self._session.use_briefly() as connection:
                 sent_at = time.time()
                 published_at = await publish_report(connection, self._node_id, report, valid_seconds)
             self._report_seconds = time.monotonic() - started_at
             self._check_clock(sent_at - published_at, time.time() - published_at)
-            async with self._session.use(QUERY_SECONDS) as connection:
+            async with self._session.use_briefly() as connection:
                 self._has_successor = await can_another_lead(connection, self._node_id)
         except DatabaseError:
             self._has_successor, self._outdone_since = False, None
@@ -394,7 +385,7 @@ class Monitor:
         try:
             await self._other_session.probe(PACKETS_PROBE_BYTES)
             await self._services.store.probe(
-                f"probe-{self._node_id}", FULL_PROBE_BYTES, FULL_PROBE_SECONDS * self._stretch
+                f"probe-{self._node_id}", FULL_PROBE_BYTES, self._limits.entry_probe_seconds
             )
             async with AsyncExitStack() as stack:
                 for _ in range(DATA_CONNECTIONS):

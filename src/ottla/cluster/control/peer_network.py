@@ -17,18 +17,19 @@ from ottla.broker.runtime.peers import PEER_TIMEOUT_MS
 from ottla.client.connection import Connection
 from ottla.client.connection_settings import ConnectionSettings
 from ottla.client.dialer import open_connection
+from ottla.client.errors import ConnectionLost
 from ottla.client.security.sasl import SaslScram
+from ottla.client.threads import ip_addresses_of
 from ottla.cluster.control.leases import LeaseKeeper
 from ottla.cluster.control.peer_identity import MECHANISM, PeerIdentity, PeerSecrets
+from ottla.cluster.limits import Limits
 from ottla.errors import KafkaError, SaslAuthenticationFailed
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
 from ottla.protocol.messages.list_offsets import ListOffsetsRequest, ListOffsetsTopic
 from ottla.security.sasl.scram import ScramVerifier
 
-CONNECT_TIMEOUT_MS: Final = 3_000
 RECONNECT_SECONDS: Final = 0.1
-PROBE_SECONDS: Final = 4.0
 _PADDING: Final = "-" * 10_000
 """A topic name that makes a probe larger than any packet, because a link may lose only large ones."""
 
@@ -41,11 +42,12 @@ class PeerNetwork:
     Each API has its own connection: responses arrive in order, and AddPartitionsToTxn may wait for a WriteTxnMarkers.
     """
 
-    def __init__(self, view: MetadataView, lease: Lease, keeper: LeaseKeeper) -> None:
+    def __init__(self, view: MetadataView, lease: Lease, keeper: LeaseKeeper, limits: Limits) -> None:
         self.secrets = PeerSecrets()
         self._view = view
         self._lease = lease
         self._keeper = keeper
+        self._limits = limits
         self._links: dict[tuple[bytes, ApiKey], asyncio.Task[Connection | None]] = {}
         self._unreachable: set[bytes] = set()
 
@@ -99,7 +101,7 @@ class PeerNetwork:
 
     async def _is_refused_by(self, peer: PeerIdentity, own_id: bytes) -> bool:
         try:
-            (await open_connection(peer.host, peer.port, self._settings(peer, own_id))).abandon()
+            (await self._open(peer, own_id)).abandon()
         except KafkaError as error:
             return isinstance(error, SaslAuthenticationFailed)
         return False
@@ -110,8 +112,10 @@ class PeerNetwork:
             self._disconnect(key)
         request = ListOffsetsRequest(replica_id=-1, topics=[ListOffsetsTopic(name=_PADDING, partitions=[])])
         self.send(broker.node_id, request, response.set_result)
+        if (link := self._links.get(key)) is not None:  # connecting has its own limits
+            await asyncio.wait([link])
         with suppress(TimeoutError):
-            async with asyncio.timeout(PROBE_SECONDS):
+            async with asyncio.timeout(self._limits.peer_probe_seconds):
                 if await asyncio.shield(response) is not None:
                     return None
         self._disconnect(key)
@@ -129,7 +133,7 @@ class PeerNetwork:
         watched, own_id = self._keeper.watched.get(UUID(bytes=incarnation_id)), self._lease.incarnation_id
         if watched is not None and (peer := watched.peer) is not None and own_id is not None:
             try:
-                connection = await open_connection(peer.host, peer.port, self._settings(peer, own_id))
+                connection = await self._open(peer, own_id)
             except KafkaError as error:
                 if incarnation_id not in self._unreachable:
                     _log.warning("cannot connect to the peer listener of broker %d: %s", node_id, error)
@@ -140,6 +144,19 @@ class PeerNetwork:
         await asyncio.sleep(RECONNECT_SECONDS)
         return None
 
+    async def _open(self, peer: PeerIdentity, own_id: bytes) -> Connection:
+        """Look up the peer here, because a silent name server takes longer than the limit for connecting."""
+        try:
+            async with asyncio.timeout(self._limits.lookup_seconds):
+                *preferred, last = await ip_addresses_of(peer.host, peer.port)
+        except OSError as error:
+            raise ConnectionLost(f"{peer.host}:{peer.port}", str(error) or "the lookup timed out") from None
+        settings = self._settings(peer, own_id)
+        for address in preferred:
+            with suppress(ConnectionLost):
+                return await open_connection(address, peer.port, settings)
+        return await open_connection(last, peer.port, settings)
+
     def _settings(self, peer: PeerIdentity, own_id: bytes) -> ConnectionSettings:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False  # the authority identifies the process
@@ -147,7 +164,7 @@ class PeerNetwork:
         return ConnectionSettings(
             client_id=f"broker-{self._view.node_id}",
             request_timeout_ms=PEER_TIMEOUT_MS,
-            connect_timeout_ms=CONNECT_TIMEOUT_MS,
+            connect_timeout_ms=round(self._limits.peer_connect_seconds * 1000),
             ssl=context,
             authenticate=SaslScram(own_id.hex(), self.secrets.password, MECHANISM),
         )

@@ -50,14 +50,9 @@ from ottla.engine import Offload, SharedLog
 from ottla.errors import DuplicateBrokerRegistration
 from ottla.health import Health
 
-HANDOVER_SECONDS: Final = 10.0
-"""How long a stopping broker tries to hand over. Its remaining partitions then fail over."""
 LEAVE_SECONDS: Final = 2.0
 """For each step of leaving. A release of the lease takes a second more if the database is silent."""
 HALT_SECONDS: Final = 10.0
-RETRY_SECONDS: Final = 1.0
-ASK_PEERS_SECONDS: Final = 0.5
-"""How often a broker whose lease has expired asks whether it was replaced."""
 _DRAIN_POLL_SECONDS: Final = 0.01
 
 _log = logging.getLogger(__name__)
@@ -96,6 +91,7 @@ class ControlPlane:
         self._config = config
         self._offload = offload
         self._services = services
+        self._limits = services.database.limits
         self._log = log
         self._identity = BrokerIdentity(services.cluster_id, config.node_id, NO_DIRECTORY, b"", (), config.rack)
         self._lease = Lease()
@@ -103,14 +99,11 @@ class ControlPlane:
         self.metadata = SharedController(polling, self._identity, config, self._on_replayed)
         self._view = self.metadata.view
         self.membership = ClusterMembership(self._view)
-        self.leadership = ClusterLeadership(
-            log, self._lease, offload, self.metadata.refresh, self._fail, services.database.stretch
-        )
+        self.leadership = ClusterLeadership(log, self._lease, offload, self.metadata.refresh, self._fail, self._limits)
         health.add_check(self.leadership.problems)
-        timeout_ms = config.integer("ottla.cluster.lease.ms")
         self._session = services.database.session()
-        self._keeper = LeaseKeeper(services.database.session(), self._view, self, timeout_ms)
-        self.network = PeerNetwork(self._view, self._lease, self._keeper)
+        self._keeper = LeaseKeeper(services.database.session(), self._view, self)
+        self.network = PeerNetwork(self._view, self._lease, self._keeper, self._limits)
         self._monitor = Monitor(
             config, services, self._session, polling, health=health, member=self, probe_cache=probe_cache
         )
@@ -192,7 +185,7 @@ class ControlPlane:
         if self._lease.incarnation_id is None or not self._lease.is_valid():
             return
         try:
-            async with asyncio.timeout(HANDOVER_SECONDS):
+            async with asyncio.timeout(self._limits.handover_seconds):
                 await self.metadata.propose(partial(decide_shutdown, self._view, self._lease.incarnation_id))
                 while self.leadership.owned_count:
                     await asyncio.sleep(_DRAIN_POLL_SECONDS)
@@ -276,7 +269,7 @@ class ControlPlane:
                 await self._join()
             except ServiceError as error:
                 self._absence = str(error)
-                await asyncio.sleep(RETRY_SECONDS)
+                await asyncio.sleep(self._limits.join_retry_seconds)
         _log.info("joined the cluster again")
         await self._monitor.report()
 
@@ -325,7 +318,7 @@ class ControlPlane:
         The pending writes would still commit, and their disconnected producers would send them again.
         """
         while True:
-            await asyncio.sleep(ASK_PEERS_SECONDS)
+            await asyncio.sleep(self._limits.ask_peers_seconds)
             is_replaced = self._has_just_expired() and (not self.is_member or await self.network.is_disowned())
             if is_replaced and self._has_just_expired():  # it may have joined again meanwhile
                 _log.warning("the lease has ended; disconnecting all clients, so that they find the next leader")

@@ -11,7 +11,6 @@ from uuid import UUID
 from ottla.broker.metadata.image import MetadataView
 from ottla.cluster.control.halt import skip_ids
 from ottla.cluster.control.leases import find_silent_leases
-from ottla.cluster.control.monitor import MAX_INTERVAL_SECONDS, PROBE_SECONDS, ROUNDS
 from ottla.cluster.control.reports import read_reports
 from ottla.cluster.data.orphans import HOLD, has_uncommitted_objects, hold_inherited_objects, mark_orphans
 from ottla.cluster.database import DatabaseSession
@@ -19,8 +18,6 @@ from ottla.cluster.errors import ClusterError
 from ottla.cluster.services import Services
 from ottla.cluster.store_owner import Claimant, not_owner, read_claim, read_origin, verify_owner
 
-CLAIM_SECONDS: Final = ROUNDS * MAX_INTERVAL_SECONDS + PROBE_SECONDS
-"""Within this time, a broker makes a claim, reports that it cannot, or lets its report expire."""
 _POLL_SECONDS: Final = 0.25
 _RUNNING: Final = "select true from lease where not fenced and id <> all($1::uuid[])"
 
@@ -73,7 +70,7 @@ async def _adopt_possible_backup(services: Services, session: DatabaseSession, s
 
     A restored snapshot of the server's disk looks like a restart, so the first broker skips ids after either.
     """
-    async with session.transaction(timeout=60) as connection:
+    async with session.transaction(services.database.limits.long_query_seconds) as connection:
         has_metadata = await connection.fetchval("select metadata_end > 0 from cluster for update")
         if not has_metadata or await connection.fetchval(_RUNNING, silent):
             return
@@ -93,7 +90,7 @@ async def rule_out_store_copy(services: Services, session: DatabaseSession, *, t
     """
     first = await read_claim(services)
     promised_seconds = 0 if first is None else first.valid_ms / 1000  # longer while the database or the store is slow
-    deadline = time.monotonic() + max(CLAIM_SECONDS * services.database.stretch, promised_seconds)
+    deadline = time.monotonic() + max(services.database.limits.claim_seconds, promised_seconds)
     while True:
         async with session.use() as connection:
             addresses = {one.store_address for one in (await read_reports(connection)).values() if one.can_lead}

@@ -105,7 +105,7 @@ class Collector:
             )
 
     async def _collect_segments(self) -> None:
-        async with self._session.use(timeout=60) as connection:
+        async with self._session.use_patiently() as connection:
             # Steps through the index from one topic to the next, instead of visiting every row.
             deleted = await connection.fetch(
                 """with recursive topic (id) as (
@@ -122,7 +122,7 @@ class Collector:
     async def _collect_topic(self, topic_id: bytes) -> None:
         count = _PAGE
         while count == _PAGE:
-            async with self._session.use(timeout=60) as connection:
+            async with self._session.use_patiently() as connection:
                 count = await connection.fetchval(
                     """with deleted as (
                            delete from segment where object_key in (

@@ -27,7 +27,6 @@ from ottla.model import TopicPartition
 
 MAX_ATTEMPTS: Final = 3
 """Data that seems to be missing may have been packed since the manifest was read."""
-MANIFEST_TIMEOUT_SECONDS: Final = 60.0
 REPLAY_GROUP: Final = 32
 """Partitions per hop to a thread."""
 PAUSE_SHARE: Final = 0.1
@@ -147,7 +146,7 @@ class Loader:
     async def _read_manifests(self, loads: Sequence[_Load]) -> dict[PartitionKey, Manifest]:
         keys, paged = [load.key for load in loads], {load.key for load in loads if not load.is_internal}
         unused_lease = self._writer.lease if self.resigned.isdisjoint(keys) else None
-        async with self._session.use(MANIFEST_TIMEOUT_SECONDS) as connection:
+        async with self._session.use_patiently() as connection:
             await connection.execute("begin isolation level repeatable read")
             manifests = await read_manifests(connection, keys, unused_lease, paged)
             await connection.execute("commit")

@@ -18,7 +18,6 @@ _UNREFERENCED: Final = """from unnest($1::text[]) as key
     where not exists (select from wal where object_key = key)
     and not exists (select from segment where object_key = key)"""
 _UNKNOWN: Final = f"{_UNREFERENCED} and not exists (select from garbage where object_key = key)"
-_SCAN_SECONDS: Final = 600.0
 
 
 async def mark_orphans(services: Services, session: DatabaseSession, hold: timedelta = timedelta()) -> int:
@@ -38,7 +37,7 @@ async def hold_inherited_objects(session: DatabaseSession) -> None:
 
     A copy of the database does this before it takes over the store, because its original references them too.
     """
-    async with session.use(_SCAN_SECONDS) as connection:
+    async with session.use(session.database.limits.scan_seconds) as connection:
         await connection.execute(
             """insert into inheritance select lease, now() + $1::interval from (
                    select replace(id::text, '-', '') from lease

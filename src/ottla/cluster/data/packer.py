@@ -138,7 +138,7 @@ class Packer:
     async def _read_page(self, after_seq: int) -> tuple[dict[int, list[Run]], set[int]]:
         """Return the live runs of the next rows, and which rows are inline. Rows without live runs are deleted."""
         lease = self._writer.lease
-        async with self._session.use(timeout=60) as connection:
+        async with self._session.use_patiently() as connection:
             page = await read_live_runs(connection, lease, after_seq)
             inline = "select seq from wal where lease = $1 and seq = any($2::bigint[]) and object_key is null"
             inline_seqs = {seq for (seq,) in await connection.fetch(inline, lease, list(page))}

@@ -25,7 +25,6 @@ from ottla.storage.remote import SealedSegment
 CACHE_BYTES: Final = 48 << 20
 MIN_CACHED_PAGES: Final = 8
 """One read may need several pages at once, however large their transaction indexes are."""
-QUERY_SECONDS: Final = 60.0
 _ROW_BYTES: Final = 600
 _RANGE: Final = "from segment where topic_id = $1 and number = $2 and base_offset >= $3 and base_offset < $4"
 _ROWS: Final = f"select {COLUMNS} {_RANGE} order by base_offset"
@@ -168,7 +167,7 @@ class Pager:
             partition.sealed = partition.sealed[-RESIDENT_ROWS:]
 
     async def _fetch(self, query: str, *arguments: object) -> Sequence[Any]:
-        async with self._session.use(QUERY_SECONDS) as connection:
+        async with self._session.use_patiently() as connection:
             found: Sequence[Any] = await connection.fetch(query, *arguments)
             await self._writer.confirm_reads(connection)
         return found

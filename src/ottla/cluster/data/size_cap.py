@@ -45,7 +45,6 @@ CHECK_SECONDS: Final = 10.0
 """Checks are more frequent while room is scarce, or when producers have used half of their share."""
 PAUSE_FACTOR: Final = 10
 """Between two checks, at least this many times as long as the measurement took, unless producers are waiting."""
-QUERY_SECONDS: Final = 60.0
 REPORT_AFTER_SECONDS: Final = 15.0
 
 _log = logging.getLogger(__name__)
@@ -119,7 +118,8 @@ class ClusterCap:
             return self._report(None)
         started_at = self._clock.monotonic()
         committed_bytes = self._committer.accepted_bytes - self._committer.uncommitted_bytes
-        async with self._session.transaction(QUERY_SECONDS, is_snapshot=True) as connection:
+        seconds = self._session.database.limits.long_query_seconds
+        async with self._session.transaction(seconds, is_snapshot=True) as connection:
             usage = await read_usage(connection, is_in_database=self._resources.services.store.is_in_database)
             oldest = await read_oldest(connection, usage) if usage.size_bytes > limit_bytes else {}
         holder = await self._find_snapshot_holder()

@@ -11,16 +11,10 @@ from ottla.cluster.errors import StoreError, StoreFull
 from ottla.cluster.services import Services
 
 UPLOAD: Final = "an upload to the store"
-TIMEOUT_SECONDS: Final = 30.0
-"""If an upload fails again this long after its first failure, the broker surrenders its lease.
-
-It does so even if no other broker can lead, because that discards the waiting records. Their producers send them again
-after each request timeout, and without idempotence all these copies would be committed when the store returns.
-"""
 
 
 async def upload(services: Services, key: str, payload: bytes) -> None:
-    """Store the payload, with retries. Raises `StoreError` after `TIMEOUT_SECONDS`, but never `StoreFull`.
+    """Store the payload, with retries. Raises `StoreError` after `Limits.upload_seconds`, but never `StoreFull`.
 
     An abandoned attempt may still arrive, which is harmless because it has the same content.
     """
@@ -32,7 +26,7 @@ async def upload(services: Services, key: str, payload: bytes) -> None:
                 return await store.put(key, payload, is_awaited=True)
             except StoreError as error:
                 if not isinstance(error, StoreFull):
-                    deadline = min(deadline, loop.time() + TIMEOUT_SECONDS * database.stretch)
+                    deadline = min(deadline, loop.time() + database.limits.upload_seconds)
                     if loop.time() >= deadline:
                         raise
                 if store.is_in_database:  # probes of that store write too little to find it full

@@ -26,7 +26,6 @@ from ottla.cluster.data.wal import RUN_BYTES
 from ottla.cluster.database import Connection
 from ottla.cluster.database_store import has_object
 from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, DatabaseFull, LeaseLost
-from ottla.cluster.ownership import RENEW_EVERY
 from ottla.cluster.services import Services
 from ottla.cluster.store import StoredObject
 
@@ -77,7 +76,7 @@ class LeaseWriter:
         """Lets one change at a time wait for `_lock`, so that records never queue behind several."""
         self._next_object = 0
         self._open_objects: set[int] = set()
-        self._renewal_seconds = services.database.lease_ms / 1000 * RENEW_EVERY or math.inf
+        self._renewal_seconds = services.database.limits.renewal_seconds
         self._renewed_at = perf_counter()
         self._last_commit_seconds = 0.0
         self._commit_started_at = math.inf

@@ -1,0 +1,171 @@
+"""The time limits that decide how a broker responds to a slow or failing service. All follow from the lease.
+
+They depend on each other: a query must time out soon enough for the lease to be renewed on a new connection, and a
+broker must tolerate a fault until a peer that shares it would have said so. `make docs` writes the manual's table from
+the docstrings below.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, replace
+from typing import Final
+
+DEFAULT_LEASE_SECONDS: Final = 10.0
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Limits:
+    """Use `for_lease`."""
+
+    stretch: float
+    """The factor by which a long lease lengthens the limits for the database, the store and peers."""
+
+    # The lease
+    lease_seconds: float
+    """A lease that is not renewed for this long is fenced by a broker that can commit."""
+    serving_seconds: float
+    """A broker serves for this long after a renewal. Requests then wait for the next one."""
+    renewal_seconds: float
+    """The time between two renewals, each of which takes a commit."""
+    watch_seconds: float
+    """The time between two looks at the other brokers' leases."""
+    counting_seconds: float
+    """For this long after its own renewal, a broker counts the silence of others."""
+    ask_peers_seconds: float
+    """How often a broker whose lease has expired asks its peers whether it was replaced."""
+
+    # Giving way and returning
+    round_seconds: float
+    """The pause between two probes of the same kind, and between two reports."""
+    report_seconds: float
+    """A report expires after this long, or later while the database is slow."""
+    probe_seconds: float
+    """A probe of the store or the cache fails if one of its requests takes longer."""
+    tolerated_seconds: float
+    """A failing broker gives way once a peer has been able to lead for this long. A failing one that is absent returns
+    once no peer has been able to for this long."""
+    absences_seconds: tuple[float, ...]
+    """How long a broker stays out after its lease has ended, and after each repetition. It starts again with the first
+    value once it has kept a lease for as long as the last."""
+    entry_probe_seconds: float
+    """Before a broker returns, it must send 1 MiB to the store within this time, and then receive it."""
+    entry_retry_seconds: float
+    """The pause before it tries that again."""
+    join_retry_seconds: float
+    """The pause after a failed attempt to join again."""
+    claim_seconds: float
+    """Within this time a broker makes a claim on the store or stops reporting that it can lead. A store without a new
+    claim is then taken for a copy."""
+
+    # The database
+    lookup_seconds: float
+    """For looking up a host's name. It does not count toward the next limit."""
+    connect_seconds: float
+    """For each step of connecting, unless the URL has a `connect_timeout`. A running broker tries again. A command or a
+    starting broker fails."""
+    next_host_seconds: float
+    """If a host is silent for this long, the next one of the URL is tried as well."""
+    idle_seconds: float
+    """A connection that was unused for this long is tested first, because a firewall may have dropped it."""
+    ping_seconds: float
+    """If that test takes longer, the connection is replaced."""
+    query_seconds: float
+    """Without progress on leases, probes, reports and claims. The connection is then replaced."""
+    statement_seconds: float
+    """The same for commits and most other statements, which are then repeated."""
+    long_query_seconds: float
+    """The same for loading partitions and for maintenance."""
+    scan_seconds: float
+    """The same for comparing the store's objects with the tables."""
+    work_seconds: float
+    """A statement that the database is still working on counts as progress for this long."""
+    stall_seconds: float
+    """A transaction that holds locks while it waits for its broker is rolled back after this long."""
+    lock_seconds: float
+    """A statement fails after waiting this long for a lock. Two slow commits fit in this."""
+    unsent_seconds: float
+    """The server ends a connection on which it cannot deliver a result for this long."""
+    change_seconds: float
+    """A request that changes the metadata times out, although the change may still take effect."""
+
+    # The store
+    request_seconds: float
+    """A small request to a bucket fails. Requests to a folder have no limit."""
+    transfer_seconds: float
+    """A transfer to or from a bucket is repeated, and transfers then run one at a time. Once they have been slow, the
+    limit grows to at most 20 minutes, which is also the limit of `ottla cluster` commands."""
+    upload_seconds: float
+    """If records have waited this long for a store that fails or does not respond, they are discarded, and their
+    producers get a retriable error."""
+
+    # Peers and clients
+    peer_connect_seconds: float
+    """For connecting and logging in to another broker. It is then tried again."""
+    peer_probe_seconds: float
+    """A peer that misses this limit twice in a row is reported as unreachable."""
+    awaited_seconds: int
+    """A broker is not ready while a commit or an upload that clients wait for has taken longer."""
+    load_seconds: float
+    """A broker is not ready while loading or handing over a partition has taken longer."""
+    reload_seconds: float
+    """The pause before a partition that failed to load is tried again."""
+    handover_seconds: float
+    """For handing over all partitions at SIGTERM. The remaining ones fail over."""
+
+    @staticmethod
+    def for_lease(lease_ms: int, *, stretch: float | None = None, round_seconds: float | None = None) -> Limits:
+        """Return a broker's limits. By default, the other arguments follow from `ottla.cluster.lease.ms` too."""
+        lease = lease_ms / 1000
+        stretch = stretch or max(lease / DEFAULT_LEASE_SECONDS, 1.0)
+        one_round = round_seconds or min(lease, DEFAULT_LEASE_SECONDS) / 4
+        return Limits(
+            stretch=stretch,
+            lease_seconds=lease,
+            serving_seconds=0.8 * lease,
+            renewal_seconds=0.2 * lease,
+            watch_seconds=min(0.05 * lease, 1.0),
+            counting_seconds=0.3 * lease,
+            ask_peers_seconds=0.5,
+            round_seconds=one_round,
+            report_seconds=4 * one_round,
+            probe_seconds=10 * stretch,
+            tolerated_seconds=4 * one_round * stretch,
+            absences_seconds=tuple(rounds * one_round for rounds in (2, 8, 32, 120)),
+            entry_probe_seconds=60 * stretch,
+            entry_retry_seconds=8 * one_round,
+            join_retry_seconds=1.0,
+            claim_seconds=20 * stretch,
+            lookup_seconds=30 * stretch,
+            connect_seconds=5 * stretch,
+            next_host_seconds=1.0,
+            idle_seconds=1.0,
+            ping_seconds=2 * stretch,
+            query_seconds=3 * stretch,
+            statement_seconds=10 * stretch,
+            long_query_seconds=60 * stretch,
+            scan_seconds=600 * stretch,
+            work_seconds=30 * stretch,
+            stall_seconds=5 * stretch,
+            lock_seconds=20 * stretch,
+            unsent_seconds=30 * stretch,
+            change_seconds=15 * stretch,
+            request_seconds=20 * stretch,
+            transfer_seconds=20 * stretch,
+            upload_seconds=30 * stretch,
+            peer_connect_seconds=3 * stretch,
+            peer_probe_seconds=4 * stretch,
+            awaited_seconds=round(10 * stretch),
+            load_seconds=15 * stretch,
+            reload_seconds=10.0,
+            handover_seconds=10.0,
+        )
+
+
+MAX_TRANSFER_SECONDS: Final = 1200.0
+COMMAND_LIMITS: Final = replace(
+    Limits.for_lease(10_000),
+    renewal_seconds=math.inf,
+    transfer_seconds=MAX_TRANSFER_SECONDS,  # a broker repeats a transfer that times out, whereas a command fails
+)
+"""For a process that is no broker."""
