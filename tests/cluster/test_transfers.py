@@ -8,7 +8,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from ottla.cluster.errors import StoreError
+from ottla.cluster.errors import StoreError, StoreRefused, StoreSilent
 from ottla.cluster.limits import Limits
 from ottla.cluster.store import PART_BYTES, ObjectStore
 from ottla.cluster.transfers import Lane
@@ -186,6 +186,21 @@ def test_a_long_outage_does_not_pass_for_a_slow_link():
     simulated(scenario)
 
 
+@pytest.mark.parametrize(("is_silent", "seconds"), [(True, 30), (False, 100)])
+def test_only_a_store_that_misses_small_requests_limits_the_wait_for_an_upload(is_silent, seconds):
+    async def scenario():
+        link = Link(10**9)
+        link.is_dead = is_silent
+        with suppress(StoreSilent):
+            async with link.store.limit_if_silent(30):
+                with suppress(StoreError):
+                    await link.store.within(link.store.replace("claim", b"1"), 10)
+                await asyncio.sleep(100)
+        assert now() == pytest.approx(seconds, abs=1)
+
+    simulated(scenario)
+
+
 @pytest.mark.parametrize("turns", range(4))
 def test_a_cancelled_transfer_gives_up_its_place(turns):
     async def transfer(lane):
@@ -230,3 +245,28 @@ def test_a_write_waits_for_its_turn_at_a_busy_key(monkeypatch, write):
         finally:
             server.shutdown()
     assert server.refusals == -1
+
+
+class Refusing(BusyKey):
+    def do_PUT(self):
+        self.rfile.read(int(self.headers["content-length"]))
+        self.send_response_only(self.server.status)
+        self.send_header("content-length", "0")
+        self.end_headers()
+
+
+@pytest.mark.parametrize(
+    ("status", "kind", "reason"),
+    [(413, StoreRefused, "client_max_body_size"), (403, StoreRefused, "403"), (502, StoreError, "502")],
+)
+def test_a_refusal_is_told_from_a_failure(monkeypatch, status, kind, reason):
+    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+        monkeypatch.setenv(name, "test")
+    with ThreadingHTTPServer(("127.0.0.1", 0), Refusing) as server:
+        server.status = status
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        store = ObjectStore(f"s3://bucket?endpoint=http://127.0.0.1:{server.server_port}")
+        with pytest.raises(StoreError, match=reason) as raised:
+            asyncio.run(store.put("key", b"1"))
+        server.shutdown()
+    assert raised.type is kind

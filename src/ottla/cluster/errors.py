@@ -27,6 +27,14 @@ class StoreFull(StoreError):
     """`DatabaseFull` where the database is the store."""
 
 
+class StoreSilent(StoreError):
+    """A transfer was given up because the store does not respond even to small requests."""
+
+
+class StoreRefused(StoreError):
+    """The store has refused a write and would do so again, for example because of its size or a quota."""
+
+
 class CorruptData(ClusterError):
     """Stored data is incomplete or fails its checksum."""
 

@@ -6,16 +6,17 @@ only after the owner's `SharedLog.resign` has completed, or together with fencin
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import NamedTuple, Protocol
 from uuid import UUID
 
 from ottla.cluster.database import Connection
-from ottla.model import TopicId
+from ottla.cluster.errors import StoreError
+from ottla.model import TopicId, TopicPartition
 
 
 class LeaseListener(Protocol):
-    """Receives what the data plane learns about its lease. Each call should lead to `ClusterLog.detach`."""
+    """Receives what the data plane learns about its lease. The first three calls should lead to `ClusterLog.detach`."""
 
     def on_fenced(self) -> None:
         """A commit found the lease fenced."""
@@ -24,7 +25,10 @@ class LeaseListener(Protocol):
         """The database has lost commits that it confirmed. The cluster must halt."""
 
     def on_storage_failure(self, reason: str) -> None:
-        """This broker cannot upload or use its cache, and should surrender its lease."""
+        """This broker cannot use its cache or tell the outcome of a commit, and should surrender its lease."""
+
+    def on_discarded(self, partitions: Collection[TopicPartition], error: StoreError) -> None:
+        """Records of these partitions could not be uploaded. The partitions have resigned, and need a new term."""
 
 
 class Assignment(NamedTuple):

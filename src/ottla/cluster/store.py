@@ -21,7 +21,8 @@ from urllib.parse import parse_qsl, unquote
 from obstore.exceptions import AlreadyExistsError, BaseError
 from obstore.store import LocalStore, S3Store
 
-from ottla.cluster.errors import ClusterError, CorruptData, MissingObject, StoreError
+from ottla.client.threads import THREAD_PER_CALL
+from ottla.cluster.errors import ClusterError, CorruptData, MissingObject, StoreError, StoreRefused, StoreSilent
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.transfers import Lane, Patience
 from ottla.storage.fs.files import LocalFileSystem
@@ -32,6 +33,7 @@ T = TypeVar("T")
 PART_BYTES: Final = 8 << 20
 """The part size of multipart uploads."""
 CONCURRENT_PARTS: Final = 2
+FOLDER_THREADS: Final = 16
 KEY_WRITE_SECONDS: Final = 1.0
 """Cloudflare R2 refuses a write that follows another to the same key within this time."""
 KEY_WRITE_ATTEMPTS: Final = 20
@@ -45,12 +47,18 @@ _NAME_SERVER_SECONDS: Final = 5
 _OVERRIDING_VARIABLE: Final = "AWS_ENDPOINT_URL_S3"
 _ENDPOINT_VARIABLES: Final = ("AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 _HEADER_VARIABLES: Final = ("AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION")
+_TOO_LARGE: Final = (
+    "the object is too large (413); remove the limit on the size of requests from the store or from a proxy before it, "
+    "in nginx with client_max_body_size 0"
+)
 _REASONS: Final = {
     "NoSuchBucket": "the bucket does not exist",
     "InvalidAccessKeyId": "the access key is unknown; check AWS_ACCESS_KEY_ID",
     "SignatureDoesNotMatch": "the secret key is wrong; check AWS_SECRET_ACCESS_KEY",
     "ExpiredToken": "the credentials have expired",
     "AccessDenied": "access denied; the credentials must allow reading, writing, listing and deleting",
+    "status code: 413": _TOO_LARGE,
+    "EntityTooLarge": _TOO_LARGE,
     "latest/api/token": "found no credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
     "redirect without LOCATION": "the bucket is in another region; check AWS_REGION",
     "ConnectionRefused": "connection refused",
@@ -63,6 +71,7 @@ _NO_TIMEOUT: Final = timedelta(days=1)
 """obstore has one limit for all requests, whatever their size."""
 _BEYOND_END: Final = re.compile(r"status code: 416|InvalidRange|StartTooLarge|NotPartial")
 _TOO_FREQUENT: Final = re.compile(r"status code: 429")
+_REFUSED: Final = re.compile(r"status code: (?:4(?!08|29)\d\d|507)|No space left|[Qq]uota exceeded|File too large")
 
 
 class StoredObject(NamedTuple):
@@ -95,6 +104,8 @@ class Store(ABC):
         self._other_uploads = Lane()
         self.waits = Waits()
         """A broker replaces this with its own."""
+        self._limits_if_silent: dict[asyncio.Timeout, float] = {}
+        """With the deadlines that they get when a small request times out."""
 
     @property
     def is_slow(self) -> bool:
@@ -104,6 +115,19 @@ class Store(ABC):
     @property
     def _lanes(self) -> tuple[Lane, ...]:
         return self.downloads, self._awaited_uploads, self._other_uploads
+
+    @asynccontextmanager
+    async def limit_if_silent(self, seconds: float) -> AsyncIterator[None]:
+        """Raise `StoreSilent` after this long if a small request times out meanwhile. A slow store gets any time."""
+        limit = asyncio.timeout(None)
+        try:
+            async with limit:
+                self._limits_if_silent[limit] = asyncio.get_running_loop().time() + seconds
+                yield
+        except TimeoutError:
+            raise StoreSilent(f"{self.name} did not respond within {seconds:g} s") from None
+        finally:
+            self._limits_if_silent.pop(limit, None)
 
     @abstractmethod
     async def within(self, request: Awaitable[T], seconds: float | None) -> T:
@@ -175,6 +199,7 @@ class ObjectStore(Store):
         limit_seconds = limits.transfer_seconds if self._folder is None else None
         self._patience = {lane: Patience(limit_seconds) for lane in self._lanes}
         self._timed_out_keys: set[str] = set()
+        self._folder_threads = asyncio.Semaphore(FOLDER_THREADS)
 
     async def within(self, request: Awaitable[T], seconds: float | None) -> T:
         try:
@@ -184,6 +209,9 @@ class ObjectStore(Store):
             self.failure_count += 1
             for patience in self._patience.values():
                 patience.note_outage()
+            while self._limits_if_silent:
+                limit, deadline = self._limits_if_silent.popitem()
+                limit.reschedule(deadline)
             raise StoreError(f"{self.name} did not respond within {seconds:g} s") from None
 
     def require_marker(self, key: str, content: bytes) -> None:
@@ -301,11 +329,23 @@ class ObjectStore(Store):
 
     async def _sync(self, key: str) -> None:
         if self._folder is not None:  # obstore does not sync the files that it writes
-            await asyncio.to_thread(_sync_path, self._folder, Path(key), self._marker)
+            await self._on_thread(partial(_sync_path, self._folder, Path(key), self._marker))
 
     async def _check_mounted(self) -> None:
         if self._marker is not None:
-            await asyncio.to_thread(_check_marker, *self._marker)
+            await self._on_thread(partial(_check_marker, *self._marker))
+
+    async def _on_thread(self, call: Callable[[], None]) -> None:
+        """A folder that hangs must not take the threads that the cache needs, or keep the process from exiting."""
+
+        def on_done(ended: asyncio.Future[None]) -> None:
+            self._folder_threads.release()
+            ended.exception()  # nobody may be waiting any more
+
+        await self._folder_threads.acquire()
+        running = asyncio.get_running_loop().run_in_executor(THREAD_PER_CALL, call)
+        running.add_done_callback(on_done)
+        await asyncio.shield(running)
 
     @asynccontextmanager
     async def _request(self, operation: str, key: str) -> AsyncIterator[OutsideWait]:
@@ -330,8 +370,7 @@ class ObjectStore(Store):
                 reason = "timed out"
             else:
                 reason = _describe(text) if self._folder is None else text.partition("\n")[0]
-            kind = _TooFrequent if _TOO_FREQUENT.search(text) else StoreError
-            raise kind(f"cannot {operation} objects in {self.name}: {reason}") from None
+            raise _kind_of_error(operation, text)(f"cannot {operation} objects in {self.name}: {reason}") from None
         finally:
             wait.end()
 
@@ -379,6 +418,12 @@ def _endpoint(options: dict[str, str]) -> str:
     """Return the endpoint that obstore chooses. Of two general variables, it takes the later in the environment."""
     general = [value for name, value in os.environ.items() if name in _ENDPOINT_VARIABLES]
     return next(filter(None, (os.environ.get(_OVERRIDING_VARIABLE), options.get("endpoint"), *reversed(general))), "")
+
+
+def _kind_of_error(operation: str, message: str) -> type[StoreError]:
+    if _TOO_FREQUENT.search(message):
+        return _TooFrequent
+    return StoreRefused if operation == "put" and _REFUSED.search(message) else StoreError
 
 
 def _describe(message: str) -> str:

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from ottla.cli.commands.ready import why_not_ready
-from ottla.cluster.control.monitor import Monitor
+from ottla.cluster.control.probes import Probes
 from ottla.cluster.errors import ClusterError, DatabaseError, StoreError
 from ottla.cluster.limits import COMMAND_LIMITS
 from ottla.cluster.store import ObjectStore
@@ -61,48 +61,30 @@ async def test_a_broker_with_a_full_cache_disk_stays_out(nodes):
     faulty, healthy = await nodes.start_all(2)
     await healthy.wire.create("t", partitions=2)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(faulty.control._monitor, "_probe_cache", full)
+        patch.setattr(faulty.control._monitor.probes, "_probe_cache", full)
         await gives_up_and_returns(nodes, faulty, healthy, "No space left", patch.undo)
-
-
-@clustered
-async def test_failed_tests_move_nothing_while_a_slow_one_may_still_pass(nodes, database_store, monkeypatch):
-    unlucky, _ = await nodes.start_all(2)
-    monitor, lease_id, slow_test = unlucky.control._monitor, unlucky.lease.incarnation_id, asyncio.Future()
-    results = ["refused", "refused"]
-
-    async def test_store():
-        return results.pop() if results else await slow_test
-
-    await until(lambda: monitor._has_successor)
-    monkeypatch.setattr(monitor, "_store_fault", test_store)
-    await until(lambda: not results and monitor._is_outdone())
-    await monitor.report()
-    await monitor.report()
-    assert unlucky.lease.incarnation_id == lease_id
-    slow_test.set_result("refused")
-    await until(lambda: not unlucky.control.is_member)
 
 
 @clustered
 async def test_the_only_broker_returns_although_its_large_probes_fail(nodes, database_store, monkeypatch):
     node = await nodes.start(1)
     monkeypatch.setattr(node.control._services.store, "probe", AsyncMock(side_effect=DatabaseError("too slow")))
-    node.control.on_storage_failure("an upload failed")
+    node.control.on_storage_failure("a write to the cache failed")
     await until(lambda: node.control.is_member)
 
 
+@pytest.mark.parametrize("cause", ["fenced", "storage"])
 @clustered
-async def test_absences_grow_while_a_fault_recurs_and_end_with_the_last_peer(nodes, monkeypatch):
-    monkeypatch.setattr("ottla.cluster.control.monitor.MAX_ABSENCE_ROUNDS", 10**6)
-    monkeypatch.setattr("ottla.cluster.control.monitor.ABSENCE_FACTOR", 10**5)
-    nodes.limits["report_seconds"] = 100
+async def test_absences_grow_while_a_fault_recurs_and_end_with_the_last_peer(nodes, database_store, cause):
+    nodes.limits |= {"absences_seconds": (0.2, 600), "report_seconds": 100}
     faulty, healthy = await nodes.start_all(2)
+    await faulty.control._monitor.report()
     for _ in range(2):
-        await until(lambda: faulty.control.is_member)
-        faulty.control.on_storage_failure("the disk is too small")
+        lease_id = await until(lambda: faulty.lease.incarnation_id)
+        await nodes.expire(faulty) if cause == "fenced" else faulty.control.on_storage_failure("the disk is too small")
+        await until(lambda ended=lease_id: faulty.lease.incarnation_id != ended)
     await asyncio.sleep(1)  # five times the first absence
-    assert not faulty.control.is_member
+    assert "joining again after at least 600 s" in faulty.control.problems()[0]
     with pytest.raises(ClusterError, match="is running"):
         await nodes.tool(remove_broker, faulty.id)
     await nodes.stop(healthy)
@@ -148,9 +130,9 @@ def test_a_probe_of_the_cache_never_swallows_a_cancellation(turns):
         finished = Future()
         finished.set_result(None)
         asyncio.get_running_loop().run_in_executor = lambda *_: asyncio.wrap_future(finished)
-        monitor = Monitor.__new__(Monitor)
-        monitor._probe_cache, monitor._limits = None, COMMAND_LIMITS
-        probing = asyncio.create_task(monitor._cache_fault())
+        probes = Probes.__new__(Probes)
+        probes._probe_cache, probes._limits = None, COMMAND_LIMITS
+        probing = asyncio.create_task(probes.cache())
         for _ in range(turns):
             await asyncio.sleep(0)
         was_running = probing.cancel()

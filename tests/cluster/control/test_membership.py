@@ -161,7 +161,7 @@ async def test_a_broker_that_loses_its_lease_joins_again(nodes, cause):
     if cause == "fenced":
         await nodes.expire(first)
     else:
-        first.control.on_storage_failure("cannot upload")
+        first.control.on_storage_failure("cannot write to the cache")
     await until(lambda: first.lease.incarnation_id != old and first.led("t") == [0])
     async with broker_at(first.server.address) as wire:  # a longer absence has ended the first connection
         assert await wire.append("t", b"w") == 1

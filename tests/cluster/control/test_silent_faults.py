@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock
 import pytest
 from aiokafka import AIOKafkaProducer
 
+from ottla.cluster.control.fitness import Failure
 from ottla.cluster.control.peers import OVERDUE_SECONDS
 from ottla.cluster.database_store import DatabaseStore
 from ottla.cluster.errors import StoreError
@@ -110,7 +111,7 @@ async def test_an_archived_object_is_a_problem_of_its_partition_and_causes_few_p
         assert all(text in problem.message for text in ("t-0", led.sealed[0].object_key, "InvalidObjectState"))
         for _ in range(100):
             store.failure_count += 1
-            assert await monitor._store_fault() is None
+            assert await monitor.probes.store() is None
         assert 0 < probe.await_count < 30
         assert all(call.args[1] <= 16 << 10 for call in probe.await_args_list)
     assert not (await node.wire.fetch("t", 0, max_wait_ms=60_000)).error_code
@@ -121,7 +122,7 @@ async def stays_out_until_repaired(nodes, faulty, healthy, proxy, reason, short_
     """`short_limits` are undone with the repair, because a busy machine might never meet them."""
     await until(lambda: len(healthy.led("t")) == 2)
     await until_reported(nodes, reason)
-    assert not await faulty.control._monitor._can_work()
+    assert await faulty.control._monitor.probes.entry() is not None
     assert faulty.server.readiness_problems() and not faulty.control.is_member
     short_limits.undo()
     proxy.restore()
@@ -139,22 +140,20 @@ async def test_a_broker_that_loses_large_packets_of_the_database_yields(
     for node in (faulty, healthy):
         node.broker.health.report(many_problems, logging.getLogger(__name__))
         await node.control._monitor.report()
-    probe = faulty.control._monitor._other_session.probe
+    probe = faulty.control._monitor._large_session.probe
     limits = nodes.cleanup.enter_context(pytest.MonkeyPatch.context())
-    limits.setattr(faulty.control._monitor._other_session, "probe", lambda size, *_: probe(size, 0.2))
+    limits.setattr(faulty.control._monitor._large_session, "probe", lambda size, *_: probe(size, 0.2))
     faulty.proxy.lose_large_packets(getattr(faulty.proxy, direction))
 
     async def knows_its_successor():
         await faulty.control._monitor.report()
-        return faulty.control._monitor._has_successor
+        return faulty.control._monitor.fitness._can_peer_lead
 
     await until(knows_its_successor)
     await stays_out_until_repaired(nodes, faulty, healthy, faulty.proxy, "16 KiB with the database", limits)
 
 
-@pytest.mark.parametrize(
-    ("hanging", "failing"), [("_store_fault", "_database_fault"), ("_database_fault", "_cache_fault")]
-)
+@pytest.mark.parametrize(("hanging", "failing"), [("store", "database"), ("database", "cache")])
 @clustered
 async def test_a_probe_that_hangs_does_not_delay_the_verdict_of_another(
     nodes, database_store, frequent_checks, monkeypatch, hanging, failing
@@ -163,13 +162,13 @@ async def test_a_probe_that_hangs_does_not_delay_the_verdict_of_another(
     await healthy.wire.create("t", partitions=2)
     has_begun = asyncio.Event()
 
-    async def hang(*_):
+    async def hang(**_):
         has_begun.set()
         await asyncio.Future()
 
-    monkeypatch.setattr(faulty.control._monitor, hanging, hang)
+    monkeypatch.setattr(faulty.control._monitor.probes, hanging, hang)
     await has_begun.wait()
-    monkeypatch.setattr(faulty.control._monitor, failing, AsyncMock(return_value="it is broken"))
+    monkeypatch.setattr(faulty.control._monitor.probes, failing, AsyncMock(return_value=Failure("it is broken")))
     await until(lambda: len(healthy.led("t")) == 2)
 
 
@@ -190,7 +189,7 @@ async def test_reports_keep_their_connection_while_large_packets_are_lost(
     await monitor.report()
     process_id = monitor._session.process_id
     await monitor.report()
-    assert monitor._has_successor and monitor._session.process_id == process_id
+    assert monitor.fitness._can_peer_lead and monitor._session.process_id == process_id
     cause, hint = (one for one in (await nodes.tool(read_health)).problems if one.startswith("broker 1: "))
     assert "16 KiB with the database" in cause and hint == "broker 1: more in the broker's log"
     faulty.proxy.restore()
@@ -217,7 +216,11 @@ async def test_deletions_that_hang_do_not_keep_a_broker_out(nodes, seaweedfs, mo
     nodes.limits["entry_probe_seconds"] = 0.5
     node = await nodes.start(1)
     monkeypatch.setattr(node.control._services.store, "delete", lambda _: asyncio.Future())
-    await until(node.control._monitor._can_work)
+
+    async def may_enter():
+        return await node.control._monitor.probes.entry() is None
+
+    await until(may_enter)
 
 
 @clustered
@@ -234,7 +237,7 @@ async def test_the_last_broker_returns_to_a_store_that_accepts_only_small_object
     monkeypatch.setattr(store, "probe", refuse)
     store.failure_count += 1
     await until(lambda: "no space left" in node.server.readiness_problems())
-    node.control.on_storage_failure("an upload failed")
+    node.control.on_storage_failure("a write to the cache failed")
     await until(lambda: node.control.is_member)
     assert "no space left" in node.server.readiness_problems()
 

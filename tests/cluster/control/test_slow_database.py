@@ -77,7 +77,7 @@ async def test_a_broker_that_has_given_up_its_partitions_sends_its_clients_away_
     """librdkafka would go on asking it for a producer id, which it may be unable to allocate."""
     node = await nodes.start(1)
     monkeypatch.setattr(node.control._monitor, "wait_until_fit", asyncio.Future)
-    node.control.on_storage_failure("an upload failed")
+    node.control.on_storage_failure("a write to the cache failed")
     await until(lambda: node.control._keeper._lease_id is None)
     node.control.on_renewed(0)
     assert await node.wire.peer.is_ended()
@@ -119,9 +119,9 @@ async def test_a_beat_whose_commit_was_not_confirmed_does_not_renew_the_lease(no
 
     async def look():
         for _ in range(2):  # the first may have begun already
-            watched_at = keeper._watched_at
+            watched_at = keeper._silence._looked_at
             keeper.watch_now()
-            await until(lambda before=watched_at: keeper._watched_at > before)
+            await until(lambda before=watched_at: keeper._silence._looked_at > before)
 
     await look()
     expires_at, keeper.failure = node.lease.expires_at, "no response"
@@ -155,10 +155,11 @@ async def test_a_broker_that_cannot_commit_counts_no_silence_of_its_peers(nodes)
         started_at = time.monotonic()
         keeper.watch_now()
         await until(lambda: keeper._asked_at > started_at)
-        return keeper.watched[lease_id].silent_seconds
+        return next(seconds for beat, seconds in keeper._silence.seconds.items() if beat.lease_id == lease_id)
 
     await look()
-    keeper._beat, keeper._beat_seen_at = math.inf, -math.inf
+    keeper._beat = math.inf
+    keeper._silence.note_own_renewal(-math.inf)
     assert await look() == await look()
-    keeper._beat_seen_at = time.monotonic()
+    keeper._silence.note_own_renewal(time.monotonic())
     assert await look() < await look()

@@ -73,7 +73,7 @@ async def test_a_physical_copy_with_the_latest_claim_waits_for_the_next_one(node
     url = nodes.services[DATABASE].replace(f":{nodes.postgres.port}/", f":{copy.port}/")
 
     async def claim_meanwhile(session):
-        await production.control._monitor.claim_store()
+        await production.control._monitor.probes.claim_store()
         return set()
 
     monkeypatch.setattr("ottla.cluster.control.startup.find_silent_leases", claim_meanwhile)
@@ -204,20 +204,20 @@ async def test_the_database_of_running_brokers_is_refused_with_a_copy_of_the_sto
 async def test_a_store_whose_claims_come_slowly_is_not_taken_for_a_copy(nodes):
     nodes.limits["claim_seconds"] = 0
     production = await start_production(nodes, claims_every=600)
-    monitor, services = production.control._monitor, production.control._services
-    monitor._claimant._valid_ms = 0
-    async with monitor._session.use():
-        slow_claim = asyncio.create_task(monitor._claimant.claim())
+    probes, services = production.control._monitor.probes, production.control._services
+    probes._claimant._valid_ms = 0
+    async with probes._session.use():
+        slow_claim = asyncio.create_task(probes._claimant.claim())
         await asyncio.sleep(0.3)
     await slow_claim
-    assert (await monitor._claimant.claim()).valid_ms > 1000
+    assert (await probes._claimant.claim()).valid_ms > 1000
 
-    monitor._claimant._valid_ms = 600_000
-    await monitor._claimant.claim()
+    probes._claimant._valid_ms = 600_000
+    await probes._claimant.claim()
     reads = services.store.requests["get"]
     check = asyncio.create_task(rule_out_store_copy(services, services.database.session(), trusts_address=False))
     await until(lambda: check.done() or services.store.requests["get"] >= reads + 3)
-    await monitor._claimant.claim()
+    await probes._claimant.claim()
     await check
 
 

@@ -95,6 +95,9 @@ class Node:
     def on_storage_failure(self, reason):
         self.events.append(reason)
 
+    def on_discarded(self, partitions, error):
+        self.events.append((set(partitions), str(error)))
+
     def change_limits(self, **changes):
         self.services.database.limits = replace(self.services.database.limits, **changes)
 

@@ -5,10 +5,13 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
+from contextlib import suppress
+from random import Random
 
 import pytest
 
-from ottla.cluster.data import committer
+from ottla.cluster.data import committer, sealer
+from ottla.cluster.errors import StoreError
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower
 from ottla.model import TopicPartition
 from tests.cluster.data.harness import LARGE, OTHER, TP, durable, on_loop, settled, topic_id
@@ -84,13 +87,56 @@ async def test_an_outage_pauses_producers_and_loses_nothing(cluster, postgres, s
 
 
 @on_loop
-async def test_a_broker_that_cannot_upload_surrenders(cluster, seaweedfs):
+async def test_records_that_cannot_be_uploaded_are_discarded_and_the_lease_goes_on(cluster, seaweedfs):
     with Proxy(seaweedfs.port) as proxy:
-        node = await cluster.start(TP, store_url=proxy.route(cluster.store_url))
+        node = await cluster.start(TP, OTHER, store_url=proxy.route(cluster.store_url))
+        await node.write(b"kept")
         node.change_limits(upload_seconds=0)
         proxy.cut()
-        assert isinstance((await settled(node.append(LARGE))).error, NotLeaderOrFollower)
-    assert "cannot put objects" in node.events[0]
+        for ticket in (node.append(LARGE), node.append(b"behind it")):
+            assert isinstance((await settled(ticket)).error, NotLeaderOrFollower)
+        ((partitions, reason),) = node.events
+        assert partitions == {TP} and "cannot put objects" in reason
+        await node.write(b"elsewhere", partition=OTHER)
+        assert node.log.leadership.committer.uncommitted_bytes == 0
+        proxy.restore()
+        await node.lead(TP)
+        await node.write(LARGE)
+    successor = await cluster.fail_over(node, TP, OTHER)
+    assert (await successor.values(), await successor.values(OTHER)) == ([b"kept", LARGE], [b"elsewhere"])
+
+
+@pytest.mark.parametrize("seed", range(4))
+@on_loop
+async def test_exactly_the_acknowledged_records_are_stored_whichever_uploads_are_given_up(cluster, monkeypatch, seed):
+    """If the database is the store, some of the flushes are committed by sealing them."""
+    monkeypatch.setattr(sealer, "DIRECT_SEAL_BYTES", 2 * len(LARGE))
+    partitions, rng = [TopicPartition("t", number) for number in range(3)], Random(seed)
+    node, tickets = await cluster.start(*partitions), {partition: [] for partition in partitions}
+    node.change_limits(upload_seconds=0)
+    put = node.store.put
+
+    async def put_or_fail(*arguments, **options):
+        await asyncio.sleep(rng.uniform(0, 0.03))
+        if rng.random() < 0.3:
+            raise StoreError("refused")
+        await put(*arguments, **options)
+
+    node.store.put = put_or_fail
+    while len(node.events) < 3:
+        for number in range(12):
+            partition, value = rng.choice(partitions), b"%d" % number + rng.choice([b"", LARGE, LARGE * 2])
+            with suppress(NotLeaderOrFollower):
+                tickets[partition].append((node.append(value, partition), value))
+            await asyncio.sleep(rng.choice([0, 0, 0.005]))
+        for partition in partitions:
+            await durable(node.log.resign(partition))
+        assert node.log.leadership.committer.uncommitted_bytes == node.log.leadership.committer._uploads == 0
+        await node.lead(*partitions)
+    successor = await cluster.fail_over(node, *partitions)
+    for partition, sent in tickets.items():
+        assert all(ticket.is_durable or ticket.error for ticket, _ in sent)
+        assert await successor.values(partition) == [value for ticket, value in sent if ticket.is_durable]
 
 
 @on_loop

@@ -107,11 +107,11 @@ async def metadata(scene):
 
 async def renewal(scene):
     """Everything that an idle broker does: it also watches its peers, polls, probes and reports."""
-    monitor = scene.victim.control._monitor
-    monitor._store_failures = -1  # makes the probe write a claim
+    probes = scene.victim.control._monitor.probes
+    probes._store_failures = -1  # makes the probe write a claim
     yield
     with suppress(ClusterError):
-        await type(monitor)._store_fault(monitor)
+        await type(probes).store(probes)
     for statement in ("insert into report", "update lease set beat = beat +"):
         await scene.wait(partial(_has_repeated, scene, statement), statement)
 

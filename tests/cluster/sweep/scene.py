@@ -25,6 +25,8 @@ LIMITS = {
     "renewal_seconds": 0.3,
     "watch_seconds": 0.16,
     "round_seconds": 0.4,
+    "absences_seconds": (0.1,),
+    "entry_retry_seconds": 0.1,
     "join_retry_seconds": 0.1,
     "stall_seconds": STALL_SECONDS,
 }
@@ -77,7 +79,7 @@ class Scene(Nodes):
             await self.cleanup.enter_async_context(link)
         await self.start_victim()
         # The probe's upload would be mistaken for that of an operation.
-        self.victim.control._monitor._store_fault = lambda: asyncio.sleep(0)
+        self.victim.control._monitor.probes.store = lambda **_: asyncio.sleep(0)
         await self.victim.wire.create(TOPIC, configs=configs)
         self.survivor = await self.start(2, SETTINGS, proxy=self.links[1])
         # Or the victim would catch up during the operation, in some runs but not in others.

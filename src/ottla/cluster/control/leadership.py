@@ -1,13 +1,15 @@
 """`ClusterLeadership`: makes a cluster broker's partitions and coordinator shards follow the metadata.
 
 A partition that is assigned to this broker is loaded and then served. One that has to move is no longer served, is
-drained, and is then handed over in a metadata change.
+drained, and is then handed over in a metadata change. One whose uncommitted records were discarded takes the same
+steps, although it stays on this broker: it is loaded again, and its offsets are reused only in a new epoch.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Iterator, Sequence
+import math
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -27,6 +29,7 @@ from ottla.cluster.limits import Limits
 from ottla.engine import Offload, SharedLog, Ticket
 from ottla.errors import KafkaError, NotLeaderOrFollower, RequestTimedOut
 from ottla.health import Problem, ProblemKind
+from ottla.model import TopicPartition
 
 BRIEF_WAIT_SECONDS: Final = 2.0
 """How long a request waits for metadata or for a load, unless it has its own timeout."""
@@ -50,6 +53,7 @@ class _Tenure:
     waiting_since: float
     phase: _Phase = _Phase.LOADING
     drained: Ticket | None = None
+    has_discarded: bool = False
 
 
 class ClusterLeadership:
@@ -71,6 +75,8 @@ class ClusterLeadership:
         self.lease = lease
         self.has_lapsed = False
         """Whether the lease has expired and is known to be fenced or given up. Requests then do not wait for it."""
+        self.discarded_at = -math.inf
+        """A write that has waited since before this time may follow one that was discarded."""
         self._offload = offload
         self._refresh = refresh
         self._on_failure = on_failure
@@ -168,12 +174,23 @@ class ClusterLeadership:
             for partition, wanted in zip(broker.partitions_of(image.name), image.partitions, strict=True):
                 tenure = self._follow(partition, wanted)
                 if tenure is not None and tenure.phase is not _Phase.LEAVING and must_move(wanted, eligible):
-                    tenure.phase, tenure.waiting_since = _Phase.LEAVING, broker.clock.monotonic()
-                    self._stop_serving(partition)
-                    tenure.drained = self.log.resign(partition.topic_partition)
                     leaving.append(tenure)
-        if leaving:
-            broker.time_slices.run(self._hand_over(leaving), lambda _: None, self._on_failure)
+        self._resign(leaving)
+
+    def begin_new_terms(self, discarded: Collection[TopicPartition]) -> None:
+        """Hand over the partitions whose records were discarded, normally to this broker."""
+        tenures = [tenure for partition, tenure in self._tenures.items() if partition.topic_partition in discarded]
+        for tenure in tenures:
+            tenure.has_discarded = True
+        self._resign([tenure for tenure in tenures if tenure.phase is not _Phase.LEAVING])
+
+    def _resign(self, tenures: list[_Tenure]) -> None:
+        for tenure in tenures:
+            tenure.phase, tenure.waiting_since = _Phase.LEAVING, self._broker.clock.monotonic()
+            self._stop_serving(tenure.partition)
+            tenure.drained = self.log.resign(tenure.partition.topic_partition)
+        if tenures:
+            self._broker.time_slices.run(self._hand_over(tenures), lambda _: None, self._on_failure)
         self.notify()
 
     def forget(self, partition: Partition) -> None:
@@ -237,6 +254,10 @@ class ClusterLeadership:
             with suppress(KafkaError):  # the topic was deleted, or the lease is lost and the partition fails over
                 yield from wait_for(tenure.drained)
                 drained.append(tenure)
+        if any(tenure.has_discarded for tenure in drained):
+            # Producers need a moment to learn of that. Until then they may send the batches that follow.
+            yield from self.wait_until(lambda: False, self.deadline(self._limits.round_seconds))
+            self.discarded_at = self._broker.clock.monotonic()
         metadata = self._broker.metadata
         while terms := [one.term for one in drained if self._tenures.get(one.partition) is one]:
             with suppress(RequestTimedOut):

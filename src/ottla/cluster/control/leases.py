@@ -1,8 +1,8 @@
 """Renewing this broker's lease, and fencing the leases of brokers that have stopped renewing theirs.
 
-No clocks are compared. A peer fences a broker after watching its `beat` stand still for the whole timeout, counting
-only time in which the peer itself could commit. So an outage of the database fences nobody. A broker serves for 80% of
-its timeout, from the last moment at which it knows that peers could not yet see its latest beat.
+No clocks are compared. A peer fences a broker after watching its `beat` stand still for the whole timeout
+(`silence.py`). A broker serves for 80% of its timeout, from the last moment at which it knows that peers could not yet
+see its latest beat.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from uuid import UUID
 
 from ottla.broker.metadata.image import MetadataView
 from ottla.cluster.control.peer_identity import PeerIdentity
+from ottla.cluster.control.silence import Beat, Silence
 from ottla.cluster.database import Connection, DatabaseSession
 from ottla.cluster.errors import DatabaseError
 from ottla.cluster.stalled_sessions import end_stalled_sessions, ending_stalled_sessions
@@ -56,7 +57,6 @@ class WatchedLease:
     beat: int
     peer: PeerIdentity | None
     was_renewed: bool = False
-    silent_seconds: float = 0.0
 
 
 class LeaseKeeper:
@@ -73,13 +73,12 @@ class LeaseKeeper:
         self._lease_id: UUID | None = None
         self._released_id: UUID | None = None
         self._beat = 0
-        self._beat_seen_at = -math.inf
         self._serves_until = -math.inf
         self._renew_at = -math.inf
         self._asked_at = -math.inf
         """When the latest look at the leases began that found no later beat than `_beat`."""
         self._commits_when_asked = 0
-        self._watched_at = -math.inf
+        self._silence = Silence(self._limits)
         self._is_due = asyncio.Event()
 
     async def acquire(self, lease_id: UUID, peer: PeerIdentity) -> None:
@@ -149,8 +148,7 @@ class LeaseKeeper:
             if self.failure is None:
                 _log.warning("the database is unavailable, retrying: %s", error)
             self.failure = str(error)
-            for lease in self.watched.values():
-                lease.silent_seconds = 0.0
+            self._silence.note_outage()
 
     async def _renew(self, lease_id: UUID) -> None:
         sent_at, confirmed = time.monotonic(), self._holder.confirmed_seq
@@ -180,7 +178,8 @@ class LeaseKeeper:
         if self.failure is not None:
             _log.info("the database is available again")
         self.failure = None
-        self._beat, self._beat_seen_at = beat, time.monotonic()
+        self._beat = beat
+        self._silence.note_own_renewal(time.monotonic())
         self._serves_until = max(self._serves_until, unseen_at + self._limits.serving_seconds)
         self._holder.on_renewed(self._serves_until)
 
@@ -199,21 +198,16 @@ class LeaseKeeper:
             self._note_beat(own_beat, unseen_at=self._asked_at)
         if own_beat <= self._beat:
             self._asked_at, self._commits_when_asked = asked_at, commits
-        # After a longer gap, or without a recent beat, this broker or the database stalled, and so may have the others.
-        can_commit = now - self._beat_seen_at <= self._limits.counting_seconds
-        elapsed = min(now - self._watched_at, self._limits.renewal_seconds) if can_commit else 0.0
-        self._watched_at = now
         watched = {}
-        for lease_id, beat, timeout_ms, peer in rows:
-            lease = self.watched.get(lease_id)
-            if lease is None:
-                lease = WatchedLease(beat, PeerIdentity.from_json(peer) if peer else None)
-            elif lease.beat != beat:
-                lease = WatchedLease(beat, lease.peer, was_renewed=True)
+        for lease_id, beat, _, peer in rows:
+            if (known := self.watched.get(lease_id)) is None:
+                watched[lease_id] = WatchedLease(beat, PeerIdentity.from_json(peer) if peer else None)
             else:
-                lease.silent_seconds += elapsed
-            if lease.silent_seconds * 1000 < timeout_ms or not await _fence_if_silent(connection, lease_id, beat):
-                watched[lease_id] = lease
+                watched[lease_id] = known if known.beat == beat else WatchedLease(beat, known.peer, was_renewed=True)
+        beats = [Beat(lease_id, beat, timeout_ms) for lease_id, beat, timeout_ms, _ in rows]
+        for overdue in self._silence.find_overdue(beats, now):
+            if await _fence_if_silent(connection, overdue.lease_id, overdue.number):
+                del watched[overdue.lease_id]
         self.watched = watched
 
 

@@ -1,7 +1,7 @@
 """`ControlPlane`: a broker's membership in its cluster, from joining to handing over.
 
-Each membership has a new lease, whose id is also the incarnation id of the broker's registration. A broker that is
-fenced drops all its partitions and joins again.
+Each membership has a new lease, whose id is also the incarnation id of the broker's registration. However a lease
+ends, the broker drops all its partitions, and joins again when `fitness.py` says so.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from ottla.cluster.control.peers import ClusterPeers
 from ottla.cluster.control.startup import check_search_path, rule_out_copy, rule_out_store_copy
 from ottla.cluster.data.tasks import Tasks
 from ottla.cluster.data.usage import CAP_SETTING
-from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, ServiceError
+from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, ServiceError, StoreError
 from ottla.cluster.neighbours import describe_publications
 from ottla.cluster.ownership import LeaseListener
 from ottla.cluster.services import Services
@@ -49,6 +49,7 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Offload, SharedLog
 from ottla.errors import DuplicateBrokerRegistration
 from ottla.health import Health
+from ottla.model import TopicPartition
 
 LEAVE_SECONDS: Final = 2.0
 """For each step of leaving. A release of the lease takes a second more if the database is silent."""
@@ -167,7 +168,7 @@ class ControlPlane:
         self._tasks.spawn(self._keeper.run())
         self._tasks.spawn(self._send_clients_away_when_replaced())
         self._joining = asyncio.create_task(self._join(is_startup=True))
-        while not self._joining.done():  # `_rejoin` may replace it
+        while not self._joining.done():  # `end_lease` may replace it
             await asyncio.wait([self._joining])
         if self.failure.done():
             raise ClusterError(self.failure.result())
@@ -218,7 +219,7 @@ class ControlPlane:
 
     async def _join(self, *, is_startup: bool = False) -> None:
         await self._keeper.release()
-        await self._monitor.claim_store()
+        await self._monitor.probes.claim_store()
         lease_id, self._final_seq = uuid4(), 0
         await self._keeper.acquire(lease_id, self._peer)
         self.metadata.lease_id = lease_id
@@ -230,6 +231,7 @@ class ControlPlane:
                 break
         self._log.attach(lease_id, self)
         self._lease.incarnation_id = lease_id.bytes
+        self._monitor.fitness.note_joined(time.monotonic())
         self._eligible = frozenset()
         self._on_replayed(TopicChanges())
 
@@ -252,18 +254,20 @@ class ControlPlane:
                 is_reported = True
             await asyncio.sleep(POLL_SECONDS)
 
-    def _rejoin(self, reason: str, *, is_faulty: bool) -> None:
+    def end_lease(self, reason: str) -> None:
+        """Drop all partitions, fence the lease unless a peer has, and join again once fit."""
         self._drop_partitions(reason)
         if not self._is_stopping and self._joining is not None:
-            _log.warning("%s; dropping all partitions and joining again%s", reason, " once fit" if is_faulty else "")
+            plan = f"joining again after at least {self._monitor.fitness.absence_seconds:g} s, unless no peer can lead"
+            _log.warning("%s; dropping all partitions and %s", reason, plan)
+            self._absence = f"{reason}; {plan}"
             self._joining.cancel()
-            self._joining = self._tasks.spawn(self._join_again(is_faulty=is_faulty))
+            self._joining = self._tasks.spawn(self._join_again())
 
-    async def _join_again(self, *, is_faulty: bool) -> None:
+    async def _join_again(self) -> None:
         self.metadata.lease_id = None
         await self._try_release()
-        if is_faulty:
-            await self._monitor.wait_until_fit()
+        await self._monitor.wait_until_fit()
         while not self.is_member:
             try:
                 await self._join()
@@ -286,6 +290,7 @@ class ControlPlane:
         self._absence = reason
         if self._lease.incarnation_id is not None:
             self._lease.incarnation_id, self._final_seq = None, self._log.confirmed_seq
+            self._monitor.fitness.note_lease_ended(time.monotonic())
             self.leadership.follow(self._view.topic_names())
             self._log.detach()
             self.network.disconnect_fenced()
@@ -331,10 +336,14 @@ class ControlPlane:
         return -math.inf < self._lease.expires_at < time.monotonic() and not self.leadership.has_lapsed
 
     def on_fenced(self) -> None:
-        self._rejoin("this broker was fenced", is_faulty=False)
+        self.end_lease("this broker was fenced")
 
     def on_storage_failure(self, reason: str) -> None:
-        self._rejoin(reason, is_faulty=True)
+        self.end_lease(reason)
+
+    def on_discarded(self, partitions: Collection[TopicPartition], error: StoreError) -> None:
+        self.leadership.begin_new_terms(partitions)
+        self._monitor.note_discard(error)
 
     def on_regression(self, reason: str) -> None:
         self._fail(CommitsLost(reason))

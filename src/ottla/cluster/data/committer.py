@@ -8,13 +8,15 @@ If the database is the store, a large flush of one partition gets no row. It is 
 
 A producer repeats a request that is not committed within its timeout, and without idempotence both copies are stored.
 So each commit takes all flushes that are ready. With a commit for each, a slow database would build up a queue.
+And when an upload is given up, all records that wait for the store are discarded, or every copy would be committed once
+the store is back.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
@@ -70,6 +72,7 @@ class _Flush:
     """Everything that was appended to some partitions since their last flush."""
 
     def __init__(self, partitions: Iterable[LedPartition]) -> None:
+        self.starts: dict[LedPartition, int] = {}
         self.ends: dict[LedPartition, int] = {}
         runs: list[Run] = []
         parts: list[bytes] = []
@@ -77,6 +80,7 @@ class _Flush:
             for run, data in partition.take_appended():
                 runs.append(run)
                 parts.append(data)
+                self.starts.setdefault(partition, run.base_offset)
                 self.ends[partition] = run.end_offset
         self.directory = encode_directory(runs)
         self.payload = b"".join(parts)
@@ -84,6 +88,9 @@ class _Flush:
         self.stored: StoredObject | None = None
         """The object that holds the payload, once it is uploaded."""
         self.committed = asyncio.Event()
+        self.task: asyncio.Task[None] | None = None
+        self.is_sealing = False
+        """Its task may then be in the middle of a commit, and must not be cancelled."""
 
     @property
     def row(self) -> WalRow:
@@ -93,7 +100,15 @@ class _Flush:
 class Committer:
     """Flushes the partitions of one lease. Its tasks fail if the lease is lost or the cache cannot be read."""
 
-    def __init__(self, resources: Resources, writer: LeaseWriter, sealer: Sealer, tasks: Tasks) -> None:
+    def __init__(
+        self,
+        resources: Resources,
+        writer: LeaseWriter,
+        sealer: Sealer,
+        tasks: Tasks,
+        on_discarded: Callable[[list[LedPartition], StoreError], None],
+    ) -> None:
+        """`on_discarded` must stop all appends to its partitions, because their logs would have a gap."""
         self._loop = asyncio.get_running_loop()
         self.accepted_bytes = 0
         self.uncommitted_bytes = 0
@@ -103,6 +118,7 @@ class Committer:
         self._resources = resources
         self._services = resources.services
         self._tasks = tasks
+        self._on_discarded = on_discarded
         self._offload = resources.context.offload
         # A partition is in at most one of these queues.
         self._undecided = _Queue()
@@ -142,7 +158,7 @@ class Committer:
             self._commit_wanted.set()
 
     def forget(self, partition: LedPartition) -> None:
-        """Drop the unflushed bytes of a deleted partition."""
+        """Drop the unflushed bytes of a partition that takes no more appends."""
         self._urgent.discard(partition)
         self._release(sum(queue.pop(partition) for queue in (self._undecided, self._for_store, self._behind_upload)))
 
@@ -276,9 +292,8 @@ class Committer:
         self._uploads += 1
         if is_direct:
             chosen[0].log.roll()
-            self._tasks.spawn(self._flush_segment(flush))
-        else:
-            self._tasks.spawn(self._flush_object(flush))
+        flush.is_sealing = is_direct
+        flush.task = self._tasks.spawn(self._flush_segment(flush) if is_direct else self._flush_object(flush))
 
     def _choose_upload(self) -> tuple[list[LedPartition], bool]:
         """Return the partitions of the next upload, and whether that is a single one which is sealed directly."""
@@ -300,6 +315,7 @@ class Committer:
         with suppress(StoreError), self._services.database.retrying(UPLOAD):
             await self.sealer.seal_up_to(partition, end_offset)
         if partition.sealed_end < end_offset:  # the ordinary path retries, and continues during a handover
+            flush.is_sealing = False
             await self._flush_object(flush)
         else:
             self._writer.direct_bytes += flush.size_bytes
@@ -309,10 +325,35 @@ class Committer:
 
     async def _flush_object(self, flush: _Flush) -> None:
         with self._writer.new_object() as key:
-            await upload(self._services, key, flush.payload)
+            try:
+                await upload(self._services, key, flush.payload)
+            except StoreError as error:
+                self._discard_waiting(error)
+                return
             flush.payload, flush.stored = b"", StoredObject(key, flush.size_bytes)
             self._end_upload()
             await flush.committed.wait()
+
+    def _discard_waiting(self, error: StoreError) -> None:
+        """Give up all records that wait for the store, and those behind them. None of them is in a commit.
+
+        The rest of each partition still commits: a flush that is being sealed is always its partition's first.
+        """
+        flushes = [flush for flush in self._objects if not flush.is_sealing]
+        self._objects = [flush for flush in self._objects if flush.is_sealing]
+        self._last_object = {partition: flush for flush in self._objects for partition in flush.ends}
+        starts: dict[LedPartition, int | None] = dict.fromkeys(self._for_store.sizes)
+        for flush in reversed(flushes):
+            assert flush.task is not None
+            flush.task.cancel()
+            starts.update(flush.starts)
+            if flush.stored is None:
+                self._end_upload()
+            self._release(flush.size_bytes)
+        for partition, offset in starts.items():
+            partition.discard_from(offset)
+            self.forget(partition)
+        self._on_discarded([partition for partition in starts if not partition.is_closed], error)
 
     def _end_upload(self) -> None:
         self._uploads -= 1

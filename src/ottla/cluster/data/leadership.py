@@ -15,7 +15,7 @@ from ottla.cluster.data.retention import advance_log_start
 from ottla.cluster.data.sealer import Sealer
 from ottla.cluster.data.tasks import Tasks, new_ticket
 from ottla.cluster.data.writer import LeaseWriter
-from ottla.cluster.errors import ClusterError, CommitsLost, LeaseLost
+from ottla.cluster.errors import ClusterError, CommitsLost, LeaseLost, StoreError
 from ottla.cluster.ownership import LeaseListener
 from ottla.engine import Ticket
 from ottla.errors import KafkaError, NotLeaderOrFollower
@@ -37,7 +37,7 @@ class PartitionLeadership:
         self.tasks = Tasks(self.fail)
         self.writer = LeaseWriter(resources.services, lease)
         sealer = Sealer(self.writer, resources.services.store, resources.context.clock, resources.cache_share_bytes)
-        self.committer = Committer(resources, self.writer, sealer, self.tasks)
+        self.committer = Committer(resources, self.writer, sealer, self.tasks, self._on_discarded)
         self.pager = Pager(self.writer, resources.services.database.session(), self.tasks, self._offload)
         self.maintenance = Maintenance(resources, self.writer, self.committer, self.pager, self.serving.values())
         self.loader = Loader(resources, self.writer, self.tasks, self.serving)
@@ -55,6 +55,12 @@ class PartitionLeadership:
             self._draining[partition] = led, new_ticket(self._offload)
             self.tasks.spawn(self._drain(led))
         return self._handover(partition)
+
+    def _on_discarded(self, discarded: list[LedPartition], error: StoreError) -> None:
+        partitions = {led.log.partition for led in discarded}
+        for partition in partitions:
+            self.resign(partition)
+        self._listener.on_discarded(partitions, error)
 
     def _handover(self, partition: TopicPartition) -> Ticket | None:
         return self._draining[partition][1] if partition in self._draining else None

@@ -74,6 +74,7 @@ class LedPartition:
         """The CRC-32C of what the WAL holds of each unsealed segment, by base offset."""
         self._taken_offset = log.log_end_offset
         self._taken_position = log.active.size_bytes
+        self._discarded_from: float = math.inf
         self._advanced: asyncio.Event | None = None
         log.on_roll = self._on_roll
 
@@ -130,9 +131,14 @@ class LedPartition:
                 _log.exception("%s: a callback failed after a commit", self.log.partition)
         self._wake()
 
+    def discard_from(self, offset: int | None) -> None:
+        """Note that nothing will be committed from this offset on, or with None nothing that has not been taken."""
+        self._discarded_from = min(self._discarded_from, self._taken_offset if offset is None else offset)
+        self._wake()
+
     async def wait_committed(self, end_offset: int) -> None:
-        """Wait until the high watermark reaches `end_offset` or the partition is closed."""
-        while self.log.high_watermark < end_offset and not self.is_closed:
+        """Wait until all records below `end_offset` are committed or discarded, or the partition is closed."""
+        while self.log.high_watermark < min(end_offset, self._discarded_from) and not self.is_closed:
             self._advanced = self._advanced or asyncio.Event()
             await self._advanced.wait()
 

@@ -58,7 +58,7 @@ class Sealer:
         """Whether the backlog was too large, at its last check, for sealing to give way to commits."""
 
     def check_backlog(self, partitions: Collection[LedPartition]) -> bool:
-        """Return whether producers must wait. In an outage they need not: their failing uploads end the lease."""
+        """Return whether producers must wait. In an outage they need not: their failing uploads are discarded."""
         backlog_bytes = sum(rolled.segment.size_bytes for partition in partitions for rolled in partition.rolled)
         self._is_urgent = backlog_bytes > MAX_BACKLOG_BYTES // 2
         return backlog_bytes > MAX_BACKLOG_BYTES and not self._is_failing

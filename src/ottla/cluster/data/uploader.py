@@ -14,21 +14,22 @@ UPLOAD: Final = "an upload to the store"
 
 
 async def upload(services: Services, key: str, payload: bytes) -> None:
-    """Store the payload, with retries. Raises `StoreError` after `Limits.upload_seconds`, but never `StoreFull`.
+    """Store the payload, with retries. An abandoned attempt may still arrive, but it has the same content.
 
-    An abandoned attempt may still arrive, which is harmless because it has the same content.
+    Raises `StoreError`, but never `StoreFull`, if it fails again `Limits.upload_seconds` after its first failure, or
+    has waited that long for a store that does not respond.
     """
     store, database, loop = services.store, services.database, asyncio.get_running_loop()
     backoff, deadline = LoggedBackoff("an upload"), math.inf
     with database.retrying(UPLOAD) as note_failure:
-        while True:
-            try:
-                return await store.put(key, payload, is_awaited=True)
-            except StoreError as error:
-                if not isinstance(error, StoreFull):
-                    deadline = min(deadline, loop.time() + database.limits.upload_seconds)
-                    if loop.time() >= deadline:
-                        raise
-                if store.is_in_database:  # probes of that store write too little to find it full
+        async with store.limit_if_silent(database.limits.upload_seconds):
+            while True:
+                try:
+                    return await store.put(key, payload, is_awaited=True)
+                except StoreError as error:
+                    if not isinstance(error, StoreFull):
+                        deadline = min(deadline, loop.time() + database.limits.upload_seconds)
+                        if loop.time() >= deadline:
+                            raise
                     note_failure(error)
-                await backoff.wait(error)
+                    await backoff.wait(error)

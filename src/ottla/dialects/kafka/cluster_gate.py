@@ -95,17 +95,23 @@ class ClusterGate(Interceptor):
         max_seconds = MAX_PRODUCE_WAIT_SECONDS * (1 if self._lease.is_valid() else STALL_FACTOR)
         deadline = leadership.deadline(min(max(request.timeout_ms / 1000, BRIEF_WAIT_SECONDS), max_seconds))
 
-        def was_fenced() -> bool:  # which failed the connection's earlier batches
-            return incarnation_id is None or self._lease.incarnation_id != incarnation_id or leadership.has_lapsed
+        arrived_at = self._broker.clock.monotonic()
+
+        def has_failed_earlier_batches() -> bool:
+            was_fenced = incarnation_id is None or self._lease.incarnation_id != incarnation_id or leadership.has_lapsed
+            return was_fenced or arrived_at <= leadership.discarded_at
+
+        def is_decided() -> bool:
+            return has_failed_earlier_batches() or self._accepts_records()
 
         while (
             not leadership.has_lapsed
             and (yield from self._wait_for_partitions(exchange, deadline))
-            and not was_fenced()
+            and not has_failed_earlier_batches()
         ):
             if self._accepts_records():
                 return (yield from run_handler(exchange))
-            if not (yield from leadership.wait_until(lambda: was_fenced() or self._accepts_records(), deadline)):
+            if not (yield from leadership.wait_until(is_decided, deadline)):
                 break
         return (yield from _refuse_and_close(exchange, request, NotLeaderOrFollower()))
 

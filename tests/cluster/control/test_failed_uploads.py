@@ -1,0 +1,111 @@
+"""Records that cannot be uploaded are discarded, so that they are stored only once, and the broker keeps its lease."""
+
+import asyncio
+import threading
+from dataclasses import replace
+
+import pytest
+
+from ottla.cluster import store as store_module
+from ottla.cluster.errors import StoreError, StoreRefused
+from ottla.errors import NotLeaderOrFollower
+from ottla.health import ProblemKind
+from tests.cluster.control.harness import LARGE, clustered, until_reported
+from tests.support.batches import batch
+from tests.support.polling import until
+from tests.support.wire import produce_request
+
+pytestmark = pytest.mark.usefixtures("frequent_checks")
+
+
+@pytest.fixture
+def store_url(tmp_path):
+    (tmp_path / "store").mkdir()
+    return (tmp_path / "store").as_uri()
+
+
+async def produce(wire, value, **producer):
+    request = produce_request({"t": {0: batch(value, **producer)}})
+    request.timeout_ms = 600_000
+    return (await wire.request(request, 12)).responses[0].partition_responses[0].error_code
+
+
+async def leader_and_peer(nodes):
+    leader = await nodes.start(1)
+    await leader.wire.create("t")
+    await leader.wire.append("t", b"first")
+    return leader, await nodes.start(2, {"auto.leader.rebalance.enable": "false"})
+
+
+def fail_uploads(patch, node, error):
+    async def fail(*_, **__):
+        raise type(error)(str(error))
+
+    patch.setattr(node.control._services.store, "put", fail)
+
+
+@clustered
+async def test_a_refused_upload_is_a_problem_that_names_its_cause_and_moves_nothing(nodes, monkeypatch):
+    nodes.limits["upload_seconds"] = 2
+    leader, _ = await leader_and_peer(nodes)
+    lease_id, epoch = leader.lease.incarnation_id, leader.broker.partition("t", 0).leader_epoch
+    with monkeypatch.context() as patch:
+        fail_uploads(patch, leader, StoreRefused("the object is too large"))
+        writing = asyncio.create_task(produce(leader.wire, LARGE))
+        await until_reported(nodes, "the object is too large")
+        assert await writing == NotLeaderOrFollower.code
+        await until(lambda: leader.led("t"))
+        assert await leader.wire.append("t", b"small") == 1
+    await leader.wire.append("t", LARGE)
+    assert await leader.wire.read_all("t") == [(0, b"first"), (1, b"small"), (2, LARGE)]
+    assert (leader.lease.incarnation_id, leader.broker.partition("t", 0).leader_epoch) == (lease_id, epoch + 1)
+    await until(lambda: not leader.broker.health.problems())
+
+
+@clustered
+async def test_a_broker_whose_uploads_fail_while_its_probes_pass_gives_way(nodes, monkeypatch):
+    nodes.limits |= {"upload_seconds": 0.5, "absences_seconds": (600,), "report_seconds": 100}
+    leader, peer = await leader_and_peer(nodes)
+    await until(lambda: leader.control._monitor.fitness._can_peer_lead)
+    fail_uploads(monkeypatch, leader, StoreError("the connection failed"))
+    assert await produce(leader.wire, LARGE) == NotLeaderOrFollower.code
+    await until(lambda: peer.led("t"))
+    assert await peer.wire.read_all("t") == [(0, b"first")]
+
+
+@clustered
+async def test_a_batch_that_follows_a_discarded_one_is_refused(nodes, monkeypatch):
+    """The log does not know this producer, so it would accept the batch, and then reject the retry of the first."""
+    nodes.limits |= {"upload_seconds": 0, "round_seconds": 2.5}
+    node = await nodes.start(1)
+    await node.wire.create("t")
+    fail_uploads(monkeypatch, node, StoreRefused("the object is too large"))
+    assert await produce(node.wire, LARGE, producer=(7, 0, 0)) == NotLeaderOrFollower.code
+    assert await produce(node.wire, b"second", producer=(7, 0, 1)) == NotLeaderOrFollower.code
+    assert await node.wire.peer.is_ended()
+
+
+@clustered
+async def test_a_folder_that_hangs_stores_nothing_twice_and_is_not_taken_for_the_cache(nodes, monkeypatch):
+    nodes.limits |= {"upload_seconds": 1, "probe_seconds": 0.2}
+    node, is_over = await nodes.start(1), threading.Event()
+    await node.wire.create("t")
+    lease_id, store, hanging = node.lease.incarnation_id, node.control._services.store, []
+    nodes.cleanup.callback(is_over.set)
+    monkeypatch.setattr(store_module, "_check_marker", lambda *_: hanging.append(1) or is_over.wait())
+    others = [asyncio.create_task(store.replace(f"other-{number}", b"")) for number in range(64)]
+
+    assert await produce(node.wire, LARGE) == NotLeaderOrFollower.code
+    assert len(hanging) == store_module.FOLDER_THREADS
+    await until(lambda: any(one.kind == ProblemKind.STORE and one.is_outage for one in node.broker.health.problems()))
+
+    async def has_a_cache():
+        return await node.control._monitor.probes.cache() is None
+
+    await until(has_a_cache)
+    is_over.set()
+    await asyncio.gather(*others)
+    node.control._services.database.limits = replace(node.control._limits, upload_seconds=600)
+    await until(lambda: node.led("t"))
+    assert await node.wire.append("t", LARGE) == 0
+    assert node.lease.incarnation_id == lease_id

@@ -1,0 +1,235 @@
+"""Brokers on simulated time. Their decisions are the real ones; their requests and the database are imitated.
+
+Each generator of `Broker` stands for one task of `Monitor`, `LeaseKeeper`, `ControlPlane` or `Committer`, and yields
+the seconds for which it waits.
+"""
+
+import heapq
+import itertools
+import math
+from collections import Counter
+from typing import NamedTuple
+
+from ottla.cluster.control.fitness import Check, Failure, Fitness, Verdict
+from ottla.cluster.control.silence import Beat, Silence
+from tests.cluster.simulation.faults import attempt
+
+PARTITIONS = 12
+PATHS = {
+    "database": {"database"},
+    "large packets": {"database", "large packets"},
+    "store": {"store"},
+    "uploads": {"store", "uploads"},
+    "cache": {"cache"},
+}
+"""The services whose faults affect each kind of request."""
+
+
+class Absence(NamedTuple):
+    node: int
+    began_at: float
+    reason: str
+    ended_at: float = math.inf
+
+
+class Broker:
+    def __init__(self, world, node, has_uploads):
+        self.world, self.node, self.limits = world, node, world.limits
+        self.fitness, self.silence = Fitness(world.limits), Silence(world.limits)
+        self.lease, self.serves_until, self.upload_failure = None, -math.inf, None
+        self.discarded_at = -math.inf
+        self.join()
+        self.tasks = [
+            self.keep_lease(),
+            self.probe(Check.DATABASE_PROBE, "large packets", self.limits.query_seconds),
+            self.probe(Check.STORE_PROBE, "store", self.limits.probe_seconds),
+            self.probe(Check.CACHE_PROBE, "cache", self.limits.probe_seconds),
+            self.report(),
+            self.return_when_fit(),
+            *([self.upload()] if has_uploads else []),
+        ]
+
+    def request(self, path, limit_seconds):
+        """Return the failure, if any."""
+        world = self.world
+        faults = [one for one in world.faults if one.service in PATHS[path] and one.is_active(self.node, world.now)]
+        seconds, mode = attempt(faults, world.rng, limit_seconds)
+        yield seconds
+        return mode and Failure(f"{path}: {mode}", is_refusal=mode == "refuse")
+
+    def query(self):
+        return self.request("database", self.limits.query_seconds)
+
+    def note(self, check, failure):
+        if failure is None:
+            return self.fitness.note_pass(check)
+        self.fitness.note_failure(check, failure, self.world.now)
+        if self.fitness.verdict(self.world.now) is Verdict.GIVE_WAY:
+            self.end_lease(failure.reason)
+
+    def join(self):
+        self.lease = self.world.grant_lease(self)
+        self.serves_until = self.world.now + self.limits.serving_seconds
+        self.fitness.note_joined(self.world.now)
+
+    def end_lease(self, reason):
+        self.lease, self.serves_until = None, -math.inf
+        self.fitness.note_lease_ended(self.world.now)
+        self.world.absences.append(Absence(self.node, self.world.now, reason))
+
+    def keep_lease(self):
+        world, renew_at = self.world, -math.inf
+        while True:
+            yield self.limits.watch_seconds
+            if (lease := self.lease) is None:
+                continue
+            if (yield from self.query()):
+                self.silence.note_outage()
+            elif lease != self.lease:
+                continue
+            elif lease not in world.beats:
+                self.end_lease("fenced")
+            else:
+                for overdue in self.silence.find_overdue(list(world.beats.values()), world.now):
+                    assert world.owners[overdue.lease_id].serves_under(overdue.lease_id) < world.now, "a stale read"
+                    world.fence(overdue.lease_id)
+                sent_at = world.now
+                if sent_at >= renew_at and not (yield from self.query()) and lease == self.lease and world.renew(lease):
+                    renew_at = sent_at + self.limits.renewal_seconds
+                    self.serves_until = sent_at + self.limits.serving_seconds
+                    self.silence.note_own_renewal(world.now)
+
+    def serves_under(self, lease):
+        return self.serves_until if lease == self.lease else -math.inf
+
+    def probe(self, check, path, limit_seconds):
+        while True:
+            yield self.limits.round_seconds
+            self.note(check, (yield from self.request(path, limit_seconds)))
+
+    def report(self):
+        world, counted = self.world, None
+        while True:
+            yield self.limits.round_seconds
+            if self.upload_failure is None or self.upload_failure is not counted:
+                self.note(Check.UPLOADS, counted := self.upload_failure)
+            if world.now - self.discarded_at >= self.limits.upload_seconds:
+                self.note(Check.DISCARDS, None)
+            can_lead, can_peer_lead = world.now < self.serves_until and not self.fitness.has_fault, None
+            if not (yield from self.query()):
+                world.able_until[self.node] = world.now + self.limits.report_seconds if can_lead else -math.inf
+                if not (yield from self.query()):
+                    can_peer_lead = any(world.now < at for node, at in world.able_until.items() if node != self.node)
+            self.fitness.note_peers(can_peer_lead, world.now)
+
+    def upload(self):
+        """Producers keep sending large records, and repeat those that are discarded."""
+        world, limits = self.world, self.limits
+        while True:
+            yield limits.round_seconds
+            lease, silent_at, failing_at = self.lease, world.now + limits.upload_seconds, math.inf
+            while self.node in world.leaders and lease == self.lease is not None:
+                is_silent = any(
+                    (one.service, one.mode) == ("store", "hang") and one.is_active(self.node, world.now)
+                    for one in world.faults
+                )
+                seconds = min(limits.transfer_seconds, max(silent_at - world.now, 0) if is_silent else math.inf)
+                self.upload_failure = failure = yield from self.request("uploads", seconds)
+                if failure is None:
+                    break
+                failing_at = min(failing_at, world.now + limits.upload_seconds)
+                if world.now >= min(failing_at, silent_at if is_silent else math.inf) and lease == self.lease:
+                    self.give_up_upload(failure, is_silent)
+                    break
+                yield 1
+            self.upload_failure = None
+
+    def give_up_upload(self, failure, is_silent):
+        self.discarded_at = self.world.now
+        if not is_silent:
+            self.note(Check.DISCARDS, failure)
+
+    def return_when_fit(self):
+        world = self.world
+        while True:
+            yield self.limits.watch_seconds
+            if self.lease is not None:
+                continue
+            if (old := world.lease_of(self)) is not None and not (yield from self.query()):
+                world.fence(old)
+            if (yield from self.is_fit()):
+                while (yield from self.query()) or (yield from self.request("store", self.limits.request_seconds)):
+                    yield self.limits.join_retry_seconds
+                self.join()
+
+    def is_fit(self):
+        verdict = self.fitness.verdict(self.world.now)
+        if verdict is not Verdict.PROBE_ENTRY:
+            return verdict is Verdict.RETURN
+        failure = yield from self.request("large packets", self.limits.statement_seconds)
+        failure = failure or (yield from self.request("uploads", self.limits.entry_probe_seconds))
+        if failure is None or failure.is_refusal:
+            return True
+        self.fitness.note_failed_entry(self.world.now)
+        return False
+
+
+class World:
+    """`leaders` has the node id of each partition's leader, and `absences` all leases that have ended."""
+
+    def __init__(self, rng, limits, faults, uploaders, broker_type=Broker):
+        """`uploaders` says for each broker whether its producers' records go to the store."""
+        self.rng, self.limits, self.faults, self.now = rng, limits, faults, 0.0
+        self.beats, self.owners, self.able_until = {}, {}, {}
+        self.leaders, self.absences = [None] * PARTITIONS, []
+        self._numbers = itertools.count()
+        self.brokers = [broker_type(self, node, has_uploads) for node, has_uploads in enumerate(uploaders)]
+        self._stalls = [fault for fault in faults if fault.service == "process"]
+        self._due = [
+            (rng.uniform(0, limits.round_seconds), next(self._numbers), broker.node, task)
+            for broker in self.brokers
+            for task in broker.tasks
+        ]
+        heapq.heapify(self._due)
+
+    def run_until(self, end):
+        while self._due[0][0] < end:
+            self.now, _, node, task = self._due[0]
+            is_stalled = any(stall.is_active(node, self.now) for stall in self._stalls)
+            due_at = self.now + (self.rng.uniform(0, 1) if is_stalled else next(task))
+            heapq.heapreplace(self._due, (due_at, next(self._numbers), node, task))
+        self.now = end
+
+    def lease_of(self, broker):
+        return next((lease for lease in self.beats if self.owners[lease] is broker), None)
+
+    def grant_lease(self, broker):
+        self.beats.pop(self.lease_of(broker), None)
+        lease = next(self._numbers)
+        self.beats[lease], self.owners[lease] = Beat(lease, 0, round(self.limits.lease_seconds * 1000)), broker
+        self.absences = [
+            one._replace(ended_at=min(one.ended_at, self.now)) if one.node == broker.node else one
+            for one in self.absences
+        ]
+        self._balance()
+        return lease
+
+    def renew(self, lease):
+        if (beat := self.beats.get(lease)) is not None:
+            self.beats[lease] = beat._replace(number=beat.number + 1)
+        return beat is not None
+
+    def fence(self, lease):
+        self.beats.pop(lease, None)
+        self._balance()
+
+    def _balance(self):
+        live = sorted(self.owners[lease].node for lease in self.beats) or [None]
+        self.leaders = [live[number % len(live)] for number in range(PARTITIONS)]
+
+    @property
+    def is_balanced(self):
+        counts = Counter(self.leaders)
+        return all(
+            counts[one.node] == PARTITIONS // len(self.brokers) and self.now < one.serves_until for one in self.brokers
+        )
