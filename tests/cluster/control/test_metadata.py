@@ -76,9 +76,9 @@ async def test_jafka_topics_and_more_coordinator_partitions_are_refused(nodes):
 
 
 @clustered
-async def test_changes_time_out_without_the_database(nodes, monkeypatch):
+async def test_changes_time_out_without_the_database(nodes):
+    nodes.limits["change_seconds"] = 0.01
     node = await nodes.start(1)
-    monkeypatch.setattr("ottla.cluster.control.controller.CHANGE_TIMEOUT_SECONDS", 0.01)
     node.proxy.cut()
     request = CreateTopicsRequest(topics=[CreatableTopic(name="t", num_partitions=1, replication_factor=1)])
     assert (await node.wire.request(request, 7)).topics[0].error_code == RequestTimedOut.code

@@ -121,9 +121,10 @@ class Scene(Nodes):
                 for partition in node.broker.partitions_of(TOPIC):
                     error = partition.load_error  # the database may know of a new leader before the broker does
                     assert isinstance(error, NotLeaderOrFollower | None), f"the log is corrupt: {error}"
-                for lease_id, watched in node.control._keeper.watched.items():
-                    if lease_id not in held and not is_starting:
-                        watched.silent_seconds = LEASE_SECONDS
+                silence = node.control._keeper._silence
+                for beat in silence.seconds:
+                    if beat.lease_id not in held and not is_starting:
+                        silence.seconds[beat] = LEASE_SECONDS
             return condition()
 
         return await until(check, what, seconds=self.timing.patience)
