@@ -130,7 +130,8 @@ class ProblemKind(StrEnum):
     """Warning in a cluster: another broker's peer port cannot be reached, so transactions and share groups that involve
     both brokers wait."""
     STORE = "store"
-    """Outage in a cluster: the store keeps failing."""
+    """Outage in a cluster: the store keeps failing. Warning: records that waited for it were discarded, and their
+    producers must send them again. That ends 30 s later."""
     LOAD = "load"
     """Outage in a cluster: a partition has been loading or draining for 15 s, or cannot be restored. For the latter,
     put the object back or run `ottla cluster accept-loss`."""
