@@ -49,7 +49,7 @@ async def test_a_full_database_is_an_outage_in_which_retention_continues(nodes, 
     await nodes.sql("drop function refuse cascade")
     await asyncio.gather(waiting, return_exceptions=True)  # on a busy machine, the request times out first
     await until(lambda: not node.server.readiness_problems())
-    assert log.offsets(TopicPartition("t", 0)).high_watermark == 3
+    await until(lambda: log.offsets(TopicPartition("t", 0)).high_watermark == 3)
     assert node.lease.incarnation_id == lease_id, "the broker gave up its partitions"
 
 
