@@ -71,7 +71,7 @@ SHAPES: Final[dict[str, Shape]] = {
         }
     ],
     "security init": {"bootstrap": "text", "files": ["text"]},
-    "topics list": [{**TOPIC, "is_internal": "yes/no", "partitions": "number", "replication_factor": "number"}],
+    "topics list": [{**TOPIC, "is_internal": "yes/no", "partitions": "number", "replication_factor": "number", "size_bytes": "number?"}],
     "topics describe": [
         {
             **TOPIC,
@@ -145,7 +145,7 @@ SHAPES: Final[dict[str, Shape]] = {
     "schemas check": {"subject": "text", "is_compatible": "yes/no", "messages": ["text"]},
     "schemas diff": {"old": "text", "new": "text", "lines": ["text"]},
     "schemas delete": {"subject": "text", "versions": ["number"], "is_permanent": "yes/no", "is_applied": "yes/no"},
-    "groups list": [{"group": "text", "type": "text", "protocol_type": "text", "state": "text"}],
+    "groups list": [{"group": "text", "type": "text", "protocol_type": "text", "state": "text", "lag": "number?", "partitions_without_commit": "number?"}],
     "groups describe": [
         {
             **GROUP,
@@ -361,7 +361,9 @@ LINES: Final = ("consume", "sql", "commitlog append", "commitlog read", "dump-lo
 
 OFTEN_ABSENT: Final = {
     "consume": ("key_schema", "value_schema", "key_error", "value_error"),
+    "topics list": ("size_bytes",),
     "topics offsets": ("offset_at_time",),
+    "groups list": ("lag", "partitions_without_commit"),
     "decode": ("error",),
     "backup restore": ("data", "settings", "expired_topics"),
     "storage info": ("problem",),
