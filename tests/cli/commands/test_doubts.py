@@ -225,7 +225,8 @@ def test_what_is_meant_passes_without_a_warning(ottla):
         (r"produce orders -k \t", "ann\t1\n"),
         ("produce orders --key-separator SEP", "annSEP1\n"),
         ("produce orders --key-separator |", '{"id":1}|{"paid":true}\n'),
-        ("produce orders -i json", '{"value":1,"timestamp_ms":1000}\n'),
+        ("topics create history -c retention.ms=-1", ""),
+        ("produce history -i json", '{"value":1,"timestamp_ms":1000}\n'),
     ):
         done = ottla(f"--strict {command}", stdin)
         assert (done.code, "warning" in done.err) == (0, False), (command, done)

@@ -198,6 +198,7 @@ def test_an_export_that_has_lost_its_metadata_does_not_send_edited_values_as_a_f
 
 def test_an_export_of_version_0_6_0_is_produced(ottla, ottla_broker):
     file = Path(__file__).parents[2] / "tables/exported-by-0.6.0.parquet"
+    ottla("topics", "create", "t", "--config", "retention.ms=-1")
     assert ottla("produce", "t", str(file), "-i", "parquet", "-q") == (0, "", "")
     assert [(one.key, one.value, one.headers, one.timestamp_ms) for one in ottla_broker.records("t")] == [
         (b'{"id":1,"region":null}', b'{"n":1,"x":1.10,"z":null}', (("h", b"\xff"),), 1_777_896_000_000),

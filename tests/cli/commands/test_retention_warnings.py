@@ -1,5 +1,6 @@
 """Commands say when records are about to expire because of them, and are silent otherwise."""
 
+import json
 import time
 
 import pytest
@@ -70,3 +71,22 @@ def test_an_invalid_change_gets_only_its_error(ottla_broker, ottla):
     for line in ("configs set topic t retention.ms=soon", f"configs set topic missing retention.ms={DAY_MS}"):
         result = ottla(line)
         assert (result.code, "warning" in result.err) == (1, False)
+
+
+@pytest.mark.parametrize(
+    ("settings", "age_in_days", "warns"),
+    [
+        ("", 9, True),
+        ("", 3, False),
+        ("retention.ms=-1", 9, False),
+        ("cleanup.policy=compact", 9, False),
+        ("message.timestamp.type=LogAppendTime", 9, False),
+    ],
+)
+def test_produce_warns_once_of_records_past_the_retention(ottla_broker, ottla, tmp_path, settings, age_in_days, warns):
+    create(ottla_broker, "t", settings, [])
+    lines = [json.dumps({"key": "k", "value": "v", "timestamp_ms": days_ago(days)}) for days in (0, age_in_days) * 2]
+    (tmp_path / "records").write_text("\n".join(lines))
+    result = ottla(f"produce t {tmp_path / 'records'} --input json --json")
+    assert (result.code, json.loads(result.out)["records"]) == (0, 4)
+    assert result.err.count("already past the retention of t") == warns

@@ -16,7 +16,7 @@ from ottla.client.errors import CommitOutcomeUnknown
 from ottla.client.partitioner import KEY_PLACEMENTS
 from ottla.client.producer.producer import Producer, ProducerSettings, wait_notice
 from ottla.clock import SystemClock
-from ottla.doubts import Doubt, doubt
+from ottla.doubts import Doubt, doubt, only_warning
 from ottla.errors import (
     InvalidProducerEpoch,
     InvalidRecord,
@@ -30,6 +30,7 @@ from ottla.errors import (
 from ottla.model import TopicPartition
 from ottla.records.batch import HEADER_BYTES
 from ottla.records.record import Headers
+from ottla.times import format_time
 
 AUTO_CREATE_TIMEOUT_MS: Final = 900
 STALL_SECONDS: Final = 5.0
@@ -45,6 +46,8 @@ _TOPIC_DEFAULTS: Final = {
     "cleanup.policy": "delete",
     "message.timestamp.before.max.ms": str(MAX_TIMESTAMP_MS),
     "message.timestamp.after.max.ms": "3600000",
+    "message.timestamp.type": "CreateTime",
+    "retention.ms": "-1",  # an unknown limit draws no warning
 }
 
 
@@ -71,6 +74,11 @@ class _TopicRules:
         self._before_ms = int(configs["message.timestamp.before.max.ms"])
         self._after_ms = int(configs["message.timestamp.after.max.ms"])
         self._clock = SystemClock()
+        has_expiry = "delete" in configs["cleanup.policy"] and configs["message.timestamp.type"] == "CreateTime"
+        self.retention_ms = int(configs["retention.ms"]) if has_expiry else -1
+
+    def has_expired(self, timestamp_ms: int) -> bool:
+        return self.retention_ms >= 0 and 0 <= timestamp_ms < self._clock.wall_ms() - self.retention_ms
 
     def may_reject(self, record: InputRecord) -> bool:
         size = _MAX_BATCH_OVERHEAD_BYTES + len(record.key or b"") + len(record.value or b"")
@@ -102,6 +110,7 @@ class TopicSender:
         self._partition_count = 0
         self._is_quiet = is_quiet
         self._rules = _TopicRules({})
+        self._has_reported_expiry = False
         self._sending: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> Self:
@@ -210,6 +219,8 @@ class TopicSender:
                 self._check_placement(record.where, record.key, record.origin)
             if self.plain_value_warning is not None:
                 self._warn_if_plain(record, self.plain_value_warning)
+            if record.timestamp_ms is not None and not self._has_reported_expiry:
+                self._warn_if_expired(record.where, record.timestamp_ms)
             # A rejected record fails its whole batch while later batches succeed, so send a risky one on its own.
             is_risky = self._rules.may_reject(record)
             if is_risky:
@@ -238,6 +249,18 @@ class TopicSender:
         if record.value is not None and not may_name_schema(record.value, record.headers, is_key=False):
             warn(warning)
             self.plain_value_warning = None
+
+    def _warn_if_expired(self, where: str, timestamp_ms: int) -> None:
+        if not self._rules.has_expired(timestamp_ms):
+            return
+        self._has_reported_expiry = True
+        problem = (
+            f"{where}: the record's time, {format_time(timestamp_ms)}, is already past the retention of {self._topic} "
+            f"(retention.ms={self._rules.retention_ms}), so the broker may delete such records within minutes; "
+            "raise retention.ms, or send them without their timestamps"
+        )
+        with only_warning():  # a copy keeps the times that were stored
+            doubt(problem, "timestamp_ms")  # a time in seconds was already reported as this kind
 
     def _check_placement(self, where: str, key: bytes, origin: TopicPartition) -> None:
         new = KEY_PLACEMENTS[self._settings.partitioner](key, self._partition_count)
