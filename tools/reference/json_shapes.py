@@ -71,7 +71,15 @@ SHAPES: Final[dict[str, Shape]] = {
         }
     ],
     "security init": {"bootstrap": "text", "files": ["text"]},
-    "topics list": [{**TOPIC, "is_internal": "yes/no", "partitions": "number", "replication_factor": "number", "size_bytes": "number?"}],
+    "topics list": [
+        {
+            **TOPIC,
+            "is_internal": "yes/no",
+            "partitions": "number",
+            "replication_factor": "number",
+            "size_bytes": "number?",
+        }
+    ],
     "topics describe": [
         {
             **TOPIC,
@@ -145,7 +153,16 @@ SHAPES: Final[dict[str, Shape]] = {
     "schemas check": {"subject": "text", "is_compatible": "yes/no", "messages": ["text"]},
     "schemas diff": {"old": "text", "new": "text", "lines": ["text"]},
     "schemas delete": {"subject": "text", "versions": ["number"], "is_permanent": "yes/no", "is_applied": "yes/no"},
-    "groups list": [{"group": "text", "type": "text", "protocol_type": "text", "state": "text", "lag": "number?", "partitions_without_commit": "number?"}],
+    "groups list": [
+        {
+            "group": "text",
+            "type": "text",
+            "protocol_type": "text",
+            "state": "text",
+            "lag": "number?",
+            "partitions_without_commit": "number?",
+        }
+    ],
     "groups describe": [
         {
             **GROUP,
