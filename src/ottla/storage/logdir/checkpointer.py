@@ -13,14 +13,15 @@ import errno
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
-from ottla.engine import Ticket
+from ottla.engine import Offload, Ticket
 from ottla.errors import KafkaStorageError
 from ottla.health import Problem, ProblemKind
 from ottla.model import NO_OFFSET, NO_TIMESTAMP_MS, TopicPartition
+from ottla.retries import Retries
 from ottla.storage.background_tasks import BackgroundTasks
-from ottla.storage.log.context import LogContext
+from ottla.storage.fs.files import FileSystem
 from ottla.storage.logdir.checkpoint_files import LOG_START_OFFSETS
 from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.storage.logdir.reserve import borrowed_reserve
@@ -39,6 +40,19 @@ class Checkpoint(NamedTuple):
 
     def write(self) -> None:
         self.directory.write_checkpoint(self.name, self.offsets, self.removals)
+
+
+class CheckpointContext(Protocol):
+    """The `LogContext` as checkpoints see it."""
+
+    @property
+    def filesystem(self) -> FileSystem: ...
+
+    @property
+    def offload(self) -> Offload: ...
+
+    @property
+    def retries(self) -> Retries: ...
 
 
 class _Round:
@@ -71,7 +85,7 @@ class Checkpointer:
         collect: Callable[[], Sequence[Checkpoint]],
         after_metadata_flush: Callable[[Callable[[], None]], None],
         background: BackgroundTasks,
-        context: LogContext,
+        context: CheckpointContext,
     ) -> None:
         self._collect = collect
         self._after_metadata_flush = after_metadata_flush
@@ -145,7 +159,7 @@ class Checkpointer:
         error = unexpected or next(iter(round_.errors.values()), None)
         if error is None:
             self._mark_written(round_.checkpoints)
-            self._context.health.resolve(ProblemKind.CHECKPOINT, "offsets")
+            self._context.retries.health.resolve(ProblemKind.CHECKPOINT, "offsets")
         else:
             self._written.clear()
             problem = Problem(ProblemKind.CHECKPOINT, "offsets", f"checkpoints cannot be written: {error}")
