@@ -106,6 +106,17 @@ class Network:
         served = self.world.random.choice(((), GREETING, (*GREETING, ApiKey.FIND_COORDINATOR)))
         self.is_silent = lambda socket, api_key: api_key not in served
 
+    def lost_commit_responses(self):
+        """Each EndTxn takes effect, but its response is lost."""
+
+        def lose_response(socket, api_key):
+            if api_key == ApiKey.END_TXN:
+                self.forgotten.append(socket)
+                self.world.loop.call_soon(setattr, socket, "is_forgotten", True)
+            return False
+
+        self.is_silent = lose_response
+
     def heal(self):
         self.is_silent = lambda socket, api_key: False
         while self.forgotten:

@@ -5,7 +5,7 @@ from tests.simulation.planted.catalog import Planted
 MEMBERSHIP, CLASSIC = "client/group/membership.py", "client/group/classic.py"
 GROUP, CONSUMER = "client/consumer/group_consumer.py", "client/consumer/consumer.py"
 PROCESSING, COMMITS = "client/consumer/processing.py", "client/consumer/commits.py"
-FINISHED_LIST = "client/consumer/finished_list.py"
+FINISHED_LIST, STAGE = "client/consumer/finished_list.py", "client/consumer/stage.py"
 PLANTED_IN_CLIENT = {
     # Membership
     "no_heartbeats_in_a_rebalance": Planted(
@@ -62,6 +62,21 @@ PLANTED_IN_CLIENT = {
     ),
     "bad_record_is_skipped_unstored": Planted(
         "client/consumer/dead_letter_writer.py", "await self._send(PLAIN, record, headers)", "pass", 44
+    ),
+    # `transform`
+    "offset_passes_an_unfinished_record": Planted(
+        STAGE, "state.position if next_offset is None", "state.position if True", 8
+    ),
+    "abort_counts_as_a_commit": Planted(STAGE, "if await self._settle():", "if await self._settle() or True:", 8),
+    "commit_in_doubt_is_repeated": Planted(STAGE, "if await self._settle():", "if await self._settle() and False:", 23),
+    "dead_letter_is_outside_the_transaction": Planted(
+        "client/consumer/transforming.py", "self._dead_letters.keeper = keeper", "pass", 40
+    ),
+    "transform_also_commits_automatically": Planted(
+        COMMITS, "return self._is_transforming and (", "return False and (", 8
+    ),
+    "transaction_names_no_member": Planted(
+        COMMITS, "GroupMetadata(self._settings.group_id, self._committer)", "GroupMetadata(self._settings.group_id)", 8
     ),
     # Several brokers
     "seek_forgets_the_epochs": Planted(

@@ -131,6 +131,8 @@ class Scenario:
         stage.disturbed_until = math.inf
         if owner := self._choose_processor():
             await owner.cut_off_with_backlog()
+        if self.kind == "line":
+            await self._leave_commits_in_doubt()
         disturbing = [world.loop.spawn(self._disturb_network())]
         disturbing += [world.loop.spawn(self.cluster.disturb())] if self.cluster else []
         # The real broker's faults affect all nodes at once, and would hide those of single nodes.
@@ -146,6 +148,14 @@ class Scenario:
         if world.device.has_failed_sync:  # the only fault that may need a restart
             require(await self.faults.restart() is None, "startup failed")
         stage.disturbed_until = world.loop.now
+
+    async def _leave_commits_in_doubt(self):
+        """The members keep their partitions meanwhile, so no rebalance decides for them what is committed."""
+        for seconds in (25, 70):  # beyond either `api_timeout_ms`
+            self.stage.network.lost_commit_responses()
+            await asyncio.sleep(seconds)
+            self.stage.network.heal()
+            await asyncio.sleep(5)
 
     async def _disturb_network(self):
         while self.network_faults:

@@ -39,7 +39,7 @@ def has_large_output(serial):
 
 def outputs_of(origin, serial):
     """Return the values that a record's handler writes."""
-    return [f"{origin} {number}".encode() for number in range((1, 1, 2, 0)[serial % 4])]
+    return [f"{origin} {number}".encode() for number in range((1, 1, 2, 1, 2, 0)[serial % 6])]
 
 
 class Line:
