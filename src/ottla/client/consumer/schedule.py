@@ -19,17 +19,15 @@ from collections.abc import Callable, Iterable, Sequence
 from heapq import heapify, heappop, heappush
 from itertools import groupby, islice
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from ottla.client.consumer.finished_list import FinishedRun, Inheritance
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.deserializing import Deserializers
 from ottla.client.outage import Outage
+from ottla.client.producer.router import OutgoingRecord
 from ottla.model import TopicPartition
 from ottla.records.record import Headers
-
-if TYPE_CHECKING:
-    from ottla.client.producer.router import OutgoingRecord
 
 ORDERS: Final = ("key", "partition", "none")
 OVERHEAD_BYTES: Final = 400
