@@ -86,6 +86,24 @@ async def test_a_record_that_was_stored_twice_is_handled_once_but_a_reused_offse
     assert [await replayed(), await replayed()] == [[1, 1], []]
 
 
+@pytest.mark.parametrize("partition", [0, 1])
+@staged
+async def test_a_record_that_fails_again_after_its_replay_is_handled_again(script, partition):
+    """Its group has been moved back, to handle all records again."""
+    await script.fill("dead", 0, partitions=2)
+    async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
+        for number in (0, partition):
+            await producer.send_and_wait("dead", b"tea", partition=number, headers=letter_headers(1))
+            assert [await replayed(), await replayed()] == [[1], []]
+
+
+@staged
+async def test_a_receipt_finishes_its_letter_although_the_workers_clock_is_ahead(script):
+    async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
+        await producer.send("dead", b"tea", headers=letter_headers(1), timestamp_ms=script.loop.wall_ms() + 600_000)
+    assert [await replayed(), await replayed()] == [[1], []]
+
+
 @staged
 async def test_aborted_letters_are_left_out_and_an_open_transaction_hides_no_receipt(script):
     await reject(script, 1)

@@ -1,7 +1,8 @@
 """One call of `Consumer.replay`: handles the group's dead letters that have no receipt, and adds a receipt for each.
 
 A committed offset could not say that one letter is still bad while later ones are finished, and it expires after a
-week. A receipt follows its letter in the same partition, so retention never deletes it first.
+week. A receipt follows its letter in the same partition, so retention never deletes it first. It also finishes the
+copies that a crash has stored before it, but no later letter: that record has been read, and has failed, once more.
 
 The topic is read twice, by consumers that have no group and so disturb no worker. The first collects the receipts. It
 reads uncommitted records, or an open transaction would hide the receipts behind it, and their letters would be handled
@@ -39,6 +40,20 @@ OPEN_TRANSACTION_SECONDS: Final = 90.0
 """By default, the coordinator aborts a transaction within 70 s."""
 Place = tuple[int, int]
 """A letter's partition and offset."""
+
+
+class Receipt(NamedTuple):
+    """Where and when a receipt was stored."""
+
+    partition: int
+    offset: int
+    timestamp_ms: int
+
+    def follows(self, letter: ConsumerRecord) -> bool:
+        """Clocks decide only for a copy in another partition, since a letter without a key may go to any."""
+        if letter.partition == self.partition:
+            return letter.offset < self.offset
+        return letter.timestamp_ms <= self.timestamp_ms
 
 
 class ReadingConsumer(AbstractAsyncContextManager[object], Protocol):
@@ -88,7 +103,7 @@ class Replay:
         self._producer = new_producer(settings=RECEIPT_SETTINGS)
         self._loop = asyncio.get_running_loop()
         self._owner = asyncio.current_task()
-        self._receipts: set[bytes | None] = set()
+        self._receipts: dict[bytes, list[Receipt]] = {}
         self._claims: dict[bytes, Place] = {}
         """For the id of each letter that this replay handles, the copy that it has met first."""
         self._unfinished: dict[Place, bytes] = {}
@@ -165,7 +180,10 @@ class Replay:
         """A stop cuts this short, but it also closes the reader of the letters."""
         await reader.consumer.assign(partitions)
         async for batch in reader.consumer.batches(join_batches=True, until_end=True):
-            self._receipts.update(dict(record.headers).get(letter_format.REPLAYED) for record in batch.records)
+            for record in batch.records:
+                if (letter_id := dict(record.headers).get(letter_format.REPLAYED)) is not None:
+                    receipt = Receipt(batch.partition.partition, record.offset, record.timestamp)
+                    self._receipts.setdefault(letter_id, []).append(receipt)
 
     async def _wait_for_transactions(self, partitions: list[TopicPartition]) -> None:
         """Wait until no open transaction hides a receipt that is in the topic now."""
@@ -197,7 +215,8 @@ class Replay:
             self._has_other_groups = True
             return False
         letter_id, place = letter_format.letter_id(record), (record.partition, record.offset)
-        if letter_id in self._receipts or self._claims.setdefault(letter_id, place) != place:
+        is_finished = any(receipt.follows(record) for receipt in self._receipts.get(letter_id, ()))
+        if is_finished or self._claims.setdefault(letter_id, place) != place:
             return False
         self._unfinished[place] = letter_id
         return True
