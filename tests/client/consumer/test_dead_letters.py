@@ -312,9 +312,25 @@ async def test_services_that_read_each_others_letters_come_to_rest(script):
     assert counts == [1, 2, 3, 2, 1, 0, 0, 0, 0]
 
 
+@pytest.mark.parametrize("by_pattern", [False, True])
+@staged
+async def test_a_record_passes_down_a_chain_of_topics_but_not_round_a_circle(script, by_pattern):
+    await write(script, b"")
+    stored = []
+    for source, target in pairwise(["t", "retry1", "retry2", "dead", "retry1"]):
+        async with member() as consumer:
+            await (consumer.subscribe(pattern=f"(eu-)?{source}") if by_pattern else consumer.subscribe(source))
+            await consumer.process(
+                Handler(errors={0: BadOrder()}), on_error=DeadLetters(target, bad=BadOrder), until_end=True
+            )
+            stored.append(consumer.status().dead_letters)
+    assert stored == [1, 1, 1, 0]
+    assert dict((await dead_letters())[0].headers)["ottla.dead.path"] == b"retry1,retry2,dead"
+
+
 @staged
 async def test_a_record_that_only_carries_the_headers_of_a_letter_is_stored(script):
-    await write(script, b"", headers={"ottla.dead.origin": "other-0@1", "ottla.dead.forwarded.to": "dead"})
+    await write(script, b"", headers={"ottla.dead.origin": "other-0@1", "ottla.dead.path": "retry,dead"})
     await process(member(), Handler(errors={0: BadOrder()}), on_error=POLICY)
     assert len(await dead_letters()) == 1
 

@@ -7,6 +7,7 @@ import math
 import random
 import sys
 import traceback
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, Protocol
 
@@ -56,6 +57,7 @@ class DeadLetterWriter:
         """How long a record is retried while its errors show a bug."""
         self.keeper: OutputKeeper | None = None
         """For `transform`, where a letter waits for the transaction of its record."""
+        self.is_subscribed_to: Callable[[str], bool] = lambda _: False
         self._policy = policy
         self._new_producer = new_producer
         self._group_id = group_id
@@ -85,8 +87,7 @@ class DeadLetterWriter:
         origin, reason = letter_format.place_of(record), _describe(failed.error)
         if not self._is_bad(failed):
             return self._retry_or_give_up(failed, origin, reason)
-        if record.topic == topic or letter_format.is_forwarded_letter(record):
-            # Storing it again would make this consumer, or two that read each other's letters, go on for ever.
+        if self._would_circulate(record):
             self._warn(failed.error, "dead letter %s is still bad, and stays where it is: %r", origin, reason)
             return Skip()
         try:
@@ -146,6 +147,15 @@ class DeadLetterWriter:
         if not is_from_deserializer or is_retried:
             return _consists_of(failed.error, self._policy.bad)
         return not any(map(is_outside_failure, self._causes(failed.error)))
+
+    def _would_circulate(self, record: ConsumerRecord) -> bool:
+        """A letter may pass down a chain of topics, but never returns to one.
+
+        Services that all read each other's topics would still store a copy for each order of those topics. They show
+        by reading their own topic too, and forward a letter only once.
+        """
+        path, topic = letter_format.path_of(record), self._policy.topic
+        return topic in path or (len(path) > 1 and self.is_subscribed_to(topic))
 
     def _shows_bug(self, error: BaseException) -> bool:
         """An error that follows from another kind, such as a refused connection, may pass with that."""

@@ -17,8 +17,8 @@ ORIGIN: Final = HEADER_PREFIX + "origin"
 TIMESTAMP: Final = HEADER_PREFIX + "timestamp"
 GROUP: Final = HEADER_PREFIX + "group"
 ERROR: Final = HEADER_PREFIX + "error"
-FORWARDED_TO: Final = HEADER_PREFIX + "forwarded.to"
-"""Only on the letter of a record that was a letter already. It names the topic in which the new letter is stored."""
+PATH: Final = HEADER_PREFIX + "path"
+"""Only on the letter of a record that was a letter already. It has their topics in order, separated by commas."""
 REPLAYED: Final = HEADER_PREFIX + "replayed"
 """The first header of a receipt, with the `letter_id` of the letter that is finished."""
 
@@ -39,9 +39,10 @@ def is_letter(record: ConsumerRecord) -> bool:
     return header_text(record, ORIGIN) is not None
 
 
-def is_forwarded_letter(record: ConsumerRecord) -> bool:
-    """Return whether this is the letter of a letter, where it was stored. A copy in another topic is not."""
-    return header_text(record, FORWARDED_TO) == record.topic
+def path_of(record: ConsumerRecord) -> list[str]:
+    """Return the topics that a record has passed as a letter, ending with its own. A copy starts a new path."""
+    topics = (header_text(record, PATH) or "").split(",")
+    return topics if topics[-1] == record.topic else [record.topic]
 
 
 def letter_headers(record: ConsumerRecord, topic: str, group_id: str | None, reason: str) -> Headers:
@@ -49,7 +50,7 @@ def letter_headers(record: ConsumerRecord, topic: str, group_id: str | None, rea
     own = [(name, value) for name, value in record.headers if not name.startswith(HEADER_PREFIX)]
     facts = {ORIGIN: place_of(record), TIMESTAMP: str(record.timestamp_ms), GROUP: group_id, ERROR: reason}
     if is_letter(record):
-        facts[FORWARDED_TO] = topic
+        facts[PATH] = ",".join([*path_of(record), topic])
     added = [(name, text.encode(errors="backslashreplace")) for name, text in facts.items() if text is not None]
     return (*own, *added)
 

@@ -130,6 +130,8 @@ class Processing:
             self._dead_letters = writer = open_dead_letters(on_error)
             if options.until_end:
                 writer.bug_seconds, self._replayed_topic = api_timeout_ms / 1000, on_error.topic
+            if poller.group is not None:
+                writer.is_subscribed_to = poller.group.is_subscribed_to
             admits = writer.admits
             on_error = writer.decide_on_thread if options.uses_threads else writer.decide
         admits = options.admits or admits

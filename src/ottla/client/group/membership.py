@@ -22,6 +22,7 @@ from ottla.client.group.gate import PollGate
 from ottla.client.group.lease import MemberLease
 from ottla.client.group.new_partitions import NewPartitions
 from ottla.client.group.offsets import MemberIdentity, OffsetAndMetadata, fetch_committed
+from ottla.client.group.unmatched import matches
 from ottla.client.logs import client_logger
 from ottla.client.validation import NON_NEGATIVE, POSITIVE_INT32, check_settings
 from ottla.errors import (
@@ -187,6 +188,11 @@ class GroupMembership(ABC):
 
     def subscribes_to(self, topics: Sequence[str], pattern: str | None) -> bool:
         return set(topics) == set(self._topics) and pattern == self._pattern
+
+    def includes(self, topic: str) -> bool:
+        """Return whether the subscription names or matches a topic."""
+        is_re2 = self._settings.group_protocol == CONSUMER
+        return topic in self._topics or (self._pattern is not None and matches(self._pattern, topic, is_re2=is_re2))
 
     @abstractmethod
     async def _send_heartbeats(self) -> None:

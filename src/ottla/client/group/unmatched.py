@@ -60,6 +60,16 @@ def log_unmatched_pattern(pattern: str, names: Sequence[str], *, is_re2: bool) -
         _log.info("the subscribed pattern %r matches no topic; those that are created later will be read", pattern)
 
 
+def matches(pattern: str, name: str, *, is_re2: bool) -> bool:
+    """Return whether a subscribed pattern includes a topic. One that only the broker can compile is assumed to."""
+    from ottla.regexes.translation import InvalidPattern
+
+    try:
+        return bool(_matcher(pattern, is_re2=is_re2, is_whole=True)(name))
+    except InvalidPattern:
+        return True
+
+
 def _matcher(pattern: str, *, is_re2: bool, is_whole: bool) -> Callable[[str], object]:
     if is_re2:
         from ottla.regexes.engines import compile_regex
