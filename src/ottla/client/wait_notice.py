@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import os
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final, TypeVar
@@ -45,6 +46,10 @@ class WaitNotice:
     def after(self, error: BaseException | None) -> AbstractContextManager[None]:
         """Return this block if `error`, which the caller is handling, is an interruption, and else a silent one."""
         return self if is_interruption(error) else nullcontext()
+
+    def in_cleanup(self, error: BaseException | None) -> AbstractContextManager[None]:
+        """Like `after`, but never silent on a terminal, where the program may have caught Ctrl-C and then ended."""
+        return self if os.isatty(2) else self.after(error)
 
     def until_done(self, task: asyncio.Task[None]) -> None:
         """Begin a block that ends with `task`."""

@@ -69,6 +69,22 @@ def test_a_short_wait_and_one_without_an_interruption_are_silent(caplog, error, 
     assert not caplog.messages
 
 
+@pytest.mark.parametrize("is_terminal", [False, True])
+def test_a_slow_flush_after_another_error_is_explained_only_on_a_terminal(caplog, monkeypatch, is_terminal):
+    monkeypatch.setattr("os.isatty", lambda _: is_terminal)
+    cluster = ScriptedCluster()
+    cluster.reply(ApiKey.PRODUCE, throttle(20_000))
+
+    async def work():
+        with suppress(LookupError):
+            async with a_producer(max_in_flight=1) as producer:
+                await send_each(producer, b"first", b"second")
+                raise LookupError
+
+    cluster.run(work)
+    assert len(caplog.messages) == is_terminal
+
+
 def test_an_interrupted_command_explains_its_wait_and_reports_its_loss_before_the_forced_exit(caplog, capsys):
     cluster = ScriptedCluster()
     cluster.reply(ApiKey.PRODUCE, *[throttle(4_000)] * 50)
@@ -125,3 +141,11 @@ def test_a_second_ctrl_c_ends_the_wait_of_a_blocking_producer_as_the_notice_says
             program.kill()
         assert "1 record" in program.stderr.read()
     assert notice == f"waiting for the delivery of 1 record (no response yet from {ottla_broker.address}){ADVICE}\n"
+
+
+def test_a_slow_flush_at_a_normal_exit_is_silent(ottla_broker):
+    ottla_broker.create_topic("t")
+    ottla_broker.faults.delay("Produce", 0.5)
+    command = [sys.executable, "-c", LOAD + "producer.enqueue('t', 'value')", ottla_broker.address]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert (done.returncode, done.stderr, len(ottla_broker.records("t"))) == (0, "", 1)

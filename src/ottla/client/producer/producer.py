@@ -287,7 +287,8 @@ class Producer(Generic[SentKeyT, SentValueT]):
         if self._stops_at_once(error):
             await self.abandon()
         else:
-            await self._within_cleanup_time(self.close())
+            with self._wait_notice.in_cleanup(error):
+                await self._within_cleanup_time(self.close())
         if self.failed_count > failed_before:
             error.add_note(f"the producer closed with {self.failed_count - failed_before} undelivered records")
 
@@ -306,8 +307,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
         """
         try:
             async with self._cluster.limits.patience(CLEANUP_SECONDS, self._cluster.progress):
-                with self._wait_notice:
-                    await flushing
+                await flushing
         except TimeoutError:
             return False
         except KafkaError as error:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import sys
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -141,7 +142,9 @@ class QueueingProducer(Producer):
         return False
 
     async def _flush_at_exit(self) -> str | None:
-        has_ended = await self._within_cleanup_time(self.flush())
+        uncaught = getattr(sys, "last_exc", None) or getattr(sys, "last_value", None)  # the latter in Python 3.11
+        with self._wait_notice.in_cleanup(uncaught):
+            has_ended = await self._within_cleanup_time(self.flush())
         return None if has_ended else self._obstacle()
 
     def _last_error(self) -> KafkaError | None:
