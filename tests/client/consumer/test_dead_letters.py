@@ -395,6 +395,26 @@ async def test_undecodable_records_can_be_retried_until_the_registry_knows_their
         assert (sorted(handler.finished), await committed(), consumer.status().dead_letters) == ([0, 1], [3], 1)
 
 
+@staged
+async def test_a_record_that_was_decoded_keeps_its_deserializer_when_its_handler_is_retried(script):
+    class Forgetful(PreparedDeserializer):
+        def prepared(self, data, headers, *, is_key):
+            return float if handler.started else int
+
+        async def prepare(self, data, headers, *, is_key):
+            pass
+
+    async def handle(record):
+        types.append(type(record.value))
+        handler.errors = {} if handler.started else {0: Bug()}
+        await handler(record)
+
+    await fill(script, distinct(1))
+    handler, types = Handler(), []
+    await process(member(value_deserializer=Forgetful()), handle, on_error=POLICY)
+    assert types == [int, int]
+
+
 def after(cause, error):
     error.__context__ = cause
     return error

@@ -17,7 +17,7 @@ from ottla.client.consumer.failures import FailedRecord, Retry, Skip
 from ottla.client.consumer.letter_tally import LetterTally
 from ottla.client.consumer.output_keeper import OutputKeeper
 from ottla.client.consumer.outside_failures import causes, is_bug, is_outside_failure
-from ottla.client.consumer.records import ConsumerRecord
+from ottla.client.consumer.records import ConsumerRecord, is_undecoded
 from ottla.client.errors import ClientClosed
 from ottla.client.group.membership import race
 from ottla.client.logs import client_logger
@@ -142,9 +142,8 @@ class DeadLetterWriter:
 
     def _is_bad(self, failed: FailedRecord) -> bool:
         """Return whether the record itself is at fault."""
-        is_from_deserializer = getattr(failed.error, "consumer_record", None) is failed.record
         is_retried = self._policy.retry_undecodable and failed.record.topic != self._policy.topic
-        if not is_from_deserializer or is_retried:
+        if not is_undecoded(failed.record, failed.error) or is_retried:
             return _consists_of(failed.error, self._policy.bad)
         return not any(map(is_outside_failure, self._causes(failed.error)))
 

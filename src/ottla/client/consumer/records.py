@@ -68,3 +68,8 @@ def deserialized(
             error.add_note(f"while deserializing {where}; the next poll skips this record")
         raise
     return new_tuple(ConsumerRecord, (topic, partition, offset, timestamp_ms, key, value, headers))
+
+
+def is_undecoded(record: ConsumerRecord, error: BaseException) -> bool:
+    """Return whether a deserializer has raised `error` for this raw record."""
+    return getattr(error, "consumer_record", None) is record

@@ -19,7 +19,7 @@ from typing import Any, Final
 from ottla.client.consumer import poller
 from ottla.client.consumer.failures import FailedRecord, Retry, Skip
 from ottla.client.consumer.letter_tally import LetterTally
-from ottla.client.consumer.records import ConsumerRecord, deserialized
+from ottla.client.consumer.records import ConsumerRecord, deserialized, is_undecoded
 from ottla.client.consumer.schedule import Job, Schedule
 from ottla.client.logs import client_logger
 from ottla.client.outage import Outage
@@ -40,7 +40,8 @@ NOT_RUN: Final = (CoroutineType, GeneratorType, AsyncGeneratorType)
 class Workers(ABC):
     """Calls `handler` for the schedule's ready records. `fail`, on any thread, gets each error that ends the work.
 
-    A raw record that `admits` refuses is finished without a handler. `before_retry` runs on the loop.
+    A raw record that `admits` refuses is finished without a handler. `renew` runs on the loop, before the retry of a
+    record that a deserializer has rejected.
     """
 
     can_interrupt: bool
@@ -52,7 +53,7 @@ class Workers(ABC):
         on_error: Callable[[FailedRecord], Any] | None,
         fail: Callable[[BaseException], None],
         admits: Callable[[ConsumerRecord], bool],
-        before_retry: Callable[[Job], None],
+        renew: Callable[[Job], None],
         letters: LetterTally,
     ) -> None:
         self._schedule = schedule
@@ -60,7 +61,7 @@ class Workers(ABC):
         self._on_error = on_error
         self._fail = fail
         self._admits = admits
-        self._before_retry = before_retry
+        self._renew = renew
         self._letters = letters
         self._loop = asyncio.get_running_loop()
         self.post = self._loop.call_soon if self.can_interrupt else self._loop.call_soon_threadsafe
@@ -138,7 +139,7 @@ class Workers(ABC):
         """Run a record again that has failed and is not running."""
         now = self._loop.time()
         job.outage = Outage(now, now, type(error).__name__).after(job.outage)  # its text may quote the record
-        self.post(self._loop.call_later, decision.delay_ms / 1000, self._retry, job)
+        self.post(self._loop.call_later, decision.delay_ms / 1000, self._retry, job, is_undecoded(job.record, error))
 
     def _end_unrun(self, job: Job, result: object) -> None:
         """Refuse a handler whose body has not run. No `on_error` may skip that, since it affects every record."""
@@ -148,8 +149,9 @@ class Workers(ABC):
         error = TypeError(f"the handler returned a {type(result).__name__}; expected a {kind} function without `yield`")
         self._end_failed(job, error)
 
-    def _retry(self, job: Job) -> None:
-        self._before_retry(job)
+    def _retry(self, job: Job, needs_renewal: bool) -> None:
+        if needs_renewal:
+            self._renew(job)
         self._schedule.retry(job)
         self.dispatch()
 
