@@ -120,6 +120,28 @@ def test_a_blocking_client_starts_no_thread_before_its_first_request():
     assert (done.returncode, done.stdout, done.stderr) == (0, "['a']\n", "")
 
 
+def test_two_first_requests_at_once_leave_no_connection_open(monkeypatch):
+    """The threads of a server may each open a blocking client with their first request."""
+
+    async def use(registry):
+        await registry.__aenter__()
+        await registry.subjects()
+
+    async def main(registry):
+        await asyncio.gather(use(registry), use(registry))
+        await registry.close()
+
+    def stream(self, *arguments, **options):
+        used.append(self)
+        return original(self, *arguments, **options)
+
+    used, original = [], httpx.AsyncClient.stream
+    monkeypatch.setattr(httpx.AsyncClient, "stream", stream)
+    with scripted_registry(SUBJECTS) as server:
+        asyncio.run(main(client(server.url)))
+    assert [each.is_closed for each in used] == [True, True]
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="needs a second loopback address")
 def test_a_silent_address_does_not_hide_the_others_of_its_host(monkeypatch):
     async def ip_addresses_of(host, port):

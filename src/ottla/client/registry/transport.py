@@ -87,8 +87,9 @@ class Transport:
 
     async def open(self) -> None:
         """Start to reuse connections on the running loop."""
-        if self._pool is None:
-            self._pool = asyncio.get_running_loop(), await self._new_client()
+        client = None if self._pool else await self._new_client()
+        if client is not None and self._pool is None:  # another task may have been faster
+            self._pool = asyncio.get_running_loop(), client
 
     async def close(self) -> None:
         """Close the reused connections."""
