@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
+from types import MappingProxyType
 from typing import Any
 
 from ottla.schemas.json_text import shortened
@@ -21,12 +22,12 @@ class ModelRecord(dict[str, Any]):
     Attributes:
         names: The names of its class, followed by those of the base class that its field declares.
         rivals: The names of the other models in its union.
-        tags: The fields whose values tell the models of that union apart.
+        tags: The fields whose values tell the models of that union apart, each with the values of the other models.
     """
 
     names: tuple[str, ...] = ()
     rivals: Collection[str] = ()
-    tags: Collection[str] = ()
+    tags: Mapping[str, Collection[object]] = MappingProxyType({})
 
     @property
     def label(self) -> str:
@@ -39,15 +40,30 @@ class ModelRecord(dict[str, Any]):
                 return found
         return []
 
+    def has_tag_of(self, full_name: str, defaults: Mapping[str, object]) -> bool:
+        """Return whether a type, whose fields have these defaults, stands for the model's tag."""
+        return any(_stands_for(full_name, defaults, tag, self[tag]) for tag in self.tags if tag in self)
+
+    def check_tag(self, full_name: str, defaults: Mapping[str, object]) -> None:
+        """Raise `Mismatch` for a type that stands for another model's tag."""
+        for tag, values in self.tags.items():
+            if any(value != self.get(tag) and _stands_for(full_name, defaults, tag, value) for value in values):
+                raise Mismatch(f"a {self.label} cannot be stored as {shortened(full_name)}, which has another {tag}")
+
     def check_type(self, full_name: str) -> None:
         """Raise `Mismatch` for a type that a reader would take for another model."""
-        if is_named(full_name, self.rivals):
+        if self.rivals and is_named(full_name, self.rivals):
             raise Mismatch(f"a {self.label} cannot be stored as {shortened(full_name)}, which names another model")
 
     def ambiguity(self, full_names: Iterable[str]) -> Mismatch:
         """Return the error for several types that all fit."""
         listed = shortened(" and ".join(full_names), 200)
         return Mismatch(f"a {self.label} fits {listed}; give its model the name of one, as class name or title")
+
+
+def _stands_for(full_name: str, defaults: Mapping[str, object], tag: str, value: object) -> bool:
+    """Return whether a tag's value is a type's name in any case, or the default of its field."""
+    return str(value).lower() == full_name.rpartition(".")[2].lower() or (tag in defaults and defaults[tag] == value)
 
 
 def is_named(full_name: str, names: Collection[str]) -> bool:

@@ -9,6 +9,7 @@ from datetime import date
 from decimal import Decimal
 from enum import StrEnum
 from typing import Annotated, Generic, Literal, NamedTuple, TypeVar
+from uuid import UUID
 
 import fastavro
 import jsonschema
@@ -237,11 +238,30 @@ def test_a_union_of_models_is_written_with_a_union_of_records(topic, union, firs
         (Paid | Refunded, BRANCHES[0], REFUNDED, "Refunded cannot be stored as shop.Paid"),
         (Refunded, [avro("Other", CENTS), avro("Refunded", CENTS, KIND)], REFUNDED, "kind: the field is missing"),
         (Paid | Refunded, BRANCHES, {"cents": 5}, "fits Paid and Refunded equally"),
+        (Tagged, [avro("Paid", KIND, CENTS), avro("Lost")], Repayment(cents=5), "stored as shop.Paid"),
+        (Tagged, [avro("A", with_default("paid"), CENTS), avro("B")], Repayment(cents=5), "stored as shop.A"),
     ],
 )
 def test_a_model_without_a_branch_of_its_own_is_refused(topic, annotation, kind, event, message):
     with pytest.raises(InvalidValue, match=message):
         topic.with_avro(avro_entry(kind), entry(annotation))({"event": event})
+
+
+@pytest.mark.parametrize("second", [{}, {"default": 1}], ids=["first has a default", "both have"])
+def test_a_literal_that_all_models_share_is_no_tag(topic, second):
+    charge, repayment = (
+        create_model(f"{base.__name__}V1", __base__=base, v=(Literal[1], 1)) for base in (Charge, Repayment)
+    )
+    version = {"name": "v", "type": "int"}
+    schema = [avro("Paid", KIND, CENTS, version | {"default": 1}), avro("Refunded", KIND, CENTS, version | second)]
+    data = topic.with_avro(schema, charge | repayment)(repayment(cents=5))
+    assert stored(schema, data)[0] == "shop.Refunded"
+
+
+def test_one_record_may_hold_all_tagged_models(topic):
+    model, schema = entry(Tagged | None), avro_entry(["null", avro("Paid", with_default("paid"), CENTS)])
+    value = model(event=Repayment(cents=5))
+    assert topic.read(model, topic.with_avro(schema, model)(value)) == value
 
 
 def test_names_are_not_taken_from_a_list_that_a_serializer_has_sorted(topic):
@@ -332,6 +352,13 @@ def test_a_model_is_written_and_read_as_the_message_with_its_name(topic):
         topic.encoding(Paid | Refunded, version="latest", message="Paid")(REFUNDED)
 
 
+def test_a_model_is_written_as_the_message_that_is_named_like_its_tag(topic):
+    fields = "{ string kind = 1; int64 cents = 2; }"
+    schema = Schema(f'syntax = "proto3"; package shop; message Paid {fields} message Refunded {fields}', "PROTOBUF")
+    expected = topic.encoding(schema, message="Refunded")({"kind": "refunded", "cents": 5})
+    assert topic.encoding(Tagged, version="latest")(Repayment(cents=5)) == expected
+
+
 # ---- JSON
 
 
@@ -396,6 +423,49 @@ def test_models_that_look_the_same_in_json_are_refused(topic, caplog):
     assert ["cannot tell a Cash from a Refunded" in message for message in caplog.messages] == [True]
     with pytest.raises(InvalidValue, match=r"Entry\.event: the value fits Cash and Refunded equally"):
         topic.read(model, data)
+
+
+class ByText(BaseModel):
+    id: str
+
+
+class ByUuid(BaseModel):
+    id: UUID
+
+
+def test_a_value_that_either_model_could_have_written_is_refused(topic):
+    model = entry(ByText | ByUuid)
+    encode = topic.encoding(model)
+    assert topic.read(model, encode(model(event=ByText(id="a")))).event == ByText(id="a")
+    with pytest.raises(InvalidValue, match="fits ByText and ByUuid equally"):
+        topic.read(model, encode(model(event=ByUuid(id=UUID(int=1)))))
+
+
+def test_models_may_differ_only_in_the_type_of_a_field(topic):
+    models = [create_model(kind.__name__, size=(kind, ...)) for kind in (float, int, str)]
+    model = entry(models[0] | models[1] | models[2])
+    in_json = topic.encoding(model)
+    topic.name += "-avro"
+    in_avro = topic.with_avro(avro_entry(avro("Sized", {"name": "size", "type": ["long", "double", "string"]})), model)
+    for event in (models[0](size=5), models[1](size=5), models[2](size="5")):
+        assert [topic.read(model, encode(model(event=event))).event for encode in (in_json, in_avro)] == [event, event]
+
+
+@pytest.mark.parametrize("union", [Charge | Repayment, Tagged], ids=["plain", "discriminator"])
+def test_a_strict_model_with_a_union_stays_strict(topic, union):
+    class Strict(BaseModel, strict=True):
+        count: int
+        event: union
+
+    data = topic.encoding(Schema("{}", "JSON"))({"count": "5", "event": {"kind": "paid", "cents": 5}})
+    with pytest.raises(InvalidValue, match="count: Input should be a valid integer"):
+        topic.read(Strict, data)
+
+
+def test_a_title_stands_in_for_the_tag(topic):
+    data = topic.encoding(Schema('{"title": "Repayment"}', "JSON"))({"cents": 5})
+    for union in (Charge | Repayment, Tagged):
+        assert topic.read(union, data) == Repayment(cents=5)
 
 
 def test_a_record_strategy_gives_each_model_a_subject_whose_title_chooses_it(broker):

@@ -13,15 +13,16 @@ Everywhere else the program's validators see the record as it is.
 
 from __future__ import annotations
 
+import json
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from pydantic import RootModel, ValidationError
-from pydantic_core import SchemaValidator, from_json, to_json
+from pydantic import ValidationError
+from pydantic_core import PydanticSerializationError, SchemaValidator, from_json, to_json, to_jsonable_python
 
-from ottla.client.registry.model_places import Model, Outline, Place
+from ottla.client.registry.model_places import Model, Outline, Place, without_root
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue
 from ottla.schemas.named import BranchRecord, branch_record, is_named
@@ -36,8 +37,8 @@ class ModelValidator:
         self._label = label
         self._root = outline.root
         self._validator = validator
-        self.has_unions = bool(outline.unions)
-        self._trusts_pydantic = all(place.has_discriminator for place in outline.unions)
+        self.has_unions = bool(self._root.unions)
+        self._trusts_pydantic = all(place.has_discriminator or place.requires_tags for place in self._root.unions)
 
     def from_json(self, payload: bytes, title: str | None = None) -> Any:
         """Read JSON whose schema has this title."""
@@ -51,7 +52,9 @@ class ModelValidator:
         try:
             result = self._validator.validate_json(payload, by_alias=True, by_name=True)
         except ValidationError as error:
-            return self._rescued(parsed() if self.has_unions else None, error, is_json=True)
+            # Only this fault is retried, because a second validation of JSON cannot be strict.
+            lacks_tag = any(each["type"] == "union_tag_not_found" for each in error.errors(include_input=False))
+            return self._rescued(parsed() if lacks_tag else None, error, is_json=True)
         return result if self._trusts_pydantic else self._corrected(parsed(), result, is_json=True)
 
     def from_python(self, data: Any, validate: Callable[..., Any] | None = None) -> Any:
@@ -89,8 +92,9 @@ class _Review:
 
     def corrected(self, place: Place, data: Any, result: Any, path: Path) -> Any:
         """Return `data` itself if the result is right, and otherwise a copy that holds the right instances."""
-        while isinstance(result, RootModel):
-            result = result.root
+        if not place.unions:
+            return data
+        result = without_root(result)
         if isinstance(data, list | tuple):
             results = result if isinstance(result, list | tuple | deque) and len(result) == len(data) else None
             items = self._children(
@@ -109,7 +113,7 @@ class _Review:
         def field(key: str) -> tuple[Place, Any]:
             return model.places[key], getattr(result, model.fields[key].attribute, None) if is_right else None
 
-        changes = self._children({key: item for key, item in data.items() if key in model.fields}, path, field)
+        changes = self._children({key: data[key] for key in model.keys_above_unions if key in data}, path, field)
         if is_right or len(place.models) == 1:
             return data | changes if changes else data
         return self.instance(place.validator(model), data | changes, path, is_plain=not changes)
@@ -131,8 +135,10 @@ class _Review:
         taken = place.model_of(result)
         if place.has_discriminator and taken is not None:
             return taken
-        tags = [tag for tag in place.tags if tag in data]
-        models = [model for model in place.models if all(model.allows_tag(tag, data[tag]) for tag in tags)]
+        models = place.models
+        for tag in place.tags:
+            if tag in data:
+                models = [model for model in models if model.allows_tag(tag, data[tag])]
         if isinstance(data, BranchRecord):
             in_full = [model for model in models if data.name in model.names]
             models = in_full or [model for model in models if is_named(data.name, model.names)] or models
@@ -146,6 +152,8 @@ class _Review:
             return models[0] if models else None
         if place.is_guarded or place.is_ordered or place.has_discriminator or isinstance(result, dict):
             return taken
+        if [model for model in models if model.has_exactly(data)] == [taken]:
+            return taken  # it would win a tie
         best = self._best_fits(place, models, data)
         if len(best) > 1:
             names = " and ".join(model.cls.__name__ for model in best)
@@ -159,7 +167,16 @@ class _Review:
             return [] if first is None else [first]
         orders = [[*models[index:], *models[:index]] for index in range(len(models))]
         tied = [order[0] for order in orders if self._winner(place, order, data) is order[0]]
-        return [model for model in tied if model.has_exactly(data)] or tied
+        tied = [model for model in tied if model.has_exactly(data)] or tied
+        return tied if len(tied) < 2 else [model for model in tied if self._writes_back(place, model, data)] or tied
+
+    def _writes_back(self, place: Place, model: Model, data: dict[str, Any]) -> bool:
+        """Return whether a model leaves the values as they are. A `float` takes a 5 too, but would have written 5.0."""
+        with suppress(Mismatch, PydanticSerializationError, ValueError):
+            instance = self.instance(place.validator(model), data, (), is_plain=True)
+            written, given = (to_jsonable_python(each, by_alias=True) for each in (instance, data))
+            return json.dumps(written, sort_keys=True) == json.dumps(given, sort_keys=True)
+        return False
 
     def _winner(self, place: Place, order: Sequence[Model], data: dict[str, Any]) -> Model | None:
         """Return the model that Pydantic takes from a union in this order."""

@@ -8,8 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum
 from functools import cached_property
+from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
+from pydantic import RootModel
 from pydantic_core import SchemaValidator, core_schema
 
 Part = Mapping[str, Any]
@@ -47,7 +49,7 @@ class Place:
 
     def __init__(self, outline: Outline, schemas: Iterable[tuple[Part, bool]]) -> None:
         self._outline = outline
-        self._unions: list[Part] = []
+        self._union_parts: list[Part] = []
         self.is_guarded = False
         self._options: list[_Option] = []
         for schema, is_guarded in schemas:
@@ -56,8 +58,8 @@ class Place:
         classes = {option.part["cls"]: option for option in self._of_type("model", "dataclass")}
         self.models = [Model(outline, option) for option in classes.values()]
         self._by_class = {model.cls: model for model in self.models}
-        self.has_discriminator = bool(self._unions) and all(each["type"] == "tagged-union" for each in self._unions)
-        self.is_ordered = any(each.get("mode") == "left_to_right" for each in self._unions)
+        self.has_discriminator = {each["type"] for each in self._union_parts} == {"tagged-union"}
+        self.is_ordered = any(each.get("mode") == "left_to_right" for each in self._union_parts)
         self._validators: dict[tuple[Model, ...], SchemaValidator] = {}
 
     def _flattened(self, part: Part, choice: Part, is_guarded: bool, above: tuple[int, ...]) -> Iterator[_Option]:
@@ -65,7 +67,7 @@ class Place:
             return
         kind, above = part["type"], (*above, id(part))
         if kind in ("union", "tagged-union"):
-            self._unions.append(part)
+            self._union_parts.append(part)
             self.is_guarded |= is_guarded
             for each in part["choices"].values() if kind == "tagged-union" else part["choices"]:
                 inner = each[0] if isinstance(each, tuple) else each  # with a label
@@ -93,10 +95,11 @@ class Place:
 
     @cached_property
     def tags(self) -> list[str]:
-        """The fields that are a `Literal` in each of several models, whether or not one is named as discriminator."""
+        """The fields that are a `Literal` in each model and differ, whether or not one is named as discriminator."""
         if len(self.models) < 2:
             return []
-        return [name for name in self.models[0].literals if all(name in model.literals for model in self.models)]
+        shared = [name for name in self.models[0].literals if all(name in model.literals for model in self.models)]
+        return [name for name in shared if any(a.literals[name] != b.literals[name] for a, b in pairwise(self.models))]
 
     @cached_property
     def is_tagged(self) -> bool:
@@ -107,9 +110,18 @@ class Place:
             for other in self.models[:index]
         )
 
+    @property
+    def requires_tags(self) -> bool:
+        """Whether each record must have tags, so that it cannot fit two of the models."""
+        fields = [model.fields[tag] for model in self.models for tag in self.tags]
+        return self.is_tagged and all(field.schema["type"] == "literal" for field in fields)
+
     def model_of(self, instance: object) -> Model | None:
         """Return the model of an instance's class, or of its nearest base class."""
-        return next((self._by_class[cls] for cls in type(instance).__mro__ if cls in self._by_class), None)
+        for cls in type(instance).__mro__:
+            if cls in self._by_class:
+                return self._by_class[cls]
+        return None
 
     def validator(self, *models: Model) -> SchemaValidator:
         """Return the validator for a union of some of the models, in this order."""
@@ -149,8 +161,18 @@ class Place:
                     schemas.setdefault(key, []).append((field.schema, is_guarded))
         return {key: self._outline.place([*own, *values]) for key, own in schemas.items()}
 
-    def inner_places(self) -> Iterator[Place]:
-        """Yield the places directly below this one."""
+    @cached_property
+    def unions(self) -> list[Place]:
+        """The places that allow several models, from this one down."""
+        seen, pending = {self: None}, [self]
+        while pending:
+            for place in pending.pop()._inner_places():
+                if place not in seen:
+                    seen[place] = None
+                    pending.append(place)
+        return [place for place in seen if len(place.models) > 1]
+
+    def _inner_places(self) -> Iterator[Place]:
         yield from self._items
         yield from self._entries.values()
         for model in self.models:
@@ -174,12 +196,18 @@ class Model:
             self._is_guarded |= _runs_first(part)
             part = part["schema"]
         self.fields = {key: field for field in _fields(part) for key in field.keys}
+        self._attributes = {field.attribute for field in self.fields.values()}
         self._computed = {each.get("alias") or each["property_name"] for each in part.get("computed_fields", ())}
 
     @cached_property
     def places(self) -> dict[str, Place]:
         """The place of each field, under each of its keys."""
         return {key: self._outline.place([(field.schema, self._is_guarded)]) for key, field in self.fields.items()}
+
+    @cached_property
+    def keys_above_unions(self) -> list[str]:
+        """The keys of the fields that are a union of models, or contain one."""
+        return [key for key, place in self.places.items() if place.unions]
 
     @cached_property
     def literals(self) -> dict[str, list[Any]]:
@@ -198,7 +226,7 @@ class Model:
         given = {
             self.fields[key].attribute if key in self.fields else None for key in keys if key not in self._computed
         }
-        return given == {field.attribute for field in self.fields.values()}
+        return given == self._attributes
 
 
 class Outline:
@@ -218,17 +246,6 @@ class Outline:
         key = tuple(sorted(distinct))
         return self._places.get(key) or self._places.setdefault(key, Place(self, distinct.values()))
 
-    @cached_property
-    def unions(self) -> list[Place]:
-        """The places that allow several models."""
-        seen, pending = {self.root: None}, [self.root]
-        while pending:
-            for place in pending.pop().inner_places():
-                if place not in seen:
-                    seen[place] = None
-                    pending.append(place)
-        return [place for place in seen if len(place.models) > 1]
-
 
 def names_of(cls: type) -> tuple[str, ...]:
     """Return a model's title, if it has one, and the name of its class."""
@@ -236,6 +253,13 @@ def names_of(cls: type) -> tuple[str, ...]:
     title = config.get("title")
     is_inherited = any(title == getattr(base, "model_config", {}).get("title") for base in cls.__bases__)
     return (cls.__name__,) if not title or is_inherited else (title, cls.__name__)
+
+
+def without_root(value: Any) -> Any:
+    """Return what a `RootModel` holds, and any other value as it is."""
+    while RootModel in type(value).__mro__:  # `isinstance` is slow for a model
+        value = value.root
+    return value
 
 
 def parts_of(schema: object) -> Iterator[Part]:

@@ -11,16 +11,18 @@ from dataclasses import is_dataclass
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from types import NoneType
 from typing import Any, Final
 
-from pydantic import BaseModel, RootModel
+from pydantic import BaseModel
 from pydantic_core import PydanticSerializationError, to_jsonable_python
 
-from ottla.client.registry.model_places import Model, Outline, Place, is_custom, names_of, parts_of
+from ottla.client.registry.model_places import Model, Outline, Place, is_custom, names_of, parts_of, without_root
 from ottla.schemas.named import ModelRecord
 
 MAX_EXPONENT: Final = 1000
 """A decimal with a larger one keeps it, because `1E+700000000` has 700 MB of digits. No Avro decimal is that long."""
+_UNCHANGED: Final = frozenset({NoneType, bool, int, float, str, bytes})
 
 
 class RecordMaker:
@@ -37,14 +39,14 @@ class RecordMaker:
     def convert(self, dumped: Any, source: Any, place: Place) -> Any:
         """Convert the dump of `source`, which is None if it is unknown. Logical types also take text."""
         match dumped:
+            case dict():
+                return self._object(dumped, without_root(source), place)
             case Enum():
                 return self.convert(dumped.value, None, place)
             case None | str() | int() | float() | bytes() | date() | time() | timedelta():
                 return dumped
-            case dict():
-                return self._object(dumped, _without_root(source), place)
             case list() | tuple() | set() | frozenset() | deque():
-                pairs = zip(dumped, self._sources(dumped, _without_root(source)), strict=True)
+                pairs = zip(dumped, self._sources(dumped, without_root(source)), strict=True)
                 return [self.convert(item, origin, place.item(index)) for index, (item, origin) in enumerate(pairs)]
             case Decimal():
                 is_short = dumped.is_finite() and abs(int(dumped.as_tuple().exponent)) <= MAX_EXPONENT
@@ -67,7 +69,7 @@ class RecordMaker:
         return list(source)
 
     def _object(self, dumped: dict[Any, Any], source: Any, place: Place) -> dict[Any, Any]:
-        if isinstance(source, BaseModel) or is_dataclass(source):
+        if (place, type(source)) in self._templates or isinstance(source, BaseModel) or is_dataclass(source):
             return self._record(dumped, source, place)
         entries = source if isinstance(source, dict) else {}
         converted = {
@@ -80,9 +82,11 @@ class RecordMaker:
     def _record(self, dumped: dict[Any, Any], source: Any, place: Place) -> ModelRecord:
         key = place, type(source)
         model, attributes = self._templates.get(key) or self._templates.setdefault(key, _template(source, place))
-        record = ModelRecord()
+        record = ModelRecord(dumped)
         vars(record).update(attributes)
         for name, item in dumped.items():
+            if type(item) in _UNCHANGED:
+                continue
             if model is not None and name in model.fields:
                 origin, inner = getattr(source, model.fields[name].attribute, None), model.places[name]
             else:  # an extra or computed field, or one of a subclass
@@ -95,12 +99,8 @@ def _template(instance: object, place: Place) -> tuple[Model | None, dict[str, A
     """Return the model of an instance, and the attributes of its `ModelRecord`."""
     model = place.model_of(instance)
     own = names_of(type(instance))
-    rivals = {name for other in place.models if other is not model for name in other.names}.difference(own)
+    others = [other for other in place.models if other is not model]
+    rivals = {name for other in others for name in other.names}.difference(own)
+    tags = {tag: [value for other in others for value in other.literals[tag]] for tag in place.tags}
     names = own if model is None else (*own, *model.names)
-    return model, {"names": names, "rivals": rivals, "tags": place.tags}
-
-
-def _without_root(value: Any) -> Any:
-    while isinstance(value, RootModel):
-        value = value.root
-    return value
+    return model, {"names": names, "rivals": rivals, "tags": tags}

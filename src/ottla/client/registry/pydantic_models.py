@@ -147,7 +147,7 @@ class ModelWriter:
 
     def warn_of_twins(self) -> None:
         """Warn of a field whose models look the same in JSON. It is no error, since a reader may not need the model."""
-        for place in self._outline.unions:
+        for place in self._outline.root.unions:
             is_checked = place is self._outline.root and self._reads_back
             if not (is_checked or place.is_guarded or place.is_ordered or place.has_discriminator):
                 for first, second in combinations([model.cls for model in place.models], 2):

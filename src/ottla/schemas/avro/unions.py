@@ -74,6 +74,7 @@ class Union:
             self._by_name.setdefault(branch.type.props.get("name", branch.type.type), []).append(branch)
         self._by_name |= {label(branch.type): [branch] for branch in self._branches}
         self._records = {label(branch.type): branch for branch in self._branches if branch.fields is not None}
+        self._defaults = {name: _defaults(branch.type) for name, branch in self._records.items()}
         self._ranked: dict[type, Sequence[_Branch]] = {}
         self.has_several_objects = sum(each.type in _EXACT[dict] for each in type_.schemas) > 1
 
@@ -82,7 +83,7 @@ class Union:
         plain = self._ranked.get(type(value), ())
         if len(plain) != 1 or isinstance(value, dict | tuple):
             plain = self._candidates(value)
-            if len(plain) != 1 or self._named(value)[0]:
+            if len(plain) != 1 or self._named(value)[0] or (self.has_several_objects and type(value) is ModelRecord):
                 chosen = self._choose(out, value, depth)
                 out += chosen.encoding
                 if chosen.doubts:
@@ -129,8 +130,6 @@ class Union:
 
     def _named(self, value: Any) -> tuple[Sequence[_Branch], Any]:
         """Return the branches that a value may be naming, and its content in that case."""
-        if isinstance(value, ModelRecord):
-            return self._meant_by(value), value
         name, content = None, value
         if self._form is ValueForm.JSON and isinstance(value, dict) and len(value) == 1:
             ((name, content),) = value.items()
@@ -140,10 +139,22 @@ class Union:
             name = value.name
         return self._by_name.get(name, ()) if isinstance(name, str) else (), content
 
-    def _meant_by(self, model: ModelRecord) -> list[_Branch]:
-        """Return the records that have a model's name, or else its tag."""
-        named = [self._records[name] for name in model.namesakes(self._records)]
-        return named or [branch for branch in self._records.values() if _has_tag_of(branch, model)]
+    def _branches_for(self, model: ModelRecord, errors: list[Mismatch]) -> list[_Branch]:
+        """Return the records that have a model's name, or else its tag, or else those without another model's tag."""
+        meant = model.namesakes(self._records) or [
+            name for name, defaults in self._defaults.items() if model.has_tag_of(name, defaults)
+        ]
+        if meant:
+            return [self._records[name] for name in meant]
+        branches = []
+        for branch in self._candidates(model):
+            try:
+                if (name := label(branch.type)) in self._records:
+                    model.check_tag(name, self._defaults[name])
+                branches.append(branch)
+            except Mismatch as error:
+                errors.append(error)
+        return branches
 
     def _choose(self, out: Output, value: Any, depth: int) -> _Interpretation:
         """Raises `Mismatch` if the value fits no branch."""
@@ -187,7 +198,7 @@ class Union:
 
     def _examine_model(self, out: Output, model: ModelRecord, depth: int) -> _Interpretation | Mismatch:
         errors: list[Mismatch] = []
-        branches = self._meant_by(model) or self._candidates(model)
+        branches = self._branches_for(model, errors)
         fits = [reading for branch in branches if (reading := _attempt(out, branch, False, model, depth, errors))]
         fits = [reading for reading in fits if reading.branch.fields == model.keys()] or fits  # needing no default
         if len(fits) > 1:
@@ -203,15 +214,8 @@ def _field_names(type_: Any) -> frozenset[str] | None:
     return frozenset(field.name for field in type_.fields) if type_.type in RECORDS else None
 
 
-def _has_tag_of(branch: _Branch, model: ModelRecord) -> bool:
-    """Return whether a model's tag is a record's name in any case, or the default of its field."""
-    fields = branch.type.fields_dict
-    return any(
-        str(model[tag]).lower() == branch.type.name.lower()
-        or (tag in fields and fields[tag].has_default and fields[tag].default == model[tag])
-        for tag in model.tags
-        if tag in model
-    )
+def _defaults(record: Any) -> dict[str, object]:
+    return {field.name: field.default for field in record.fields if field.has_default}
 
 
 def _conversion(branch: Any, unchanged: tuple[str, ...]) -> int:

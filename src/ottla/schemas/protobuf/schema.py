@@ -107,9 +107,10 @@ class ProtobufSchema(ParsedSchema):
         return self._prefixes[name] + data
 
     def _encode_model(self, model: ModelRecord) -> bytes:
-        """Write the message with a model's name. Without one, a model in a union must fit exactly one message."""
+        """Write the message with a model's name or tag. Without one, a model in a union must fit exactly one."""
         names = self.message_names(nested=False)
-        candidates = model.namesakes(names) or (names if model.rivals else []) or [self._select(None)]
+        meant = model.namesakes(names) or [name for name in names if model.has_tag_of(name, {})]
+        candidates = meant or (names if model.rivals else []) or [self._select(None)]
         payloads, errors = {}, []
         for name in candidates:
             try:
