@@ -13,12 +13,12 @@ from ottla.config.values import ConfigError
 
 
 def profile_names() -> list[str]:
-    """Return the names of all profiles, sorted."""
+    """Return the names of all profiles, sorted. Raises `ConfigError` without a home directory."""
     return sorted(path.stem for path in _directory().glob("*.properties") if _is_valid(path.stem))
 
 
 def profile_path(name: str) -> Path:
-    """Return the path of a profile, which need not exist. Raises `ConfigError` for an invalid name."""
+    """Return the path of a profile, which need not exist. Raises `ConfigError` if it can have none."""
     if not _is_valid(name):
         raise ConfigError(f"invalid profile name {name!r}; use letters, digits, '.', '_' and '-'")
     return _directory() / f"{name}.properties"
@@ -79,4 +79,9 @@ def _is_valid(name: str) -> bool:
 
 
 def _directory() -> Path:
-    return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "ottla", "profiles")
+    try:
+        return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "ottla", "profiles")
+    except RuntimeError:  # as in a container that runs under an arbitrary user id
+        raise ConfigError(
+            "profiles are kept in the home directory, but this user has none; set HOME or XDG_CONFIG_HOME"
+        ) from None

@@ -1,6 +1,7 @@
 """Client properties on the command line: -X, --config, profiles and -v."""
 
 import json
+from unittest.mock import Mock
 
 import pytest
 
@@ -96,3 +97,15 @@ def test_a_usage_error_hides_a_stray_password(ottla, line):
 
 def test_other_stray_arguments_are_quoted(ottla):
     assert "(orders)" in ottla("ping", "orders").err
+
+
+@pytest.mark.parametrize(
+    "words",
+    ["topics list --profile p", "profiles list", "profiles show p", "profiles set p acks=1", "profiles delete p"],
+)
+def test_profiles_without_a_home_directory_name_the_variables_to_set(ottla, monkeypatch, words):
+    monkeypatch.delenv("XDG_CONFIG_HOME")
+    monkeypatch.setattr("pathlib.Path.home", Mock(side_effect=RuntimeError("Could not determine home directory.")))
+    result = ottla(*words.split())
+    assert result.code == 2
+    assert "set HOME or XDG_CONFIG_HOME" in result.err

@@ -64,11 +64,16 @@ def set_(name: str, settings: tuple[str, ...], file: str | None, unset: tuple[st
 @json_option
 def list_profiles(as_json: bool) -> None:
     """List profiles and their files."""
-    rows = [(name, str(profile_path(name))) for name in profile_names()]
-    if as_json:
-        print_json([{"name": name, "file": file} for name, file in rows])
-    else:
-        print_table(["profile", "file"], rows)
+
+    def work() -> int:
+        rows = [(name, str(profile_path(name))) for name in profile_names()]
+        if as_json:
+            print_json([{"name": name, "file": file} for name, file in rows])
+        else:
+            print_table(["profile", "file"], rows)
+        return DONE
+
+    run_blocking(work)
 
 
 @profiles.command(epilog=examples("ottla profiles show local"))
