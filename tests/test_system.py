@@ -145,3 +145,26 @@ def test_a_sync_of_a_fuse_volume_is_not_relied_on(tmp_path, monkeypatch):
     own_type = subprocess.check_output(["stat", "-f", "-c", "%t", tmp_path], text=True)
     monkeypatch.setattr(system, "_FUSE_TYPE", int(own_type, 16))
     assert not system.sync_volume(str(tmp_path))
+
+
+@pytest.fixture
+def without_description_locks(monkeypatch):
+    """As on an older gVisor."""
+    monkeypatch.setattr(fcntl, "F_OFD_SETLK", 0x7FFF)  # no kernel knows this command
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="a fallback within Linux")
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_the_fallback_lock_excludes_brokers_and_kafka(without_description_locks, tmp_path, is_shared):
+    path = tmp_path / ".lock"
+    kafka = f"from fcntl import *; lockf(file := open('{path}', 'r+'), LOCK_EX | LOCK_NB); print(flush=True); input()"
+    command = [sys.executable, "-c", kafka]
+    with path.open("w+") as first, path.open("r+") as second:
+        assert system.try_lock(first.fileno(), is_shared=is_shared)
+        assert b"BlockingIOError" in subprocess.run(command, input=b"\n", capture_output=True, check=False).stderr
+        assert not system.try_lock(second.fileno(), is_shared=False)
+        assert system.try_lock(second.fileno(), is_shared=True) == is_shared
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder, path.open("r+") as file:
+        assert holder.stdout.readline() == b"\n"
+        assert not system.try_lock(file.fileno(), is_shared=is_shared)
+        holder.communicate(b"\n")

@@ -140,13 +140,23 @@ def try_lock(descriptor: int, *, is_shared: bool) -> bool:
 
     The lock belongs to the descriptor, so it also excludes brokers in this process. Both kinds used here conflict with
     the `fcntl` lock that Kafka takes: open file description locks on Linux, and `flock` on macOS and the BSDs.
+
+    Older gVisor lacks the first kind, and its `flock` does not exclude Kafka. There, Kafka's kind is taken as well.
+    That one alone would not do, because it belongs to the process. After a conflict, close the descriptor.
     """
+    operation = (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB
     try:
         if _IS_LINUX and hasattr(fcntl, "F_OFD_SETLK"):
             kind = fcntl.F_RDLCK if is_shared else fcntl.F_WRLCK
-            fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, _FLOCK.pack(kind, os.SEEK_SET, 0, 0, 0))
+            try:
+                fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, _FLOCK.pack(kind, os.SEEK_SET, 0, 0, 0))
+            except OSError as error:
+                if error.errno not in _UNSUPPORTED:
+                    raise
+                fcntl.flock(descriptor, operation)
+                fcntl.lockf(descriptor, operation)
         else:
-            fcntl.flock(descriptor, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+            fcntl.flock(descriptor, operation)
     except (BlockingIOError, PermissionError):
         return False
     return True
