@@ -85,3 +85,17 @@ def test_an_http_process_that_crashes_before_it_serves_stays_a_problem(caplog):
         client.setblocking(False)
         asyncio.run(run(listener, client))
     assert [message.partition(";")[0] for message in caplog.messages] == ["the HTTP process exited with status 1"]
+
+
+def test_a_silent_child_that_computes_is_killed_only_as_an_endless_loop(monkeypatch):
+    readings = []
+
+    def cpu_seconds(_):
+        readings.append(len(readings) + 1.0)
+        return readings[-1]
+
+    monkeypatch.setattr(child_watchdog, "CHECK_SECONDS", 0.001)
+    monkeypatch.setattr(child_watchdog, "cpu_seconds", cpu_seconds)
+    monkeypatch.setattr(launcher, "program", lambda _: ["-c", "import time; time.sleep(600)"])
+    assert "did not respond" in asyncio.run(supervisor.run_child("slow", [], {}))
+    assert max(readings, default=0) > 300

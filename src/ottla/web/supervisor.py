@@ -1,6 +1,6 @@
 """Keep an HTTP process running. The broker holds the listening socket, so connections queue during a restart.
 
-The process sends heartbeats from its event loop, and is replaced if they stop.
+The process sends heartbeats from its event loop, and is replaced if they stop while it does not compute either.
 """
 
 from __future__ import annotations
@@ -24,6 +24,8 @@ if sys.platform == "win32":
     from ottla import win32
 
 RESTART_SECONDS: Final = 1.0
+MAX_BUSY_SECONDS: Final = 300.0
+"""How much CPU time between two heartbeats counts as slow work. A child that uses more is in an endless loop."""
 
 
 async def supervise(
@@ -66,9 +68,16 @@ async def run_child(
 ) -> str:
     """Run `module` once with `sockets`, serve its calls and return why it ended. Raises `OSError`."""
     process, link = _start(launcher.program(module), sockets)
-    watchdog = child_watchdog.Watchdog(process.kill)
+    cpu_at_heartbeat = 0.0
+
+    def cpu_seconds() -> float:
+        return child_watchdog.cpu_seconds(process.pid) or 0.0
+
+    watchdog = child_watchdog.Watchdog(process.kill, lambda: min(cpu_seconds(), cpu_at_heartbeat + MAX_BUSY_SECONDS))
 
     async def note_heartbeat() -> None:
+        nonlocal cpu_at_heartbeat
+        cpu_at_heartbeat = cpu_seconds()
         watchdog.reset()
         on_heartbeat()
 
