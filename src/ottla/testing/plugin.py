@@ -1,4 +1,7 @@
-"""The pytest plugin. Every pytest run loads it, so it imports the broker only for a fixture or `ottla_env`."""
+"""The pytest plugin. Every pytest run loads it, so it imports the broker only for a fixture or `ottla_env`.
+
+For the same reason it uses nothing that pytest 6 lacks, such as the stash.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +13,7 @@ import warnings
 from collections.abc import Generator, Iterator, Mapping
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, NamedTuple
+from weakref import WeakKeyDictionary
 
 import pytest
 
@@ -22,10 +26,10 @@ __all__ = ["ottla_broker", "ottla_session_broker"]
 
 _MARKER = "ottla(settings, secure=False, brokers=1, kafka_version=None, max_versions=None)"
 _OPTIONS = ("settings", "secure", "brokers", "kafka_version", "max_versions")
-_BROKERS: pytest.StashKey[list[EmbeddedBroker]] = pytest.StashKey()
+_BROKERS: WeakKeyDictionary[pytest.Item, list[EmbeddedBroker]] = WeakKeyDictionary()
 _PYFAKEFS_FIXTURES = ("fs", "fs_class", "fs_module", "fs_session")
 _INI_OPTIONS = ("ottla_settings", "ottla_secure", "ottla_brokers", "ottla_kafka_version", "ottla_topics", "ottla_env")
-_UNKNOWN_INI_OPTIONS: pytest.StashKey[list[str]] = pytest.StashKey()
+_UNKNOWN_INI_OPTIONS: WeakKeyDictionary[pytest.Config, list[str]] = WeakKeyDictionary()
 
 
 class _Exported(NamedTuple):
@@ -35,7 +39,7 @@ class _Exported(NamedTuple):
     variables: dict[str, str]
 
 
-_EXPORTED: pytest.StashKey[_Exported] = pytest.StashKey()
+_EXPORTED: WeakKeyDictionary[pytest.Config, _Exported] = WeakKeyDictionary()
 
 
 class _UnknownIniOptions:
@@ -44,6 +48,7 @@ class _UnknownIniOptions:
     def __init__(self, names: list[str]) -> None:
         self._names = names
 
+    @pytest.hookimpl(optionalhook=True)
     def pytest_warning_recorded(self, warning_message: WarningMessage) -> None:
         if warning_message.category is pytest.PytestConfigWarning:
             self._names += re.findall(r"^Unknown config option: ((?i:ottla)\S*)", str(warning_message.message))
@@ -63,7 +68,8 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
     _stop_rewriting_ottla(pluginmanager)  # in the first hook that pytest calls
     parser.addini("ottla_settings", "Settings of Ottla's test brokers, one KEY=VALUE per line.", type="linelist")
     parser.addini("ottla_secure", "Whether Ottla's test brokers require TLS and SASL.", type="bool", default=False)
-    number: Any = "int" if pytest.version_tuple[:1] >= (9,) else "string"  # pytest 9 checks the types of TOML values
+    checks_toml_types = getattr(pytest, "version_tuple", ())[:1] >= (9,)
+    number: Any = "int" if checks_toml_types else None
     parser.addini("ottla_brokers", "The number of nodes of Ottla's test brokers.", type=number, default="1")
     parser.addini("ottla_kafka_version", "The Kafka release whose API versions Ottla's test brokers offer.")
     parser.addini("ottla_topics", "Topics of Ottla's test brokers, one NAME[:PARTITIONS] per line.", type="linelist")
@@ -78,7 +84,7 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
 @pytest.hookimpl(tryfirst=True)  # pytest-django imports the settings in this hook
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     _export_broker(early_config)
-    if _EXPORTED not in early_config.stash:
+    if early_config not in _EXPORTED:
         _suggest_ottla_env(early_config)
 
 
@@ -92,7 +98,7 @@ def _suggest_ottla_env(config: pytest.Config) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     _export_broker(config)  # if a conftest.py has loaded this plugin
     config.addinivalue_line("markers", f"{_MARKER}: configure the ottla_broker fixture.")
-    config.pluginmanager.register(_UnknownIniOptions(config.stash.setdefault(_UNKNOWN_INI_OPTIONS, [])))
+    config.pluginmanager.register(_UnknownIniOptions(_UNKNOWN_INI_OPTIONS.setdefault(config, [])))
 
 
 def _export_broker(config: pytest.Config) -> None:
@@ -101,7 +107,7 @@ def _export_broker(config: pytest.Config) -> None:
         lines = config.getini("ottla_env")
     except TypeError as error:
         raise pytest.UsageError(str(error)) from None
-    if not lines or _EXPORTED in config.stash:
+    if not lines or config in _EXPORTED:
         return
     from ottla.testing.environment import fill_templates, parse_templates
 
@@ -115,7 +121,7 @@ def _export_broker(config: pytest.Config) -> None:
         variables = fill_templates(templates, broker)
     except (Exception, pytest.fail.Exception) as error:
         raise pytest.UsageError(f"cannot start the broker for ottla_env: {error}") from None
-    config.stash[_EXPORTED] = _Exported(broker, variables)
+    _EXPORTED[config] = _Exported(broker, variables)
     patch = pytest.MonkeyPatch()
     config.add_cleanup(patch.undo)
     for name, value in variables.items():
@@ -123,12 +129,12 @@ def _export_broker(config: pytest.Config) -> None:
 
 
 def pytest_report_header(config: pytest.Config) -> list[str]:
-    exported = config.stash.get(_EXPORTED, None)
+    exported = _EXPORTED.get(config)
     return [] if exported is None else [f"ottla: test broker in {', '.join(exported.variables)}"]
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    if (exported := session.config.stash.get(_EXPORTED, None)) is not None:
+    if (exported := _EXPORTED.get(session.config)) is not None:
         for name, value in exported.variables.items():
             if os.environ.get(name) != value:
                 message = f"a plugin or module has changed {name}, which no longer has the value from ottla_env"
@@ -151,9 +157,9 @@ def ottla_broker(request: pytest.FixtureRequest) -> Iterator[EmbeddedBroker]:
         The running broker.
     """
     with _new_broker(request.config, list(request.node.iter_markers("ottla"))) as broker:
-        request.node.stash[_BROKERS] = [broker]  # `funcargs` lacks it if a dependent fixture fails
+        _BROKERS[request.node] = [broker]  # `funcargs` lacks it if a dependent fixture fails
         yield broker
-        del request.node.stash[_BROKERS]
+        del _BROKERS[request.node]
 
 
 @pytest.fixture(scope="session")
@@ -163,8 +169,8 @@ def ottla_session_broker(request: pytest.FixtureRequest) -> Iterator[EmbeddedBro
     Yields:
         The running broker, which is the one that `ottla_env` exports.
     """
-    if _EXPORTED in request.config.stash:
-        yield request.config.stash[_EXPORTED].broker
+    if request.config in _EXPORTED:
+        yield _EXPORTED[request.config].broker
         return
     with _new_broker(request.config, []) as broker:
         yield broker
@@ -185,7 +191,7 @@ def _new_broker(config: pytest.Config, markers: list[pytest.Mark]) -> EmbeddedBr
 def _check_ini_names(config: pytest.Config) -> None:
     from ottla.client.validation import unknown
 
-    for name in config.stash.get(_UNKNOWN_INI_OPTIONS, []):
+    for name in _UNKNOWN_INI_OPTIONS.get(config, []):
         if name.startswith("ottla"):
             pytest.fail(unknown("ini option", name, _INI_OPTIONS), pytrace=False)
         _warn(f"the ini option {name!r} is ignored, because the names of options are in lower case")
@@ -245,17 +251,17 @@ def _check_marker(marker: pytest.Mark) -> None:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    if _EXPORTED in item.config.stash:  # it started before pytest reported unknown options
+    if item.config in _EXPORTED:  # it started before pytest reported unknown options
         _check_ini_names(item.config)
     fixtures = getattr(item, "fixturenames", ())
-    if _EXPORTED in item.config.stash or any(name in fixtures for name in __all__):
+    if item.config in _EXPORTED or any(name in fixtures for name in __all__):
         _check_ini_comments(item.config)
     if any(name in fixtures for name in __all__):  # before other fixtures patch the modules that it imports
         import_module("ottla.testing.embedded")
         for marker in item.iter_markers():
             if marker.name in (*__all__, *_INI_OPTIONS) and not _is_registered(item.config, marker.name):
                 pytest.fail(f"unknown marker {marker.name!r}; did you mean {_MARKER}?", pytrace=False)
-    is_shared = "ottla_session_broker" in fixtures or _EXPORTED in item.config.stash
+    is_shared = "ottla_session_broker" in fixtures or item.config in _EXPORTED
     if is_shared and "ottla_broker" not in fixtures and item.get_closest_marker("ottla"):
         pytest.fail("a marker cannot configure the shared ottla_session_broker; use the ini file", pytrace=False)
 
@@ -271,8 +277,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     if report.failed and report.when != "teardown" and "ottla.testing.embedded" in sys.modules:
         from ottla.testing.embedded import EmbeddedBroker
 
-        values = [*item.stash.get(_BROKERS, []), *getattr(item, "funcargs", {}).values()]
-        if _EXPORTED in item.config.stash:
-            values.append(item.config.stash[_EXPORTED].broker)
+        values = [*_BROKERS.get(item, []), *getattr(item, "funcargs", {}).values()]
+        if item.config in _EXPORTED:
+            values.append(_EXPORTED[item.config].broker)
         for broker in dict.fromkeys(value for value in values if issubclass(type(value), EmbeddedBroker)):
             report.sections.append(("Ottla broker", broker.report()))
