@@ -28,6 +28,7 @@ from ottla.cli.serve_config import adopt_addresses, read_config
 from ottla.cli.supervisor import Systemd, open_health_socket
 from ottla.cli.watchdog import LoopWatchdog, WatchedExecutor
 from ottla.config.broker_config import BrokerConfig, ConfigError
+from ottla.config.memory_budgets import SCALED_SETTINGS, memory_limit
 from ottla.config.redaction import hide_private_keys
 from ottla.installation import Installation
 from ottla.system import new_event_loop, raise_descriptor_limit, retain_freed_memory
@@ -240,6 +241,16 @@ async def _open_ports(stack: AsyncExitStack, server: Server, options: argparse.N
     return [port for port in (http, registry) if port is not None]
 
 
+def _log_memory_budgets(server: Server) -> None:
+    assert server.request_memory is not None
+    budgets = {
+        "cgroup.limit": memory_limit() or "none",
+        "queued.max.request.bytes": server.request_memory.limit_bytes,
+        **{name: server.broker.config.integer(name) for name in SCALED_SETTINGS},
+    }
+    _log.info("memory budgets", extra=budgets)
+
+
 async def _report_ready_until(
     stopped: asyncio.Event, server: Server, options: argparse.Namespace, ports: Sequence[ChildPort], systemd: Systemd
 ) -> None:
@@ -249,6 +260,7 @@ async def _report_ready_until(
     gc.set_threshold(20_000, 0, 70)
     gc.enable()
     retain_freed_memory()
+    _log_memory_budgets(server)
     if options.read_only is not None:
         _log.info("serving read-only; any recovery was done in memory", extra={"log.dirs": options.read_only})
     if options.http is None and options.container is None and options.console != "off":

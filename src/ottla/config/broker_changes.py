@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from ottla.config.broker_config import EVERY_DIRECTORY, BrokerConfig
-from ottla.config.broker_settings import DYNAMIC_ONLY_SETTINGS, LISTENER_PREFIX, broker_setting
+from ottla.config.broker_settings import BROKER_SETTINGS, DYNAMIC_ONLY_SETTINGS, LISTENER_PREFIX, broker_setting
 from ottla.config.setting import CLASS, PER_BROKER, READ_ONLY, Setting, inheritors
 from ottla.config.topic_settings import TOPIC_SETTINGS
 from ottla.config.values import ConfigError, Value
@@ -99,8 +99,10 @@ def _check_together(changed: BrokerConfig) -> None:
     """Validate constraints between settings."""
     changed.check_limits()
     dedupe = "log.cleaner.dedupe.buffer.size"
-    if changed.integer(dedupe) <= MIN_DEDUPE_BYTES * changed.integer("log.cleaner.threads"):
-        raise ConfigError(f"{dedupe}: {changed.integer(dedupe)} is not above 1 MiB for each cleaner thread")
+    # Kafka's default counts here, so that a memory limit makes no change invalid.
+    size = changed.integer(dedupe) if dedupe in changed.raw else BROKER_SETTINGS[dedupe].default
+    if isinstance(size, int) and size <= MIN_DEDUPE_BYTES * changed.integer("log.cleaner.threads"):
+        raise ConfigError(f"{dedupe}: {size} is not above 1 MiB for each cleaner thread")
     for directory in changed.items("cordoned.log.dirs"):
         if directory != EVERY_DIRECTORY and directory not in changed.log_dirs:
             raise ConfigError(f"cordoned.log.dirs: {directory} is not one of the data directories")

@@ -27,6 +27,7 @@ from ottla.config.environment import environment_properties
 from ottla.config.jafka_properties import from_jafka, is_jafka
 from ottla.config.java_classes import is_custom_class, reject_custom_class
 from ottla.config.listeners import JAFKA, OTHER_DIALECTS, Listener, check_ports, parse_listeners, parse_protocol_map
+from ottla.config.memory_budgets import default_here
 from ottla.config.redaction import placeholder_warnings, without_value
 from ottla.config.setting import READ_ONLY
 from ottla.config.topic_settings import TOPIC_SETTINGS
@@ -176,7 +177,7 @@ class BrokerConfig:
         if name in self._values:
             return self._values[name]
         setting = BROKER_SETTINGS.get(name) or DYNAMIC_ONLY_SETTINGS[name]
-        return setting.effective_default
+        return default_here(setting)
 
     def integer(self, name: str) -> int:
         """Return an integer setting. Raises `TypeError` if it has another type or no value."""

@@ -307,7 +307,7 @@ KAFKA_BROKER_SETTINGS: Final = table(
     Setting("log.cleaner.backoff.ms", LONG, 15_000, at_least(0), MEDIUM, CLUSTER_WIDE,
             doc="Milliseconds that the cleaner waits when there is nothing to compact."),
     Setting("log.cleaner.dedupe.buffer.size", LONG, 134_217_728, None, MEDIUM, CLUSTER_WIDE,
-            doc="Total memory in bytes for the keys of the log being compacted."),
+            doc="Total memory in bytes for the keys of the log being compacted. " + notes.SCALED_DEFAULT),
     Setting("log.cleaner.delete.retention.ms", LONG, 86_400_000, at_least(0), MEDIUM, CLUSTER_WIDE),
     Setting("log.cleaner.enable", BOOLEAN, True, None, MEDIUM, READ_ONLY,
             doc="Whether the cleaner runs; without it compacted topics grow for ever."),
@@ -471,7 +471,8 @@ KAFKA_BROKER_SETTINGS: Final = table(
     Setting("producer.purgatory.purge.interval.requests", INT, 1000, None, MEDIUM, READ_ONLY,
             doc="Number of delayed produce requests between purges of the purgatory. " + notes.NO_PURGE),
     Setting("queued.max.request.bytes", LONG, -1, None, MEDIUM, READ_ONLY,
-            doc="Bytes of received requests above which large requests are received one at a time; -1 means 64 MiB."),
+            doc="Bytes of received requests above which large requests are received one at a time; -1 means 64 MiB. "
+                + notes.SCALED_DEFAULT),
     Setting("queued.max.requests", INT, 500, at_least(1), HIGH, READ_ONLY,
             doc="Requests that may wait for a handler before sockets are no longer read. " + notes.OWN_BUFFERS),
     Setting("quota.window.num", INT, 11, at_least(1), LOW, READ_ONLY,
@@ -916,7 +917,7 @@ OTTLA_SETTINGS: Final = table(
                 "until the end of the stream."),
     Setting("ottla.queued.max.response.bytes", LONG, 67_108_864, at_least(1024), MEDIUM, READ_ONLY,
             doc="Memory for requests in progress and unsent responses. Near it, fetches return less and large "
-                "responses wait. Fetch sessions may take the same amount again."),
+                "responses wait. Fetch sessions may take the same amount again. " + notes.SCALED_DEFAULT),
     Setting("ottla.registry.address", STRING, None, None, MEDIUM, READ_ONLY,
             doc="`HOST:PORT` on which `ottla serve` offers the schema registry; also set by `--registry`. If unset "
                 "or empty, no port opens."),

@@ -18,6 +18,7 @@ from ottla.config.broker_layers import BrokerLayers
 from ottla.config.broker_settings import BROKER_SETTINGS, DYNAMIC_ONLY_SETTINGS, OTTLA_SETTINGS, broker_setting
 from ottla.config.client_metrics_settings import CLIENT_METRICS_SETTINGS
 from ottla.config.group_settings import GROUP_SETTINGS
+from ottla.config.memory_budgets import default_here
 from ottla.config.setting import LIST, READ_ONLY, REQUIRED, STRING, Scope, Setting, Synonym
 from ottla.config.topic_settings import TOPIC_SETTINGS
 from ottla.config.values import ConfigType
@@ -199,7 +200,7 @@ def _broker_synonyms(synonyms: Sequence[Synonym], layers: BrokerLayers) -> Itera
         setting = BROKER_SETTINGS.get(name)
         if setting is None or (is_set and setting.default is REQUIRED):  # per-listener settings have no default
             continue
-        value = setting.format(setting.effective_default)
+        value = setting.format(default_here(setting))
         if value is not None:
             yield ConfigSynonym(name, None if setting.sensitive else value, ConfigSource.DEFAULT)
 

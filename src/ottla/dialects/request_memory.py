@@ -20,6 +20,7 @@ from typing import Final, Protocol
 from ottla.broker.runtime.heap import PEAK_BYTES, HeapTrimmer
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
+from ottla.config.memory_budgets import scaled
 from ottla.protocol.connection import AHEAD_BYTES, ReceiveBuffers
 
 DEFAULT_LIMIT_BYTES: Final = 64 * 1024 * 1024
@@ -67,7 +68,7 @@ class RequestMemory:
 
     def __init__(self, config: BrokerConfig, timers: Timers, clock: Clock, heap: HeapTrimmer | None = None) -> None:
         configured = config.integer("queued.max.request.bytes")
-        self.limit_bytes = configured if configured > 0 else DEFAULT_LIMIT_BYTES
+        self.limit_bytes = configured if configured > 0 else scaled(DEFAULT_LIMIT_BYTES)
         self.buffers = ReceiveBuffers()
         """For the sessions' frame readers, which allocate nothing in advance above half of the limit."""
         self.used_bytes = 0
