@@ -266,6 +266,12 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         pytest.fail("a marker cannot configure the shared ottla_session_broker; use the ini file", pytrace=False)
 
 
+def pytest_runtest_logfinish() -> None:
+    """A SIGTERM that a test has sent to its worker must not stop the workers of later tests."""
+    if (signals := sys.modules.get("ottla.client.consumer.signals")) is not None:
+        signals.stop_signals.forget_termination()
+
+
 def _is_registered(config: pytest.Config, marker: str) -> bool:
     return any(re.match(rf"{marker}\b", line) for line in config.getini("markers"))
 

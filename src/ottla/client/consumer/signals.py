@@ -78,6 +78,10 @@ class _StopSignals:
     def reset(self) -> None:
         """Also forget a SIGTERM, which was not meant for a forked child."""
         self.restore()
+        self.forget_termination()
+
+    def forget_termination(self) -> None:
+        """Let later calls run, despite an earlier SIGTERM."""
         self._terminated_under = None
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
