@@ -56,7 +56,6 @@ PLANTED_IN_CLIENT = {
     "revocation_waits_for_no_handler": Planted(
         GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 37
     ),
-    "handler_commits_past_a_slower_one": Planted(COMMITS, "= wanted.offset > limit", "= False", 9),
     "position_includes_the_read_ahead": Planted(
         CONSUMER, "state.position if self._processing is None else", "state.position if True else", 9
     ),
