@@ -14,6 +14,7 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
+import tomllib
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -237,6 +238,12 @@ def will_compile() -> bool:
     return False
 
 
+def requirements(*, is_compiled: bool) -> list[str]:
+    """Return the wheel's dependencies."""
+    groups = tomllib.loads(Path("pyproject.toml").read_text(encoding="utf-8"))["dependency-groups"]
+    return [*groups["runtime"], *(groups["compiled"] if is_compiled else [])]
+
+
 def extensions() -> list[Extension]:
     """Generate C and return the extensions to compile."""
     from mypyc.build import include_dir, mypycify
@@ -301,6 +308,7 @@ class BuildExtensionsOrNone(build_ext):
 # An installer runs this file twice: to learn `setup_requires`, and again, with those installed, to build.
 is_compiled = will_compile()
 setup(
+    install_requires=requirements(is_compiled=is_compiled),
     setup_requires=list(COMPILER_REQUIREMENTS) if is_compiled else [],
     ext_modules=extensions() if is_compiled and IS_BUILDING else [],
     cmdclass={"build": BuildWithoutLeftovers, "build_ext": BuildExtensionsOrNone},

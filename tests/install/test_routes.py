@@ -18,7 +18,7 @@ CODECS = ("gzip", "snappy", "lz4", "zstd")
 VALUE = " ".join(f"record {number}" for number in range(10_000))
 """Longer than one block of snappy or LZ4."""
 NEIGHBOURS = ("fastapi==0.115.0", "aiofile==3.9.0", "pytest==8.3.0")
-"""Packages with upper bounds on our dependencies, and the oldest pytest."""
+"""Packages with upper bounds on our dependencies, and the oldest pytest that runs our own tests."""
 LIBRARY_TESTS = ("tests/broker/runtime/test_async_fsync.py",)
 """Without these, an incompatible caio would go unnoticed, because the broker falls back to threads."""
 FIXTURE_TEST = """
@@ -82,7 +82,7 @@ def test_pip_compiles_a_git_url_and_fetches_mypy_only_on_request(run, tmp_path, 
     run("cd source && git init -q && git add . && git -c user.name=test -c user.email=test@localhost commit -qm test")
     run(f"{UV} venv --python {PYTHON} venv")
     log = run(f"{variables} {PYTHON} -m pip --python venv install -v --no-compile git+file://{tmp_path}/source 2>&1")
-    assert ("Collecting mypy<" in log) == (build == "compiled")
+    assert ("Collecting mypy<" in log) == ("Collecting uvloop" in log) == (build == "compiled")
     assert_works(run, tmp_path, f"{build} build")
 
 
@@ -96,7 +96,7 @@ def test_uv_installs_the_sdist_on_the_newest_python(run, tmp_path):
 
 def test_the_wheel_works_with_the_lowest_allowed_dependencies(run, tmp_path):
     run(f"{UV} venv --python {PYTHON} venv")
-    run(f"{UV} pip install --python venv --resolution lowest-direct -r source/pyproject.toml")
+    run(f"cd source && {UV} pip install --python ../venv --resolution lowest-direct --group runtime --group compiled")
     run(f"{UV} pip install --python venv --no-deps {ROOT}/build/wheels/*.whl && {UV} pip check --python venv")
     run(f"{UV} pip install --python venv {' '.join(NEIGHBOURS)} && {UV} pip check --python venv")
     assert "Usage" in run("! ottla topics 2>&1")
@@ -105,6 +105,13 @@ def test_the_wheel_works_with_the_lowest_allowed_dependencies(run, tmp_path):
     assert "1 passed" in run("pytest -q test_it.py")
     run(f"cd source && pytest -q -c /dev/null -pno:cacheprovider -o pythonpath=$PWD {' '.join(LIBRARY_TESTS)}")
     assert_works(run, tmp_path, "compiled build")
+
+
+def test_the_fixture_works_beside_old_pins_and_the_oldest_pytest(run, tmp_path):
+    run(f"{UV} venv --python {PYTHON} venv")
+    run(f"{UV} pip install --python venv -c source/tests/install/old-pins.txt ./source pytest==6.2.5")
+    (tmp_path / "test_it.py").write_text(FIXTURE_TEST)
+    assert "1 passed" in run("pytest -q -pno:anyio test_it.py")  # anyio's own plugin needs pytest 7
 
 
 def test_without_a_compiler_only_the_automatic_mode_installs_the_pure_build(run, tmp_path):

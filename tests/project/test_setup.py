@@ -9,6 +9,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 
 ROOT = Path(__file__).parents[2]
 HARMLESS = {"len", "max", "min", "set"}
@@ -52,8 +53,21 @@ def test_an_invalid_compile_mode_fails_the_build(setup, monkeypatch):
 
 
 def test_the_compiler_has_the_versions_that_the_project_requires(setup):
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    assert set(setup["COMPILER_REQUIREMENTS"]) <= {*project["dependencies"], *project["optional-dependencies"]["dev"]}
+    tools = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]["dev"]
+    assert set(setup["COMPILER_REQUIREMENTS"]) <= {*setup["requirements"](is_compiled=True), *tools}
+
+
+def test_only_the_compiled_build_brings_uvloop_and_narrows_librt(setup):
+    pure, compiled = (" ".join(setup["requirements"](is_compiled=value)) for value in (False, True))
+    assert "uvloop" in compiled and "uvloop" not in pure
+    assert re.search(r"librt\S*<", compiled) and not re.search(r"librt\S*<", pure)
+
+
+@pytest.mark.parametrize("lock", ["requirements.lock", "requirements-schemas.lock", "requirements-cluster.lock"])
+def test_a_lock_file_has_what_the_compiled_build_requires(setup, lock):
+    pins = re.findall(r"(?m)^([\w.-]+)==(\S+)", (ROOT / lock).read_text(encoding="utf-8"))
+    for needed in map(Requirement, setup["requirements"](is_compiled=True)):
+        assert any(name == needed.name and version in needed.specifier for name, version in pins), needed
 
 
 def test_every_python_that_the_package_names_is_tested():
