@@ -31,6 +31,11 @@ SLOW_TESTS := behaviour bugs codecrafters fuzz released simulation broker/transa
 	storage/partitions/test_moves_crashes.py storage/test_crashes.py storage/test_real_power_cuts.py storage/test_self_healing.py \
 	storage/test_unsynced_recovery.py tables/test_answers.py test_system.py \
 	testing/test_environment.py testing/test_isolation.py testing/test_plugin.py client/test_types.py project/test_tutorial.py
+# These use the dependencies, and need neither uvloop nor a tool that would limit their versions.
+DEPENDENCY_TESTS := records security metrics/test_metrics.py metrics/test_limits.py broker/runtime/test_async_fsync.py \
+	cli/commands/test_commands.py $(patsubst %,console/test_%.py,access browsing export formats records sessions static_files)
+THREAD_TESTS := client/test_sync.py client/test_sync_concurrency.py client/test_lazy_producer.py client/producer/test_enqueue.py \
+	client/consumer/test_process_threads.py
 SEAWEEDFS := .cache/seaweedfs/bin/weed
 POSTGRESQL_18 := .cache/postgresql-18
 IMAGE_BASE := .cache/image-base/.complete
@@ -59,7 +64,7 @@ FILES ?=
 SAMPLE ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve cluster build test test-all test-pure test-install test-image test-host test-released test-cluster windows test-windows clients interop interop-ottla interop-kafka suites fuzz simulate simulate-client mutate lint lint-platforms docs golden bench gate crash soak lock clean
+.PHONY: help serve cluster build test test-all test-pure test-install test-pins test-lowest test-newest test-free-threaded test-arm64 test-image test-host test-released test-cluster windows test-windows clients interop interop-ottla interop-kafka suites fuzz simulate simulate-client mutate lint lint-platforms docs golden bench gate crash soak lock clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -118,7 +123,24 @@ test-python-%: .cache/python-%/bin/python
 
 test-install: $(INSTALLED) .cache/python-$(NEWEST_PYTHON)/bin/python ## install as users do (sdist, wheel) and use each result
 	@PATH="$$PATH:$(CURDIR)/.cache/python-$(NEWEST_PYTHON)/bin" $(PYTEST) --timeout 900 -m '' tests/install \
-		$(addprefix --ignore=tests/install/,test_image.py test_host.py test_kubernetes.py)
+		$(addprefix --ignore=tests/install/,test_arm64.py test_image.py test_host.py test_kubernetes.py)
+
+test-pins: $(DEPENDENCIES) ## check that the pure build can be installed beside pins that are two years old
+	@OTTLA_PURE=1 $(BIN)/python -m uv pip compile -q pyproject.toml --constraints tests/install/old-pins.txt >/dev/null
+
+test-lowest: ## run the tests that use our dependencies on their oldest allowed releases, without uvloop
+test-newest: ## the same on their newest releases
+test-free-threaded: ## run the client's thread tests on Python without the GIL; needs micromamba
+test-lowest test-newest: TESTS = $(DEPENDENCY_TESTS)
+test-free-threaded: TESTS = $(THREAD_TESTS)
+test-lowest test-newest test-free-threaded: test-%: $(DEPENDENCIES)
+	@tools/environment $* .venv-$*
+	@PYTHONPATH=$(CURDIR)/src .venv-$*/bin/python -m pytest -q -n $(WORKERS) --dist worksteal -pno:anyio \
+		--ignore=tests/security/test_documentation.py $(addprefix tests/,$(TESTS))
+
+test-arm64: $(DEPENDENCIES) ## use a broker on ARM64 in QEMU, and kill it; needs apt-get
+	@tools/environment arm64 .venv-arm64
+	@$(BIN)/python -m pytest -q --timeout 1800 -m soak tests/install/test_arm64.py
 
 $(HOST_ROOT): tools/host-root requirements-cluster.lock contrib/requirements-build.lock $(patsubst %,docs/operations/%.md,production deployment lost-host)
 	@tools/host-root $(@D)

@@ -11,7 +11,6 @@ from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
-import uvloop
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat, pkcs12
@@ -302,8 +301,9 @@ async def test_a_large_response_from_memory_is_encrypted_in_chunks(broker):
     await client.close()
 
 
-@pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
-def test_records_pass_intact_even_if_the_producer_closes_at_once(run):
+@pytest.mark.parametrize("library", ["asyncio", "uvloop"])
+def test_records_pass_intact_even_if_the_producer_closes_at_once(library):
+    run = pytest.importorskip(library).run
     sizes = [1, 16_300, 70_000, 900_000, 3_000_000, 262_000] + [10] * 300
     values = [random.Random(size).randbytes(size) for size in sizes]
 
