@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 
@@ -23,12 +23,22 @@ from ottla.client import (
 from ottla.client.admin import ConfigResource
 from ottla.client.registry.errors import RegistryUnavailable
 from ottla.client.serializers import PreparedSerializer
-from ottla.errors import InvalidRecord, KafkaError, MessageTooLarge, ProducerFenced, UnknownTopicOrPartition
+from ottla.errors import (
+    InvalidRecord,
+    InvalidTxnState,
+    KafkaError,
+    MessageTooLarge,
+    ProducerFenced,
+    UnknownServerError,
+    UnknownTopicOrPartition,
+)
 from ottla.protocol.apis import ApiKey
+from ottla.protocol.codec import encode
+from ottla.protocol.messages.end_txn import EndTxnResponse
 from ottla.protocol.messages.offset_commit import OffsetCommitRequest
 from tests.client.consumer.processing import FOREVER, PROTOCOLS, T0, Handler, committed, distinct, fill
 from tests.simulation.applications.members import PROTOCOLS as PROTOCOL_SETTINGS
-from tests.simulation.applications.network import PLAIN_ADDRESS
+from tests.simulation.applications.network import PLAIN_ADDRESS, Socket
 from tests.simulation.applications.scripted import staged
 
 NO_CREATION = ClusterSettings(allow_auto_create_topics=False)
@@ -66,8 +76,7 @@ async def prepare(script, count, *, partitions=1, kip_890=True, **configs):
     async with Admin(PLAIN_ADDRESS) as admin:
         await admin.create_topic("out", partitions=1, configs=configs)
         await admin.create_topic("dead", partitions=1)
-    if not kip_890:
-        script.stage.network.versions = {ApiKey.API_VERSIONS: 2}  # it has no features
+    script.stage.network.has_features = kip_890
 
 
 async def read(topic="out", isolation_level="read_committed"):
@@ -427,3 +436,24 @@ async def test_a_missing_setting_is_named(script, setting):
     async with producer, new_consumer(**{} if setting == "transactional_id" else {setting: None}) as consumer:
         with pytest.raises(ValueError, match=setting):
             await consumer.transform(Copier(), producer)
+
+
+@staged
+async def test_a_commit_that_has_succeeded_despite_an_error_is_not_taken_for_an_abort(script, monkeypatch):
+    def respond(socket, data):
+        header, _ = socket._requests[0]
+        if header.api_key == ApiKey.END_TXN:
+            monkeypatch.undo()
+            data = data[:5] + encode(EndTxnResponse(error_code=UnknownServerError.code), header.api_version)
+        on_response(socket, data)
+
+    await prepare(script, 1, kip_890=False)
+    on_response = Socket.on_response
+    monkeypatch.setattr(Socket, "on_response", respond)
+    async with new_consumer() as consumer:
+        await consumer.subscribe("t")
+        for _ in range(2):
+            async with new_producer(script) as producer:
+                with suppress(InvalidTxnState):
+                    await consumer.transform(Copier(), producer, until_end=True)
+    assert (await numbers(), await committed()) == ([0], [1])

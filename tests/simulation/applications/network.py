@@ -56,6 +56,8 @@ class Network:
         """Whether a broker takes no notice of a request, nor of any later one on its connection."""
         self.versions = {}
         """The highest version that the servers offer, for each API in which they are older than the real broker."""
+        self.has_features = True
+        """Whether the servers name their finalized features. Without them, a producer's transactions follow KIP-98."""
         self.hosts = {}
         """The IP addresses of a name. Any other name is its own address."""
 
@@ -235,10 +237,12 @@ class Socket(asyncio.Transport):
             self._world.trace(self._application, "<", response)
             if verdict is not None:
                 verdict(response)
-        if header.api_key == ApiKey.API_VERSIONS and self._network.versions:
+        if header.api_key == ApiKey.API_VERSIONS and (self._network.versions or not self._network.has_features):
             response = read_response(data, API[header.api_key].response, header.api_version, header.correlation_id)
             for row in response.api_keys:
                 row.max_version = self._network.versions.get(row.api_key, row.max_version)
+            if not self._network.has_features:
+                response.finalized_features = []
             data = data[:4] + encode(response, header.api_version)
         self._active_at = self._world.loop.now
         if not self.is_forgotten:

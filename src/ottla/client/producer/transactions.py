@@ -489,8 +489,10 @@ class TransactionManager:
         try:
             await self._end(commit=False)
         except KafkaError as error:
-            # With KIP-98, the coordinator has no transaction to abort if the first registration failed.
-            never_began = isinstance(error, InvalidTxnState) and self._needs_epoch and not self._uses_kip_890
+            # With KIP-98, the coordinator has no transaction to abort if the first registration failed. After a commit
+            # that has failed, the same error may mean that the transaction has committed after all.
+            may_be_unknown = self._needs_epoch and not self._uses_kip_890 and not self.is_commit_in_doubt
+            never_began = isinstance(error, InvalidTxnState) and may_be_unknown
             if not never_began and not self._is_orphaned:
                 self.fail(error, is_fatal=not error.retriable and not isinstance(error, REFUSED_LOGIN))
                 raise
