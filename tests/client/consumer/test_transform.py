@@ -21,7 +21,7 @@ from ottla.client import (
     Skip,
 )
 from ottla.client.admin import ConfigResource
-from ottla.client.registry.errors import RegistryUnavailable
+from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.serializers import PreparedSerializer
 from ottla.errors import (
     InvalidRecord,
@@ -29,6 +29,7 @@ from ottla.errors import (
     KafkaError,
     MessageTooLarge,
     ProducerFenced,
+    SaslAuthenticationFailed,
     UnknownServerError,
     UnknownTopicOrPartition,
 )
@@ -436,6 +437,63 @@ async def test_a_missing_setting_is_named(script, setting):
     async with producer, new_consumer(**{} if setting == "transactional_id" else {setting: None}) as consumer:
         with pytest.raises(ValueError, match=setting):
             await consumer.transform(Copier(), producer)
+
+
+@pytest.mark.parametrize("is_done", [True, False])
+@staged
+async def test_a_future_that_the_handler_has_not_awaited_is_no_empty_result(script, is_done):
+    async def handle(record):
+        outputs = asyncio.create_task(Copier()(record))
+        await asyncio.sleep(is_done)
+        return outputs
+
+    await prepare(script, 1)
+    with pytest.raises(TypeError, match="has returned a Task"):
+        await transform(script, handle)
+    assert await committed() == []
+
+
+class Failing(PreparedSerializer):
+    def __init__(self, error):
+        self.error = error
+
+    async def prepare(self, topic, *, is_key):
+        raise self.error
+
+
+@pytest.mark.parametrize("on_error", [lambda _: Skip(), DeadLetters("dead", bad=Exception)], ids=["skip", "letters"])
+@pytest.mark.parametrize("error", [RegistryUnavailable, SaslAuthenticationFailed])
+@staged
+async def test_a_failure_that_says_nothing_about_the_record_ends_a_run_without_on_error(script, error, on_error):
+    await prepare(script, 2)
+    producer = new_producer(script, value_serializer=Failing(error("down")))
+    with pytest.raises(error):
+        await transform(script, Copier(), producer=producer, on_error=on_error)
+    assert await committed() == await numbers("dead") == []
+
+
+@staged
+async def test_a_schema_that_the_registry_refuses_ends_a_run_until_the_end(script):
+    await prepare(script, 1)
+    producer = new_producer(script, value_serializer=Failing(RegistryError("incompatible", 409)))
+    with pytest.raises(RegistryError):
+        async with asyncio.timeout(300):
+            await transform(script, Copier(), producer=producer, on_error=DeadLetters("dead"))
+
+
+@staged
+async def test_the_status_forgets_a_registrys_outage_once_no_record_waits_for_it(script):
+    await prepare(script, 1)
+    serializer, consumer = Failing(RegistryUnavailable("down")), new_consumer()
+    async with new_producer(script, value_serializer=serializer) as producer, consumer:
+        await consumer.subscribe("t")
+        task = asyncio.create_task(consumer.transform(Copier(), producer, on_error=lambda _: Skip()))
+        await asyncio.sleep(30)
+        assert not consumer.status().is_healthy
+        serializer.error = RegistryError("incompatible", 409)
+        await asyncio.sleep(5)
+        assert consumer.status().is_healthy
+    await task
 
 
 @staged

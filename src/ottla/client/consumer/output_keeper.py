@@ -8,20 +8,20 @@ from __future__ import annotations
 import asyncio
 import inspect
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from types import AsyncGeneratorType, CoroutineType
 from typing import Any, Final, Protocol
 
 from ottla.client.consumer.outside_failures import causes, is_outside_failure
 from ottla.client.consumer.records import ConsumerRecord
+from ottla.client.consumer.transaction_failures import Remedy, remedy_for
 from ottla.client.consumer.workers import current_job
-from ottla.client.errors import ClientClosed
 from ottla.client.logs import client_logger
 from ottla.client.outage import Outage
 from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.outputs import OutputWriter
-from ottla.client.registry.errors import RegistryUnavailable
-from ottla.errors import KafkaError, UnknownTopicOrPartition
+from ottla.client.registry.errors import RegistryError, RegistryUnavailable
+from ottla.errors import KafkaError
 from ottla.records.record import Headers
 
 _log = client_logger(__name__)
@@ -41,7 +41,7 @@ class Receipts(Protocol):
 
 
 class OutputKeeper:
-    """`patience_seconds` is how long a record waits for the cluster or the registry before that is its error."""
+    """`patience_seconds` is how long a record waits for the cluster or the registry before that ends the call."""
 
     def __init__(
         self,
@@ -51,7 +51,7 @@ class OutputKeeper:
         receipts: Receipts | None,
     ) -> None:
         self.outage: Outage | None = None
-        """The failures of the registry since it last prepared a serializer."""
+        """The failures of the registry, while a record waits for it."""
         self._handler = handler
         self._writer = writer
         self._patience_seconds = patience_seconds
@@ -107,32 +107,38 @@ class OutputKeeper:
         job.outputs = records
 
     async def _prepare(self, outputs: Sequence[NewRecord]) -> None:
-        """Outlast an outage of the cluster or the registry, which says nothing about the record."""
-        began_at, window = self._loop.time(), current_job().window
-        while True:
-            try:
-                await self._writer.prepare(outputs)
-            except (KafkaError, RegistryUnavailable) as error:
-                now = self._loop.time()
-                if isinstance(error, RegistryUnavailable):
-                    self.outage = Outage(now, now, str(error)).after(self.outage)
-                elif not error.retriable or isinstance(error, UnknownTopicOrPartition | ClientClosed):
-                    mark_as_of_output(error)
-                    raise
-                if now - began_at >= self._patience_seconds or window.is_abandoned:
-                    raise
-                if now - self._warned_at >= QUIET_SECONDS:
-                    self._warned_at = now
-                    _log.warning("the producer cannot prepare an output, and keeps trying: %s", error)
-            else:
-                self.outage = None
-                return
-            await asyncio.sleep(RETRY_SECONDS)
+        """Outlast an outage of the cluster or the registry. Only an error of the outputs may reach `on_error`."""
+        began_at, job = self._loop.time(), current_job()
+        try:
+            while True:
+                try:
+                    return await self._writer.prepare(outputs)
+                except Exception as error:
+                    is_registry_down, now = isinstance(error, RegistryUnavailable), self._loop.time()
+                    remedy = Remedy.RETRY if is_registry_down else remedy_for(error, is_from_outputs=True)
+                    if remedy is Remedy.FIND_RECORD:
+                        mark_as_of_output(error)
+                        raise
+                    if remedy is Remedy.STOP or now - began_at >= self._patience_seconds or job.window.is_abandoned:
+                        job.is_blameless = True
+                        raise
+                    self._note_outage(error, now)
+                await asyncio.sleep(RETRY_SECONDS)
+        finally:
+            self.outage = None
+
+    def _note_outage(self, error: Exception, now: float) -> None:
+        if isinstance(error, RegistryUnavailable):
+            self.outage = Outage(now, now, str(error)).after(self.outage)
+        if now - self._warned_at >= QUIET_SECONDS:
+            self._warned_at = now
+            _log.warning("the producer cannot prepare an output, and keeps trying: %s", error)
 
 
 def mark_as_of_output(error: Exception) -> Exception:
     """Note that an output has caused this error, and no outage. A run with `until_end` does not retry it for ever."""
-    vars(error)["is_of_output"] = isinstance(error, KafkaError) or not any(map(is_outside_failure, causes(error)))
+    is_refusal = isinstance(error, KafkaError | RegistryError)
+    vars(error)["is_of_output"] = is_refusal or not any(map(is_outside_failure, causes(error)))
     return error
 
 
@@ -142,8 +148,8 @@ def _listed(result: object) -> list[Any] | None:
         return []
     if isinstance(result, NewRecord):
         return [result]
-    if isinstance(result, AsyncGeneratorType) or inspect.isawaitable(result):
+    if isinstance(result, AsyncGeneratorType | CoroutineType):
         return None
-    if not isinstance(result, Iterable) or isinstance(result, str | bytes | dict):
+    if not isinstance(result, Iterable) or isinstance(result, str | bytes | dict | Awaitable):  # a future is iterable
         raise TypeError(f"the handler has returned a {type(result).__name__}; expected a list of NewRecord, or None")
     return list(result)

@@ -56,6 +56,7 @@ class Job:
     __slots__ = (
         "attempts",
         "intake",
+        "is_blameless",
         "is_dead_letter",
         "is_finished",
         "lane",
@@ -89,6 +90,8 @@ class Job:
         self.is_dead_letter = False
         self.refusal: Exception | None = None
         """Why an output could not be written. The next attempt fails with this instead of running the handler."""
+        self.is_blameless = False
+        """Whether its error says nothing about it, and so ends the call whatever `on_error` would decide."""
         self.size = _size_of(record.key, record.value, record.headers)
 
 

@@ -57,7 +57,7 @@ def remedy_for(error: Exception, *, is_from_outputs: bool) -> Remedy:
     """`is_from_outputs` is False for an error of the offsets, or of the producer's recovery."""
     if isinstance(error, ClientClosed):
         return Remedy.STOP
-    if not isinstance(error, errors.KafkaError):  # a partitioner's, or an invalid topic name
+    if not isinstance(error, errors.KafkaError):  # a serializer's or partitioner's, or an invalid topic name
         return Remedy.FIND_RECORD if is_from_outputs else Remedy.STOP
     if is_from_outputs and isinstance(error, REFUSALS):
         return Remedy.FIND_RECORD

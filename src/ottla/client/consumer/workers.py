@@ -116,7 +116,7 @@ class Workers(ABC):
 
     def _consult(self, job: Job, error: BaseException) -> object:
         """Return what `on_error` returns for a handler's error, or None if it does not apply."""
-        if self._on_error is None or not isinstance(error, Exception) or job.window.is_abandoned:
+        if self._on_error is None or not isinstance(error, Exception) or job.window.is_abandoned or job.is_blameless:
             return None
         return self._on_error(FailedRecord(job.record, error, job.attempts))
 
