@@ -51,6 +51,7 @@ class Line:
         self.protocol = stage.world.random.choice(list(PROTOCOLS))
         self.is_static = stage.world.chance(0.3)
         stage.has_keys = True
+        self.uses_kip_890 = stage.network.has_features = stage.world.seed % 3 != 0
         stage.world.trace("group:", vars(self))
         self.members = []
 
