@@ -1,0 +1,147 @@
+"""Which release contrib/install switches to and keeps. It runs under another root, on releases that count as built.
+
+tests/install/test_host.py has the builds and a real systemd.
+"""
+
+import os
+import re
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.pages import ROOT
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the script needs bash and GNU's tools")
+
+STAND_INS = """
+systemctl() {
+  case "$*" in
+    is-active*) test -e running ;;
+    stop*) rm -f running ;;
+    "start ottla") test ! -e cannot-start && touch running ;;
+  esac
+}
+python3() { type -P true; }
+sha256sum() { cat >/dev/null && echo 0; }
+id() { cat uid; }
+getent() { :; }
+journalctl() { :; }
+chown() { :; }
+sync() { :; }
+"""
+
+
+class Host:
+    def __init__(self, root):
+        self.root = root
+        script = self.moved((ROOT / "contrib/install").read_text()).replace('"$EUID"', "0")
+        self.write("clone/contrib/install", STAND_INS + script)
+        for name in ("etc/ottla/server.properties", "etc/systemd/system/other", "run/systemd/system/other"):
+            self.write(name, "")
+        for name in ("requirements-cluster.lock", *(f"contrib/{one.name}" for one in ROOT.glob("contrib/ottla*"))):
+            self.write(f"clone/{name}", "")
+        self.write("uid", str(os.getuid()))
+
+    def moved(self, text):
+        return re.sub(r"(?<![\w/.])/(?=(?:opt|etc|var|run|usr)/)", f"{self.root}/", text)
+
+    def write(self, name, text):
+        (file := self.root / name).parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(text)
+        file.chmod(0o755)
+
+    def run(self, *options, can_start=True):
+        (obstacle := self.root / "cannot-start").touch()
+        if can_start:
+            obstacle.unlink()
+        command = ["bash", "clone/contrib/install", *options]
+        return subprocess.run(command, cwd=self.root, capture_output=True, text=True, timeout=60, check=False)
+
+    def install(self, version, flag="--state-dir", can_start=True):
+        release, wheel = f"opt/ottla-releases/{version}-0", f"ottla-{version}-py3-none-any.whl"
+        command = self.moved(f"ExecStart=/opt/ottla/bin/ottla serve {flag} /var/lib/ottla\n")
+        self.write(f"{release}/contrib/ottla.service", command)
+        self.write("clone/src/ottla/_version.py", f'__version__ = "{version}"')
+        for name in (f"{release}/.built", f"{release}/bin/ottla", wheel):
+            self.write(name, "")
+        done = self.run("--wheel", wheel, can_start=can_start)
+        assert (done.returncode == 0) == can_start, done.stderr
+
+    def version(self):
+        return (self.root / "opt/ottla").resolve(strict=True).name.removesuffix("-0")
+
+    def roll_back(self, *options):
+        done = self.run("--rollback", *options)
+        assert done.returncode == 0, done.stderr
+        return self.version()
+
+
+@pytest.fixture
+def host(tmp_path):
+    return Host(tmp_path)
+
+
+def test_a_release_that_did_not_start_is_no_way_back(host):
+    host.install("1")
+    host.install("2", can_start=False)
+    host.install("3")
+    assert host.roll_back() == host.roll_back() == "1"
+
+
+def test_a_release_that_was_started_by_hand_is_the_way_back(host):
+    host.install("1")
+    host.install("2", can_start=False)
+    (host.root / "running").touch()
+    host.install("3")
+    assert host.roll_back() == "2"
+
+
+def test_the_release_that_ran_last_is_the_way_back_after_a_failed_rollback(host):
+    host.install("1")
+    host.install("2")
+    failed = host.run("--rollback", can_start=False)
+    host.install("3")
+    assert host.roll_back() == "2"
+    assert (failed.returncode, "--rollback" in failed.stderr) == (1, False)
+
+
+def test_installing_the_last_release_again_after_a_failed_upgrade_keeps_the_one_before(host):
+    host.install("1")
+    host.install("2")
+    host.install("3", can_start=False)
+    host.install("2")
+    assert host.roll_back() == "1"
+
+
+def upgrade_from_a_unit_that_names_the_data(host, setting):
+    host.install("1", flag="--data")
+    host.install("2")
+    host.write("etc/ottla/server.properties", host.moved(f"{setting}\n"))
+    for directory in ("ottla", "second"):
+        host.write(f"var/lib/{directory}/meta.properties", "")
+
+
+@pytest.mark.parametrize("setting", ["log.dirs=/var/lib/ottla, /var/lib/second", " log.dir = /var/lib/second\r"])
+def test_a_rollback_does_not_hide_a_log_directory(host, setting):
+    """The broker would not start, or would start as an empty cluster, whose backups then replace the real ones."""
+    upgrade_from_a_unit_that_names_the_data(host, setting)
+    refused = host.run("--rollback")
+    assert (refused.returncode, host.version(), (host.root / "running").exists()) == (1, "2", True)
+    assert "var/lib/second" in refused.stderr
+
+    drop_in = "ExecStart=\nExecStart=/opt/ottla/bin/ottla serve \\\n --data /var/lib/ottla,/var/lib/second\n"
+    host.write("etc/systemd/system/ottla.service.d/data.conf", host.moved(drop_in))
+    assert host.roll_back() == "1"
+
+
+@pytest.mark.parametrize("setting", ["", "log.dirs=/var/lib/ottla/", "log.dirs=/var/lib/never-used"])
+def test_a_rollback_accepts_settings_that_hide_no_data(host, setting):
+    upgrade_from_a_unit_that_names_the_data(host, setting)
+    assert host.roll_back() == "1"
+
+
+def test_a_rollback_ignores_the_directory_of_a_former_kafka(host):
+    upgrade_from_a_unit_that_names_the_data(host, "log.dirs=/var/lib/second")
+    host.write("uid", str(os.getuid() + 1))
+    assert host.roll_back() == "1"
