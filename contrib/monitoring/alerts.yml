@@ -9,8 +9,9 @@ groups:
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
       # On a full disk Prometheus stores nothing, not even `up`. This fires before the other alerts resolve for lack of samples.
+      # The range covers the default interval of a minute and a slow scrape, whose sample is stored late.
       - alert: OttlaSamplesMissing
-        expr: absent_over_time(up{job="ottla"}[1m])
+        expr: absent_over_time(up{job="ottla"}[90s])
         for: 2m
         labels: {severity: critical}
         annotations:

@@ -125,6 +125,16 @@ def test_an_alert_fires_when_the_samples_stop_and_before_the_others_resolve(tmp_
     check_firing(tmp_path, "OttlaNotReady", series, {14: True, 16: False})
 
 
+def test_a_slow_scrape_is_not_taken_for_missing_samples(tmp_path):
+    """A sample has the time at which its scrape began, but is stored up to 10 s later. So every evaluation of the
+    rules may find the newest one over a minute old, and the false alert would inhibit all others."""
+    rules = (CONTRIB / "alerts.yml").read_text()
+    check = {"expr": re.search(r"absent_over_time.*", rules)[0], "eval_time": "70s", "exp_samples": []}
+    case = {"interval": "1m", "input_series": [{"series": 'up{job="ottla"}', "values": "1"}]}
+    (tmp_path / "test.yml").write_text(json.dumps({"tests": [case | {"promql_expr_test": [check]}]}))
+    subprocess.run(["promtool", "test", "rules", tmp_path / "test.yml"], check=True, timeout=120)
+
+
 def test_restarts_that_no_scrape_sees_raise_an_alert_but_an_upgrade_and_its_rollback_do_not(tmp_path):
     series = {'process_start_time_seconds{instance="b",job="ottla"}': "1x9 2x9 3x9 4x99"}
     check_firing(tmp_path, "OttlaRestarting", series, {25: False, 31: True, 100: False})
