@@ -61,6 +61,12 @@ def test_a_value_that_the_former_unit_overrode_does_not_start_an_empty_cluster(n
     assert configure(f"{name}=kafka-logs", "--data", "other")[0].log_dirs == ("other",)
 
 
+def test_the_cache_of_a_cluster_stays_where_the_former_unit_had_it():
+    Path("state").mkdir()
+    Path("state", "ottla-cluster-cache").touch()
+    assert configure("log.dirs=kafka-logs")[0].log_dirs == ("state",)
+
+
 @pytest.mark.skipif(sys.platform == "win32", reason="the paths are those of systemd's PrivateTmp")
 def test_a_service_does_not_keep_its_data_where_kafkas_example_does():
     config, _ = configure("log.dirs=/tmp/kraft-combined-logs", "--state-dir", "/nonexistent/state")

@@ -16,7 +16,7 @@ from ottla.config.listen_flag import listen_properties
 from ottla.config.properties import read_properties, syntax_warnings
 from ottla.config.sources import SettingsSource, merge_sources
 from ottla.config.values import ConfigError
-from ottla.storage.logdir.directory import META_PROPERTIES
+from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER, META_PROPERTIES
 
 Warn = Callable[[str], None]
 
@@ -99,7 +99,8 @@ def _with_state_directory(properties: Mapping[str, str], options: argparse.Names
 
 def _object_to_log_dirs(config: BrokerConfig, directory: str) -> str | None:
     """The unit of 0.8.0 overrode `log.dirs`, so a file may have a value that never applied, such as Kafka's example."""
-    if _holds_unused_data(directory, config):
+    has_data = _is_formatted(directory) or os.path.exists(os.path.join(directory, CLUSTER_CACHE_MARKER))
+    if has_data and not _is_used(directory, config):
         return (
             f"the data is in {directory}; add that directory to the setting, or stop the broker and move its contents"
         )
@@ -214,9 +215,12 @@ def _check_single_node(config: BrokerConfig, warn: Warn) -> None:
 
 
 def _holds_unused_data(directory: str, config: BrokerConfig) -> bool:
+    return _is_formatted(directory) and not _is_used(directory, config)
+
+
+def _is_used(directory: str, config: BrokerConfig) -> bool:
     used = filter(None, [*config.log_dirs, config.text("metadata.log.dir")])
-    is_used = os.path.realpath(directory) in map(os.path.realpath, used)
-    return not is_used and _is_formatted(directory)
+    return os.path.realpath(directory) in map(os.path.realpath, used)
 
 
 def _is_formatted(directories: str) -> bool:
