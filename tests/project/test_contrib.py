@@ -5,6 +5,8 @@ from __future__ import annotations
 import hashlib
 import re
 import shlex
+import subprocess
+import sys
 from configparser import RawConfigParser
 from typing import Final
 
@@ -12,7 +14,7 @@ import pytest
 
 from ottla.cli.serve import serve_parser
 from tests.released.history import COMMITS, MissingHistory, extract
-from tests.support.pages import ROOT
+from tests.support.pages import ROOT, blocks
 
 CONTRIB: Final = ROOT / "contrib"
 
@@ -86,3 +88,24 @@ def test_the_script_builds_with_the_tools_that_the_tests_use() -> None:
     tools = read_pins(CONTRIB / "requirements-build.lock")
     assert tools <= read_pins(ROOT / "requirements-dev.lock"), "run `make lock`"
     assert {"setuptools", "mypy"} <= {pin.partition("==")[0] for pin in tools}
+
+
+def run_lines_about(file, page, directory, text):
+    """Run the commands of a page that write `file` in /etc/ottla, which has `text`. Returns its new text."""
+    (directory / file).write_text(text)
+    for block in blocks(ROOT / "docs/operations" / page):
+        for line in re.findall(rf"(?m)^(?:sed|printf|install|test) .* /etc/ottla/{file}$", block.text):
+            subprocess.run(["sh", "-ec", line.replace("/etc/ottla", str(directory))], check=True, timeout=60)
+    return (directory / file).read_text()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the pages are for Debian")
+@pytest.mark.parametrize("settings", ["", "log.dirs=/var/lib/ottla\n", "num.partitions=2"])
+def test_the_recipe_adds_a_disk_to_any_settings(tmp_path, settings) -> None:
+    changed = run_lines_about("server.properties", "deployment.md", tmp_path, settings)
+    assert re.findall(r"(?m)^log.dirs=(.*)", changed) == ["/var/lib/ottla,/mnt/disk2/ottla"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the pages are for Debian")
+def test_rebuilding_a_host_keeps_a_password_that_is_already_there(tmp_path) -> None:
+    assert run_lines_about("restic.env", "lost-host.md", tmp_path, "RESTIC_PASSWORD=only") == "RESTIC_PASSWORD=only"
