@@ -133,6 +133,7 @@ test-newest: ## the same on their newest releases
 test-free-threaded: ## run the client's thread tests on Python without the GIL; needs micromamba
 test-lowest test-newest: TESTS = $(DEPENDENCY_TESTS)
 test-free-threaded: TESTS = $(THREAD_TESTS)
+test-free-threaded: export PYTEST_ADDOPTS = -k "not gevent"
 test-lowest test-newest test-free-threaded: test-%: $(DEPENDENCIES)
 	@tools/environment $* .venv-$*
 	@PYTHONPATH=$(CURDIR)/src .venv-$*/bin/python -m pytest -q -n $(WORKERS) --dist worksteal -pno:anyio \
