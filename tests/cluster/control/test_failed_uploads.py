@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from ottla.cluster import store as store_module
+from ottla.cluster.data.uploader import upload
 from ottla.cluster.errors import StoreError, StoreRefused
 from ottla.errors import NotLeaderOrFollower
 from ottla.health import ProblemKind
@@ -71,6 +72,31 @@ async def test_a_broker_whose_uploads_fail_while_its_probes_pass_gives_way(nodes
     assert await produce(leader.wire, LARGE) == NotLeaderOrFollower.code
     await until(lambda: peer.led("t"))
     assert await peer.wire.read_all("t") == [(0, b"first")]
+
+
+@clustered
+async def test_uploads_that_succeed_at_their_second_attempt_move_nothing(nodes, monkeypatch):
+    """As when the link to the store turns slow: all running uploads time out, and then complete one after another."""
+    nodes.limits |= {"tolerated_seconds": 0, "report_seconds": 100}
+    leader, _ = await leader_and_peer(nodes)
+    lease_id, services, monitor = leader.lease.incarnation_id, leader.control._services, leader.control._monitor
+    await until(lambda: monitor.fitness._can_peer_lead)
+    turns = {}
+
+    async def put(key, *_, **__):
+        if key not in turns:
+            turns[key] = asyncio.Event()
+            raise StoreError("timed out")
+        await turns[key].wait()
+
+    monkeypatch.setattr(services.store, "put", put)
+    uploads = {key: asyncio.create_task(upload(services, key, b"")) for key in "abcd"}
+    await until(lambda: len(turns) == len(uploads))
+    for key, uploading in uploads.items():
+        await monitor.report()
+        turns[key].set()
+        await uploading
+    assert leader.lease.incarnation_id == lease_id
 
 
 @clustered

@@ -28,7 +28,7 @@ class Check(Enum):
     COMMITS = auto()
     """Fails while a write to the database that clients wait for is being repeated."""
     UPLOADS = auto()
-    """The same for an object store."""
+    """The same for an object store. It moves nothing, because it may be a different upload each time."""
     DISCARDS = auto()
     """Fails when an upload is given up. That takes several attempts, so one such failure is enough."""
 
@@ -114,7 +114,8 @@ class Fitness:
 
     def verdict(self, now: float) -> Verdict:
         if self._is_member:
-            return Verdict.GIVE_WAY if any(map(self._is_own, self._faults.values())) else Verdict.LEAD
+            faults = (fault for check, fault in self._faults.items() if check is not Check.UPLOADS)
+            return Verdict.GIVE_WAY if any(map(self._is_own, faults)) else Verdict.LEAD
         is_alone = self._can_peer_lead is False
         absence_seconds = self._limits.absences_seconds[0] if is_alone else self.absence_seconds
         if now - self._absent_since < absence_seconds:
