@@ -271,6 +271,16 @@ async def test_a_slow_lookup_does_not_make_a_peer_unreachable(nodes, database_st
 
 
 @clustered
+async def test_a_peer_with_an_invalid_host_name_is_only_unreachable(nodes, database_store):
+    nodes.limits["round_seconds"] = 60
+    sender, receiver = await nodes.start_all(2)
+    watched = await until(lambda: sender.control._keeper.watched.get(receiver.control.metadata.lease_id))
+    watched.peer = watched.peer._replace(host="broker..invalid")
+    await until(lambda: sender.broker.image.broker(2))
+    assert await sender.control.find_unreachable_peers() == [f"broker 2 at broker..invalid:{watched.peer.port}"]
+
+
+@clustered
 async def test_a_longer_lease_lengthens_the_handshake_with_a_peer(nodes, database_store):
     nodes.limits["peer_connect_seconds"] = Limits.for_lease(30_000).peer_connect_seconds
     control = (await nodes.start(1)).control

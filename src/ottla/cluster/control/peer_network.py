@@ -149,7 +149,7 @@ class PeerNetwork:
         try:
             async with asyncio.timeout(self._limits.lookup_seconds):
                 *preferred, last = await ip_addresses_of(peer.host, peer.port)
-        except OSError as error:
+        except (OSError, ValueError) as error:  # the name may be invalid
             raise ConnectionLost(f"{peer.host}:{peer.port}", str(error) or "the lookup timed out") from None
         settings = self._settings(peer, own_id)
         for address in preferred:
