@@ -250,20 +250,30 @@ def test_a_write_waits_for_its_turn_at_a_busy_key(monkeypatch, write):
 class Refusing(BusyKey):
     def do_PUT(self):
         self.rfile.read(int(self.headers["content-length"]))
+        body = f"<Error><Code>{self.server.code}</Code></Error>".encode() if self.server.code else b""
         self.send_response_only(self.server.status)
-        self.send_header("content-length", "0")
+        self.send_header("content-length", str(len(body)))
         self.end_headers()
+        self.wfile.write(body)
 
 
 @pytest.mark.parametrize(
-    ("status", "kind", "reason"),
-    [(413, StoreRefused, "client_max_body_size"), (403, StoreRefused, "403"), (502, StoreError, "502")],
+    ("status", "code", "kind", "reason"),
+    [
+        (413, None, StoreRefused, "client_max_body_size"),
+        (400, "EntityTooLarge", StoreRefused, "client_max_body_size"),
+        (403, None, StoreRefused, "403"),
+        (502, None, StoreError, "502"),
+        (400, "RequestTimeout", StoreError, "RequestTimeout"),
+        (400, "IncompleteBody", StoreError, "IncompleteBody"),
+        (400, "XAmzContentSHA256Mismatch", StoreError, "XAmzContentSHA256Mismatch"),
+    ],
 )
-def test_a_refusal_is_told_from_a_failure(monkeypatch, status, kind, reason):
+def test_a_refusal_is_told_from_a_failure(monkeypatch, status, code, kind, reason):
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
         monkeypatch.setenv(name, "test")
     with ThreadingHTTPServer(("127.0.0.1", 0), Refusing) as server:
-        server.status = status
+        server.status, server.code = status, code
         threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
         store = ObjectStore(f"s3://bucket?endpoint=http://127.0.0.1:{server.server_port}")
         with pytest.raises(StoreError, match=reason) as raised:

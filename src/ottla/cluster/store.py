@@ -72,6 +72,8 @@ _NO_TIMEOUT: Final = timedelta(days=1)
 _BEYOND_END: Final = re.compile(r"status code: 416|InvalidRange|StartTooLarge|NotPartial")
 _TOO_FREQUENT: Final = re.compile(r"status code: 429")
 _REFUSED: Final = re.compile(r"status code: (?:4(?!08|29)\d\d|507)|No space left|[Qq]uota exceeded|File too large")
+_DAMAGED: Final = re.compile(r"<Code>(?:RequestTimeout|IncompleteBody|BadDigest|XAmzContentSHA256Mismatch)<")
+"""S3 responds with status 400 if a request arrives late, incomplete or changed. That is a fault of the link."""
 
 
 class StoredObject(NamedTuple):
@@ -423,7 +425,8 @@ def _endpoint(options: dict[str, str]) -> str:
 def _kind_of_error(operation: str, message: str) -> type[StoreError]:
     if _TOO_FREQUENT.search(message):
         return _TooFrequent
-    return StoreRefused if operation == "put" and _REFUSED.search(message) else StoreError
+    is_refused = operation == "put" and _REFUSED.search(message) and not _DAMAGED.search(message)
+    return StoreRefused if is_refused else StoreError
 
 
 def _describe(message: str) -> str:
