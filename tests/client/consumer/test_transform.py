@@ -303,6 +303,25 @@ async def test_an_idle_stage_outlasts_the_expiry_of_its_transactional_id(script)
     assert await committed() == [2]
 
 
+@pytest.mark.parametrize("is_fetching", [True, False])
+@pytest.mark.parametrize("protocol", ["eager", "consumer"])
+@staged
+async def test_an_old_offset_skips_no_record_of_a_topic_that_is_created_again(script, protocol, is_fetching):
+    await prepare(script, 3)
+    consumer = new_consumer(protocol, cluster=NO_CREATION)
+    async with transforming(script, Copier(seconds={2: 3}), consumer=consumer), Admin(PLAIN_ADDRESS) as admin:
+        if not is_fetching:
+            consumer.pause()
+            await asyncio.sleep(1)
+        await admin.delete_topics(["t"])
+        await asyncio.sleep(3)
+        await script.fill("t", 5)
+        await asyncio.sleep(10)
+        consumer.resume()
+        await asyncio.sleep(30)
+    assert (await numbers(), await committed()) == ([0, 1, 0, 1, 2, 3, 4], [5])
+
+
 UNWRITABLE = {
     "no record": ("text", TypeError),
     "no bytes": (NewRecord("out", 1), TypeError),

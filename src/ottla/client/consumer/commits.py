@@ -260,9 +260,16 @@ class Commits:
     # ---- the transactions of `transform`
 
     def can_commit(self, state: PartitionState) -> bool:
-        """Return False if the member has been removed, or if the position belongs to an earlier topic of its name."""
+        """Return False if the member has been removed, or the topic has been deleted."""
         membership = self._member.membership
-        return (membership is None or membership.removal is None) and not self._is_replaced(state)
+        return (membership is None or membership.removal is None) and not self.is_deleted(state)
+
+    def is_deleted(self, state: PartitionState) -> bool:
+        """A transaction names topics without their ids, so its offsets would apply to a new topic of the same name."""
+        return self._cluster.partition_info(state.partition) is None or self._is_replaced(state)
+
+    async def look_for_deletions(self) -> None:
+        await self._cluster.refresh()
 
     def stored_offset(self, state: PartitionState) -> int:
         """Return the committed offset, or without one the position at which the partition has started."""

@@ -30,7 +30,7 @@ from ottla.client.logs import client_logger
 from ottla.client.outage import Outage, outage_from
 from ottla.client.producer.outputs import OutputWriter
 from ottla.client.retry import Backoff
-from ottla.errors import KafkaError, RebalanceInProgress
+from ottla.errors import KafkaError, RebalanceInProgress, UnknownTopicOrPartition
 from ottla.model import NO_OFFSET
 
 _log = client_logger(__name__)
@@ -227,7 +227,11 @@ class Stage:
         if (commits := self._commits) is not None:
             self._check_owned(shares)
             offsets = {one.state.partition: commits.offset_in_transaction(one.state, one.offset) for one in shares}
-            await self._writer.add_offsets(offsets, commits.identity_in_transaction())
+            try:
+                await self._writer.add_offsets(offsets, commits.identity_in_transaction())
+            except UnknownTopicOrPartition:
+                await commits.look_for_deletions()
+                raise
         self._check_owned(shares)
         await self._writer.commit()
 
@@ -235,6 +239,8 @@ class Stage:
         for share in shares:
             if not self._is_owned(share):
                 raise RebalanceInProgress(f"{share.state.partition} has been taken from this consumer")
+            if self._commits is not None and self._commits.is_deleted(share.state):
+                raise UnknownTopicOrPartition(f"the topic of {share.state.partition} has been deleted")
 
     def _end_committed(self) -> None:
         shares, self._shares = self._shares, ()

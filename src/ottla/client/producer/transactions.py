@@ -40,6 +40,7 @@ from ottla.errors import (
     TransactionAbortable,
     TransactionalIdAuthorizationFailed,
     TransactionalIdNotFound,
+    UnknownTopicOrPartition,
     UnsupportedVersion,
 )
 from ottla.model import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, TopicPartition
@@ -415,9 +416,8 @@ class TransactionManager:
             group_instance_id=member.instance_id,
             topics=[TxnOffsetCommitRequestTopic(name=name, partitions=rows) for name, rows in topics.items()],
         )
-        response = await self._group_link.call(
-            key, request, TxnOffsetCommitResponse, _offset_commit_error, self.max_version(key)
-        )
+        retried = _offset_error_of_stage if asyncio.current_task() is self._owner else _offset_commit_error
+        response = await self._group_link.call(key, request, TxnOffsetCommitResponse, retried, self.max_version(key))
         raise_error(_offset_commit_error(response))
         self._link.cluster.progress.note()
 
@@ -615,3 +615,9 @@ def _description_error(response: DescribeTransactionsResponse) -> int:
 
 def _offset_commit_error(response: TxnOffsetCommitResponse) -> int:
     return next((row.error_code for topic in response.topics for row in topic.partitions if row.error_code), 0)
+
+
+def _offset_error_of_stage(response: TxnOffsetCommitResponse) -> int:
+    """Hide an unknown topic from the retries, one of which could reach a new topic of the same name."""
+    code = _offset_commit_error(response)
+    return 0 if code == UnknownTopicOrPartition.code else code
