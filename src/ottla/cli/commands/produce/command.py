@@ -279,9 +279,10 @@ class ProduceReport:
             say(f"{count_text(count, 'record')} in {seconds:.2f} s ({rate:,.0f}/s){failed}")
         if isinstance(problem, KafkaError):
             say_error(describe_error(problem))
+        elif problem is not None and count and not self._as_json:
+            say_error(f"{problem} (the records before it were sent, and a second run would send them again)")
         elif problem is not None:
-            repeats = " (the records before it were sent, and a second run would send them again)" if count else ""
-            say_error(f"{problem}{repeats}")
+            say_error(str(problem))
 
     def _document(
         self, count: int, failed_count: int, seconds: float, rate: float, problem: Exception | None
