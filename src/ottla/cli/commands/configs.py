@@ -46,6 +46,7 @@ _SINGLE_CAP: Final = "ottla.log.max.total.bytes"
 _CLUSTER_CAP: Final = "ottla.cluster.max.total.bytes"
 _STORE: Final = "ottla.cluster.store"
 _MAX_NAMED: Final = 5
+_REMEDY: Final = "to keep them, undo this change at once; --force confirms it"
 _KIND: Final = click.Choice(["topic", "broker", "group", "logger"])
 
 
@@ -213,11 +214,11 @@ async def warn_of_deletion(admin: Admin, resource: ConfigResource, changes: Mapp
     """This is no doubt, which would stop strict scripts that lower a limit in order to delete records."""
     topics = await topics_losing_records(admin, resource, changes, SystemClock().wall_ms())
     if topics is None:
-        warn(f"{DELETION_WARNING} Whether there are any could not be checked (if that is meant, add --force)")
+        warn(f"{DELETION_WARNING} Whether there are any could not be checked ({_REMEDY})")
     elif topics:
         others = len(topics) - _MAX_NAMED
         names = ", ".join(topics[:_MAX_NAMED]) + (f" and {others:,} more" if others > 0 else "")
-        warn(f"{DELETION_WARNING} There are such records in {names} (if that is meant, add --force)")
+        warn(f"{DELETION_WARNING} There are such records in {names} ({_REMEDY})")
 
 
 async def _warn_of_ignored_cap(admin: Admin, changes: Mapping[str, str | None]) -> None:
