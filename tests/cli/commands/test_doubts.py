@@ -96,7 +96,15 @@ def test_a_strict_command_stops_at_a_slip_and_changes_nothing(ottla):
     assert state(ottla) == before
 
 
-@pytest.mark.ottla({"authorizer.class.name": AUTHORIZER, "super.users": "User:ANONYMOUS"})
+@pytest.mark.ottla(
+    {
+        "authorizer.class.name": AUTHORIZER,
+        "super.users": "User:ANONYMOUS",
+        # Retention would apply the first slips, and delete the records that the later ones need.
+        "log.initial.task.delay.ms": 3_600_000,
+        "log.retention.check.interval.ms": 3_600_000,
+    }
+)
 def test_a_script_continues_with_one_warning(ottla):
     for command, stdin, remedy in SLIPS:
         if not command.startswith("topics delete"):
