@@ -262,6 +262,56 @@ def test_a_trim_is_stored_on_a_disk_without_a_free_block(tmp_path):
     asyncio.run(scenario())
 
 
+def test_a_disk_without_the_metadata_has_a_reserve_for_trims_too(tmp_path):
+    class FullDataDisk(SmallDisk):
+        """The metadata is on another disk."""
+
+        def take(self, path, size_bytes):
+            super().take(path, 0 if path.startswith(str(tmp_path / "metadata")) else size_bytes)
+
+    disk, ballast = FullDataDisk(DISK_BLOCKS), str(tmp_path / "ballast")
+
+    async def scenario():
+        async with broker_on(disk, tmp_path / "a", "fsync", metadata_log_dir=str(tmp_path / "metadata")) as (_, broker):
+            await broker.create("t")
+            await broker.append("t", b"0")
+            disk.take(ballast, disk.space_for(ballast))
+            assert await broker.delete_records("t", 1) == (0, 1)
+
+    asyncio.run(scenario())
+
+
+def test_a_borrowed_reserve_that_others_have_taken_is_set_aside_again(tmp_path):
+    ballast = str(tmp_path / "ballast")
+
+    class ContendedDisk(SmallDisk):
+        is_contended = False
+
+        def replace(self, path, data, *, durable=True):
+            super().replace(path, data, durable=durable)
+            if self.is_contended:  # producers write during the fsync
+                self.take(ballast, self.space_for(ballast))
+
+    disk = ContendedDisk(DISK_BLOCKS)
+
+    async def scenario():
+        async with broker_on(disk, tmp_path, "fsync") as (_, broker):
+            await broker.create("t")
+            for offset in range(2):
+                await broker.append("t", b"%d" % offset)
+            disk.take(ballast, disk.space_for(ballast))
+            disk.is_contended = True
+            assert await broker.delete_records("t", 1) == (0, 1)
+            assert not (tmp_path / ".ottla-reserve").exists()
+
+            disk.is_contended = False
+            disk.remove(ballast)
+            assert await broker.delete_records("t", 2) == (0, 2)
+            assert (tmp_path / ".ottla-reserve").exists()
+
+    asyncio.run(scenario())
+
+
 def test_the_first_group_on_a_full_disk_gives_only_the_cause(tmp_path, caplog):
     disk = FaultyDisk()
 

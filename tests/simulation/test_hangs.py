@@ -77,6 +77,18 @@ async def test_a_hung_flush_that_no_client_waits_for_is_a_warning(world, client)
     assert not health.problems()
 
 
+@simulated(TWO_DISKS)
+async def test_a_trim_does_not_wait_for_another_disk(world, client):
+    (healthy,), (hung,) = await create_on_both_disks(world, client, 1)
+    hang_disk(world, "/more", 20)
+    waiting = asyncio.ensure_future(Auditor(world, "other").trim(hung, 1))
+    await asyncio.sleep(1)
+    async with asyncio.timeout(1):
+        await client.trim(healthy, 1)
+    assert not waiting.done()
+    await waiting
+
+
 @simulated()
 async def test_a_slow_disk_and_a_paused_machine_raise_no_alarm(world, client):
     await client.create("t", 1, {})

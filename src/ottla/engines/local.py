@@ -151,9 +151,10 @@ class LocalEngine:
 
     async def activate(self, listeners: Sequence[ListenerImage]) -> None:
         with _as_start_error():
-            release_reserve(self._filesystem, self._metadata_log.directory.path)
-            self._log.begin(self._has_topic)
             paths = [directory.path for directory in self._log.all_directories]
+            for path in paths:
+                release_reserve(self._filesystem, path)
+            self._log.begin(self._has_topic)
             if not self._metadata_log.is_formatted:
                 self._format_metadata(self._metadata_log)
                 _log.info(
@@ -170,8 +171,9 @@ class LocalEngine:
             self._log.loader.registry.report_missing(assigned, self._log.health)
             self._log.loader.registry.identify_strays(assigned)
             self._metadata.begin()
-            self._metadata_log.has_space()  # both reserves come first: recovery takes whatever space is left
-            renew_reserve(self._filesystem, self._metadata_log.directory.path)
+            self._metadata_log.has_space()  # the reserves come first: recovery takes whatever space is left
+            for path in paths:
+                renew_reserve(self._filesystem, path)
             self._log.loader.registry.drop_deleted_offsets()
             if self._log.needs_recovery:
                 await asyncio.to_thread(self._log.recover, self._log_config)

@@ -124,7 +124,7 @@ class LogMaintenance:
         checkpoint_ms = settings.integer("log.flush.offset.checkpoint.interval.ms")
         scheduler.add("rolled segments", self._flush_rolled, checkpoint_ms)
         scheduler.add("journals", logs.journals.maintain, checkpoint_ms)
-        scheduler.add("checkpoints", self._checkpointer.write_soon, checkpoint_ms)
+        scheduler.add("checkpoints", self._write_checkpoints, checkpoint_ms)
         scheduler.add("boot id", logs.record_boot, checkpoint_ms)
         retention_ms = settings.integer("log.retention.check.interval.ms")
         scheduler.add("rolls", self._roll_without_timestamps, retention_ms)
@@ -263,6 +263,9 @@ class LogMaintenance:
             self._scrubber = Scrubber(self._context, self._background, self._timers, self._settings.integer(SCRUB_RATE))
         locations = self._registry.by_partition.items()
         self._scrubber.scrub([one.directory.partition_path(partition) for partition, one in locations if one.is_clean])
+
+    def _write_checkpoints(self) -> None:
+        self._checkpointer.write_soon(self._registry.all_directories)
 
     def _flush_rolled(self) -> None:
         for log in self._logs.opened.values():

@@ -278,15 +278,17 @@ class LogManager:
 
     def checkpoint(self) -> None:
         """Write the offset checkpoints now. Raises `OSError`."""
-        self._checkpointer.write_now()
+        self._checkpointer.write_now(self.all_directories)
 
-    def _collect_checkpoints(self) -> list[Checkpoint]:
+    def _collect_checkpoints(self, directory: LocalLogDirectory) -> list[Checkpoint]:
+        if directory.loss is not None:
+            return []
+        with_logs = [directory] if directory in self.directories else []  # not a separate `metadata.log.dir`
         checkpoints = collect_checkpoints(
-            self.directories, self._registry.by_partition, self.loader.opened, self._moves.destination_of
+            with_logs, self._registry.by_partition, self.loader.opened, self._moves.destination_of
         )
         progress = None if self.metadata_progress is None else self.metadata_progress()
-        of_metadata = () if progress is None else map(progress.checkpoint, self.all_directories)
-        return [one for one in (*checkpoints, *of_metadata) if one.directory.loss is None]
+        return checkpoints if progress is None else [*checkpoints, progress.checkpoint(directory)]
 
     # ---- partitions
 
@@ -337,7 +339,8 @@ class LogManager:
         location = self._registry.location(partition)
         self._deletions.add([self._remove_and_rename(partition, DELETE_SUFFIX)], location.config.file_delete_delay_ms)
         if location.recovery_point:  # its row must not outlive the directory that explains it; see `stale_offsets`
-            self.loader.after_metadata_flush(self._checkpointer.write_soon)  # until then, a crash restores the log
+            write = partial(self._checkpointer.write_soon, [location.directory])
+            self.loader.after_metadata_flush(write)  # until then, a crash restores the log
 
     def _remove_and_rename(self, partition: TopicPartition, suffix: str) -> str:
         self._moves.forget(partition)
@@ -387,7 +390,7 @@ class LogManager:
         self.loader.journals.attach(self.log(partition))
         for log_format in self.formats.loaded():
             log_format.discard(partition)
-        self._checkpointer.write_soon()
+        self._checkpointer.write_soon(self.directories)
 
     def for_format(self, config: LogConfig) -> RecordLog:
         log_format = self.formats.find(config)

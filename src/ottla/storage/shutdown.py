@@ -40,7 +40,7 @@ def shut_down(
             log_format.close()
         results += [_close_log(log) for log in loader.opened.values()]
         unclean = loader.journals.close()
-        checkpointer.write_now()
+        checkpointer.write_now(registry.all_directories)
         if is_idle and all(results):
             locations = registry.by_partition.values()
             unclean |= {one.directory for one in locations if not one.is_clean or not one.is_id_stored}

@@ -119,7 +119,7 @@ def test_a_row_is_dropped_only_after_the_metadata_is_durable(tmp_path):
     directory = LocalLogDirectory(context.filesystem, str(tmp_path))
     directory.write_checkpoint(LOG_START_OFFSETS, {TP: 3})
     without_row, flushes = Checkpoint(directory, LOG_START_OFFSETS, {}, 0), []
-    Checkpointer(lambda: [without_row], flushes.append, BackgroundTasks(offload), context).write_soon()
+    Checkpointer(lambda _: [without_row], flushes.append, BackgroundTasks(offload), context).write_soon([directory])
     offload.run_all()
     assert directory.read_log_start_offsets() == {TP: 3}
 

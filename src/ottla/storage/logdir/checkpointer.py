@@ -3,13 +3,13 @@
 Recovery trusts everything below a recovery point, so offsets are collected on the event loop after their flush.
 Unchanged files are not rewritten, and an idle broker writes nothing.
 
-A round is written once the metadata is durable. Until then a power cut can restore a deleted topic, which would return
-with its trimmed records if the round had already dropped its rows.
+Each directory has its own rounds, so that a hung disk holds up no other. A round is written once the metadata is
+durable. Until then a power cut can restore a deleted topic, which would return with its trimmed records if the round
+had already dropped its rows.
 """
 
 from __future__ import annotations
 
-import errno
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -21,10 +21,10 @@ from ottla.health import Problem, ProblemKind
 from ottla.model import NO_OFFSET, NO_TIMESTAMP_MS, TopicPartition
 from ottla.retries import Retries
 from ottla.storage.background_tasks import BackgroundTasks
-from ottla.storage.fs.files import FileSystem
+from ottla.storage.fs.files import FileSystem, is_out_of_space
 from ottla.storage.logdir.checkpoint_files import LOG_START_OFFSETS
 from ottla.storage.logdir.directory import LocalLogDirectory
-from ottla.storage.logdir.reserve import borrowed_reserve
+from ottla.storage.logdir.reserve import remove_reserve, renew_reserve
 
 _log = logging.getLogger(__name__)
 
@@ -55,34 +55,58 @@ class CheckpointContext(Protocol):
     def retries(self) -> Retries: ...
 
 
-class _Round:
-    """The changed checkpoints, and a ticket for each directory whose log start offsets are awaited."""
+class _Round(NamedTuple):
+    """A directory's changed checkpoints, and the errors of their writes by name."""
 
-    __slots__ = ("checkpoints", "errors", "tickets")
+    checkpoints: Sequence[Checkpoint]
+    ticket: Ticket | None
+    errors: dict[str, OSError]
 
-    def __init__(self, checkpoints: Sequence[Checkpoint], tickets: dict[LocalLogDirectory, Ticket]) -> None:
-        self.checkpoints = checkpoints
-        self.tickets = tickets
-        self.errors: dict[tuple[LocalLogDirectory, str], OSError] = {}
+
+class _Writer:
+    """One directory's rounds."""
+
+    __slots__ = ("_filesystem", "_has_used_reserve", "directory", "is_requested", "is_running", "ticket", "written")
+
+    def __init__(self, directory: LocalLogDirectory, filesystem: FileSystem) -> None:
+        self.directory = directory
+        self.written: dict[str, Checkpoint] = {}
+        self.ticket: Ticket | None = None
+        """That of the next round, if its log start offsets are awaited."""
+        self.is_running = False
+        self.is_requested = False
+        self._filesystem = filesystem
+        self._has_used_reserve = False
+
+    def write(self, round_: _Round) -> None:
+        """Run a round, on any thread."""
+        for checkpoint in round_.checkpoints:
+            try:
+                self._write(checkpoint, is_awaited=checkpoint.name == LOG_START_OFFSETS and round_.ticket is not None)
+            except OSError as error:
+                round_.errors[checkpoint.name] = error
+        if self._has_used_reserve:  # in later rounds too, because producers may have taken the space meanwhile
+            renew_reserve(self._filesystem, self.directory.path)
+
+    def _write(self, checkpoint: Checkpoint, *, is_awaited: bool) -> None:
+        try:
+            checkpoint.write()
+        except OSError as error:
+            if not (is_awaited and is_out_of_space(error)):
+                raise
+            self._has_used_reserve = True  # a trim is how an operator frees a full disk
+            remove_reserve(self._filesystem, self.directory.path)
+            checkpoint.write()
 
 
 class Checkpointer:
     """Keeps the checkpoint files of all directories up to date."""
 
-    __slots__ = (
-        "_after_metadata_flush",
-        "_background",
-        "_collect",
-        "_context",
-        "_is_requested",
-        "_is_running",
-        "_tickets",
-        "_written",
-    )
+    __slots__ = ("_after_metadata_flush", "_background", "_collect", "_context", "_writers")
 
     def __init__(
         self,
-        collect: Callable[[], Sequence[Checkpoint]],
+        collect: Callable[[LocalLogDirectory], Sequence[Checkpoint]],
         after_metadata_flush: Callable[[Callable[[], None]], None],
         background: BackgroundTasks,
         context: CheckpointContext,
@@ -91,90 +115,73 @@ class Checkpointer:
         self._after_metadata_flush = after_metadata_flush
         self._background = background
         self._context = context
-        self._written: dict[tuple[str, str], Checkpoint] = {}
-        self._tickets: dict[LocalLogDirectory, Ticket] = {}
-        """Those of the next round."""
-        self._is_running = False
-        self._is_requested = False
+        self._writers: dict[LocalLogDirectory, _Writer] = {}
 
-    def write_soon(self) -> None:
-        """Write changed checkpoints on a thread. A call during a round triggers another round."""
-        if self._is_running:
-            self._is_requested = True
-            return
-        tickets, self._tickets = self._tickets, {}
-        round_ = _Round(self._changed(), tickets)
-        if round_.checkpoints:
-            self._is_running = True
-            write, finish = partial(self._write_checkpoints, round_), partial(self._finish, round_)
-            self._after_metadata_flush(partial(self._background.submit, write, finish))
-        else:
-            _settle(round_, None)
+    def write_soon(self, directories: Sequence[LocalLogDirectory]) -> None:
+        """Write changed checkpoints on threads. A call during a directory's round triggers another round."""
+        for directory in directories:
+            self._begin(self._writer_of(directory))
 
     def write_start_offsets(self, directory: LocalLogDirectory) -> Ticket:
-        """Request a round. Its ticket fails if the log start offsets of `directory` cannot be written.
+        """Request a round. Its ticket fails if the log start offsets cannot be written.
 
-        A round skips a directory from which a log is removed meanwhile, so check `stored_start_offsets` afterwards.
+        A round writes nothing if a log is removed meanwhile, so check `stored_start_offsets` afterwards.
         """
-        ticket = self._tickets.get(directory)
+        writer = self._writer_of(directory)
+        ticket = writer.ticket
         if ticket is None:
             ticket = Ticket(self._context.offload, NO_OFFSET, NO_OFFSET, NO_TIMESTAMP_MS, NO_OFFSET, is_durable=False)
-            self._tickets[directory] = ticket
-            self._written.pop((directory.path, LOG_START_OFFSETS), None)
-            self.write_soon()
+            writer.ticket = ticket
+            writer.written.pop(LOG_START_OFFSETS, None)
+            self._begin(writer)
         return ticket
 
-    def write_now(self) -> None:
+    def write_now(self, directories: Sequence[LocalLogDirectory]) -> None:
         """Write changed checkpoints on this thread. No round may be running. Raises `OSError`."""
-        round_ = _Round(self._changed(), {})
-        self._write_checkpoints(round_)
-        if round_.errors:
-            raise next(iter(round_.errors.values()))
-        self._mark_written(round_.checkpoints)
+        errors: list[OSError] = []
+        for writer in map(self._writer_of, directories):
+            round_ = _Round(self._changed(writer), None, {})
+            writer.write(round_)
+            errors += round_.errors.values()  # one full disk must not hold back the others
+            if not round_.errors:
+                writer.written |= {one.name: one for one in round_.checkpoints}
+        if errors:
+            raise errors[0]
 
-    def _changed(self) -> list[Checkpoint]:
-        return [one for one in self._collect() if self._written.get((one.directory.path, one.name)) != one]
+    def _writer_of(self, directory: LocalLogDirectory) -> _Writer:
+        if directory not in self._writers:
+            self._writers[directory] = _Writer(directory, self._context.filesystem)
+        return self._writers[directory]
 
-    def _mark_written(self, written: Sequence[Checkpoint]) -> None:
-        for one in written:
-            self._written[one.directory.path, one.name] = one
+    def _changed(self, writer: _Writer) -> list[Checkpoint]:
+        return [one for one in self._collect(writer.directory) if writer.written.get(one.name) != one]
 
-    def _write_checkpoints(self, round_: _Round) -> None:
-        for one in round_.checkpoints:
-            try:
-                self._write(one, is_awaited=one.name == LOG_START_OFFSETS and one.directory in round_.tickets)
-            except OSError as error:  # one full disk must not hold back the others
-                round_.errors[one.directory, one.name] = error
+    def _begin(self, writer: _Writer) -> None:
+        writer.is_requested = writer.is_running
+        if writer.is_running:
+            return
+        round_ = _Round(self._changed(writer), writer.ticket, {})
+        writer.ticket, writer.is_running = None, True
+        finish = partial(self._finish, writer, round_)
+        if round_.checkpoints:
+            self._after_metadata_flush(partial(self._background.submit, partial(writer.write, round_), finish))
+        else:
+            finish(None)
 
-    def _write(self, checkpoint: Checkpoint, *, is_awaited: bool) -> None:
-        try:
-            checkpoint.write()
-        except OSError as error:
-            if not is_awaited or error.errno != errno.ENOSPC:
-                raise
-            with borrowed_reserve(self._context.filesystem, checkpoint.directory.path):  # a trim frees a full disk
-                checkpoint.write()
-
-    def _finish(self, round_: _Round, unexpected: BaseException | None) -> None:
+    def _finish(self, writer: _Writer, round_: _Round, unexpected: BaseException | None) -> None:
+        path, retries = writer.directory.path, self._context.retries
         error = unexpected or next(iter(round_.errors.values()), None)
         if error is None:
-            self._mark_written(round_.checkpoints)
-            self._context.retries.health.resolve(ProblemKind.CHECKPOINT, "offsets")
+            writer.written |= {one.name: one for one in round_.checkpoints}
+            retries.health.resolve(ProblemKind.CHECKPOINT, path)
         else:
-            self._written.clear()
-            problem = Problem(ProblemKind.CHECKPOINT, "offsets", f"checkpoints cannot be written: {error}")
-            self._context.retries.report(problem, _log, self.write_soon)
-        self._is_running = False
-        if self._is_requested:
-            self._is_requested = False
-            self.write_soon()
-        _settle(round_, unexpected)
-
-
-def _settle(round_: _Round, unexpected: BaseException | None) -> None:
-    for directory, ticket in round_.tickets.items():
-        error = unexpected or round_.errors.get((directory, LOG_START_OFFSETS))
-        if error is None:
-            ticket.settle()
-        else:
-            ticket.settle(KafkaStorageError(f"cannot write {directory.path}/{LOG_START_OFFSETS}: {error}"))
+            writer.written.clear()
+            problem = Problem(ProblemKind.CHECKPOINT, path, f"checkpoints cannot be written: {error}")
+            retries.report(problem, _log, partial(self._begin, writer))
+        writer.is_running = False
+        if writer.is_requested:
+            self._begin(writer)
+        if round_.ticket is not None:
+            error = unexpected or round_.errors.get(LOG_START_OFFSETS)
+            failure = None if error is None else KafkaStorageError(f"cannot write {path}/{LOG_START_OFFSETS}: {error}")
+            round_.ticket.settle(failure)

@@ -5,8 +5,7 @@ The file is empty, with preallocated blocks, so it costs neither writes nor spac
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from typing import Final
 
 from ottla.storage.fs.files import FileSystem
@@ -20,20 +19,12 @@ _VOLUME_DIVISOR: Final = 32
 def release_reserve(filesystem: FileSystem, directory: str) -> None:
     """Free the reserve if the disk is nearly full. Raises `OSError`."""
     if 0 <= filesystem.volume_bytes(directory)[1] < RESERVE_BYTES:
-        filesystem.remove(f"{directory}/{FILE_NAME}")
+        remove_reserve(filesystem, directory)
 
 
-@contextmanager
-def borrowed_reserve(filesystem: FileSystem, directory: str) -> Iterator[None]:
-    """Free the reserve during the block, if the directory has one. Raises `OSError`."""
-    if not filesystem.exists(f"{directory}/{FILE_NAME}"):
-        yield
-        return
-    release_reserve(filesystem, directory)
-    try:
-        yield
-    finally:
-        renew_reserve(filesystem, directory)
+def remove_reserve(filesystem: FileSystem, directory: str) -> None:
+    """Raises `OSError`."""
+    filesystem.remove(f"{directory}/{FILE_NAME}")
 
 
 def renew_reserve(filesystem: FileSystem, directory: str) -> None:
