@@ -166,6 +166,31 @@ def test_a_member_of_objects_that_are_json_text_is_read_without_a_warning(ask, w
     assert (ask(Topic(['{"m": {"": 1, "a": "tea"}}']), "select m->>'a' from t"), warned) == ([["tea"]], [])
 
 
+MANY_NAMES = Topic([json.dumps({"m": {f"k{number}": 1, "n": number, "s": "tea"}}) for number in range(600)])
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "select max(m.n) from t",
+        "select max(t.m['n']) from t",
+        "select m.n as y from t order by y",
+        "select max(c.n) from (select m as c from t)",
+    ],
+)
+def test_a_member_of_json_text_that_is_compared_draws_the_warning(ask, warned, text):
+    ask(MANY_NAMES, text)
+    assert ["'m' of 't'" in one and "try_cast(MEMBER as double)" in one for one in warned] == [True]
+
+
+@pytest.mark.parametrize("types", [{}, {"m": MAP}], ids=["json", "map"])
+def test_the_advice_on_a_member_gives_the_answer_and_ends_the_warning(ask, warned, types):
+    with pytest.raises(TableError, match=r"try_cast\(MEMBER as double\) for a number, and \(MEMBER->>'\$'\)"):
+        ask(MANY_NAMES, "select sum(m.n) from t", types=types)
+    query = "select max(try_cast(m.n as double)), count(*) filter ((m.s->>'$') = 'tea') from t"
+    assert (ask(MANY_NAMES, query, types=types), warned) == ([[599, 600]], [])
+
+
 def test_the_warning_names_just_the_fields_that_would_change(ask, warned):
     row = {"before": {"n": "1"}, "after": {"n": "2"}, "zip": "01234", "deck": "", "on": "2026-05-04", "mixed": 1}
     row["date"] = "2026-05-04"

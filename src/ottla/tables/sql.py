@@ -170,7 +170,7 @@ class _Attempt:
                 options = " ".join(f"--type {shlex.quote(f'{name}=map')}" for name in names)
                 hints.append(f"To read an object as a map, in which each row has its own keys, add {options}")
             elif stream.json_paths and ("JSON" in problem or "Failed to cast value" in problem):
-                hints.append(_json_advice(stream.scan.topic, stream.json_paths))
+                hints.append(stream.advice_on_json(stream.json_paths))
             elif stream.strings and "JSON" in problem:
                 name = ".".join(stream.strings[0])
                 hints.append(f"{name!r} holds strings; --type {name}=json reads it as JSON")
@@ -195,7 +195,7 @@ class _Stream:
     """
 
     def __init__(self, scan: TopicScan, used: UsedNames, errors: list[Exception]) -> None:
-        self.scan, self._errors = scan, errors
+        self.scan, self._used, self._errors = scan, used, errors
         self.renamed: dict[str, str] = {}
         self._columns = replaced(pa.struct(scan.schema), {NO_FIELDS: JSON})
         self._schema = pa.schema(_for_duckdb(self._columns, self.renamed))
@@ -203,6 +203,9 @@ class _Stream:
         self.strings = list(filter(used.of, scan.paths_of(pa.string())))
         self._uncast_json = [path for path in self.json_paths if used.of(path) != Treatment.CAST]
         self._advice = TextAdvice(scan, used)
+        self._compared_members = {
+            path for path in self.json_paths if used.takes_member_of(path) and Treatment.VALUE in used.of(path)
+        }
         self._mixed: set[Path] = set()
         self.was_read = False
 
@@ -217,7 +220,7 @@ class _Stream:
             self.was_read = True
             for batch in self.scan.batches(pa.schema(self._columns)):
                 if self.scan.options.infer_types is not False:
-                    self._mixed |= mixed_in(batch, self._uncast_json)
+                    self._mixed |= mixed_in(batch, self._uncast_json) | self._compared_members
                     self._advice.add(batch)
                 arrays = [one.view(kind) for one, kind in zip(batch.columns, self._schema.types, strict=True)]
                 yield pa.RecordBatch.from_arrays(arrays, schema=self._schema)
@@ -239,14 +242,18 @@ class _Stream:
         """Name the fields that the query has used as text although they hold other values, with the remedy."""
         yield from self._advice.problems()
         if self._mixed:
-            yield _json_advice(self.scan.topic, sorted(self._mixed))
+            yield self.advice_on_json(sorted(self._mixed))
 
-
-def _json_advice(topic: str, paths: list[Path]) -> str:
-    return (
-        f"no single type holds the values in {listed(paths)} of {topic!r}, so they are JSON, which SQL compares as "
-        f"text; set --type {'.'.join(paths[0])}=double, string or json"
-    )
+    def advice_on_json(self, paths: list[Path]) -> str:
+        """`--type` converts a whole field, so a member of one needs a cast."""
+        if any(map(self._used.takes_member_of, paths)):
+            remedy = "write try_cast(MEMBER as double) for a number, and (MEMBER->>'$') for a string"
+        else:
+            remedy = f"set --type {'.'.join(paths[0])}=double, string or json"
+        return (
+            f"no single type holds the values in {listed(paths)} of {self.scan.topic!r}, so they are JSON, which SQL "
+            f"compares as text; {remedy}"
+        )
 
 
 def _for_duckdb(kind: pa.DataType, renamed: dict[str, str]) -> pa.DataType:

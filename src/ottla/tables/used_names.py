@@ -6,6 +6,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterator
 from enum import Flag, auto
+from itertools import pairwise
 from typing import Final
 
 from ottla.tables.errors import Path
@@ -27,7 +28,7 @@ _OPENING: Final = ("(", "[", "{", "case")
 _CLOSING: Final = (")", "]", "}", "end")
 _EQUALITIES: Final = ("=", "==", "!=", "<>")
 _COMPARISONS: Final = (*_EQUALITIES, "<", "<=", ">", ">=", "between", "in")
-_TEXT_OPERATORS: Final = ("like", "ilike", "similar", "glob", "~", "||", "->", "->>")
+_TEXT_OPERATORS: Final = ("like", "ilike", "similar", "glob", "~", "||", "->")
 _CASTS: Final = ("cast", "try_cast", "date")
 _TEXT_FUNCTIONS: Final = re.compile(
     r"(try_)?strptime|replace|translate|regexp_\w+|split(_part)?|str(ing)?_(split\w*|to_array)|substr(ing)?|left|right"
@@ -69,16 +70,24 @@ class UsedNames:
         self._aliases: list[tuple[str, set[str]]] = []
         self._computed: set[str] = set()
         """The names of results so far. After `x::double as x` in a subquery, `x` is no longer the field."""
-        self._add_query(tokens_of(text), "from")
+        tokens = tokens_of(text)
+        self._containers = set(_containers(tokens))
+        self._add_query(tokens, "from")
         for _ in self._aliases:  # an alias may stand for another
             for alias, names in self._aliases:
                 self._add(names, self._used[alias])
+                if alias in self._containers:
+                    self._containers |= names
 
     def of(self, path: Path) -> Treatment:
         """Return what the query does with a field. `after.price` is no use of `before.price`."""
         is_inside_named = all(mentions(self._text, name) for name in path[:-1])
         by_name = self._used[path[-1].lower()] if is_inside_named else Treatment.NONE
         return by_name | self._used[_ALL] if len(path) == 1 else by_name
+
+    def takes_member_of(self, path: Path) -> bool:
+        """Return whether the query looks inside a field, as `tags.a` and `tags['a']` do."""
+        return path[-1].lower() in self._containers
 
     def _add(self, names: set[str], treatment: Treatment) -> None:
         for name in names:
@@ -130,6 +139,13 @@ class UsedNames:
                 passed.add(name)
             self._used[name] |= treatment & ~Treatment.PASSED
         return passed
+
+
+def _containers(tokens: list[str]) -> Iterator[str]:
+    """Yield the names that a dot or a subscript follows, such as `a` and `b` in `a['b'].c`."""
+    for token, after in pairwise(token for token in tokens if token != "]"):
+        if after in (".", "["):
+            yield token[1:-1] if token.startswith("'") else _unquoted(token)
 
 
 def _ordered_by(position: str, selected: list[set[str]]) -> set[str]:
@@ -202,7 +218,7 @@ def _by_operator(before: list[str], after: list[str], *, is_sliced: bool) -> Tre
     *_, operand_before, previous = ["", "", *before]
     padded = [*after, "", "", ""]
     following, *rest = padded[1:] if padded[0] == "not" else padded
-    if following == "::":
+    if following in ("::", "->>"):
         return Treatment.CAST
     if is_sliced or following in _TEXT_OPERATORS or previous == "||":
         return Treatment.TEXT
