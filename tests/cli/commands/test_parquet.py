@@ -59,6 +59,13 @@ def test_a_row_is_a_json_object_that_keeps_its_types(load, ottla_broker, column,
     assert [record.value.decode() for record in ottla_broker.records("t")] == [f'{{"x":{text}}}']
 
 
+def test_the_options_in_the_warning_leave_out_all_columns_of_an_export_without_metadata(load, ottla_broker):
+    columns = {"x": [1], "_key": ["a"], "_raw_key": pa.array([None], pa.binary()), "_raw_key_check": [b"hash"]}
+    options = load(columns).err.partition(", add ")[2].partition(" (")[0].split()
+    assert load(columns, *options) == (0, "", "")
+    assert [(one.key, one.value) for one in ottla_broker.records("t")][1:] == [(b"a", b'{"x":1}')]
+
+
 def test_sparks_timestamps_do_not_overflow(load, ottla_broker):
     load({"x": [datetime(9999, 12, 31)]}, use_deprecated_int96_timestamps=True, store_schema=False)
     assert ottla_broker.records("t")[0].value == b'{"x":"9999-12-31T00:00:00.000000"}'

@@ -6,15 +6,17 @@ import shlex
 from collections.abc import Iterable, Sequence
 
 from ottla.doubts import doubt, only_warning
-from ottla.tables.names import RESERVED
+from ottla.tables.names import CHECK_COLUMNS, RESERVED
 
 
 def warn_of_record_columns(source: str, columns: Iterable[str], dropped: Sequence[str]) -> None:
     """Say why such values cannot be queried as before. They are valid, so a strict command goes on too."""
     left_out = {name.casefold() for name in dropped}
-    names = [name for name in columns if name.lower() in RESERVED and name.casefold() not in left_out]
+    kept = [name for name in columns if name.casefold() not in left_out]
+    names = [name for name in kept if name.lower() in RESERVED]
     if not names:
         return
+    names += [name for name in kept if name in CHECK_COLUMNS.values()]
     options = ["--key-field _key"] if "_key" in names else []
     options += [f"--drop-column {shlex.quote(name)}" for name in names]
     with only_warning():
