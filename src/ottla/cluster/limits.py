@@ -101,7 +101,7 @@ class Limits:
 
     # Peers and clients
     peer_connect_seconds: float
-    """For connecting and logging in to another broker. It is then tried again."""
+    """For connecting to another broker, and then for its first response. It is then tried again."""
     peer_probe_seconds: float
     """A peer that misses this limit twice in a row is reported as unreachable."""
     awaited_seconds: int

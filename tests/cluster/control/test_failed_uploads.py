@@ -75,6 +75,23 @@ async def test_a_broker_whose_uploads_fail_while_its_probes_pass_gives_way(nodes
 
 
 @clustered
+async def test_a_broker_that_may_only_read_the_store_gives_way_although_that_is_a_refusal(nodes, monkeypatch):
+    nodes.limits |= {"absences_seconds": (600,), "report_seconds": 100}
+    leader, peer = await leader_and_peer(nodes)
+    store = leader.control._services.store
+
+    async def refuse(*_, **__):
+        store.failure_count += 1
+        raise StoreRefused("access denied")
+
+    for write in ("put", "replace", "probe"):
+        monkeypatch.setattr(store, write, refuse)
+    assert await produce(leader.wire, LARGE) == NotLeaderOrFollower.code
+    await until(lambda: peer.led("t"))
+    await until_reported(nodes, "access denied")
+
+
+@clustered
 async def test_uploads_that_succeed_at_their_second_attempt_move_nothing(nodes, monkeypatch):
     """As when the link to the store turns slow: all running uploads time out, and then complete one after another."""
     nodes.limits |= {"tolerated_seconds": 0, "report_seconds": 100}
