@@ -426,6 +426,15 @@ async def test_a_replay_writes_the_outputs_of_each_letter_once(script):
     assert await numbers() == [0, 3, 2, 1]
 
 
+@staged
+async def test_a_replay_does_not_wait_for_buffer_space_to_write_its_first_receipt(script):
+    await prepare(script, 1)
+    letters = DeadLetters("dead", bad=BadOrder)
+    await transform(script, Copier(errors={0: BadOrder()}), on_error=letters)
+    async with new_consumer() as consumer, new_producer(script, "replay") as producer, asyncio.timeout(10):
+        assert await consumer.replay(Copier({0: None}), letters, producer=producer) == (1, 0)
+
+
 @pytest.mark.parametrize("use", ["send", "transaction", "commit", "transform"])
 @staged
 async def test_nothing_else_writes_with_the_producer_until_the_call_has_ended(script, use):

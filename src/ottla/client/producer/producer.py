@@ -586,8 +586,13 @@ class Producer(Generic[SentKeyT, SentValueT]):
         self._router.check_partition(record)
 
     async def _place_blocking(self, record: OutgoingRecord) -> Delivery:
+        """Try before each wait: if the buffer is empty, no batch would end a wait for memory."""
         deadline = asyncio.get_running_loop().time() + self._settings.max_block_ms / 1000
         while True:
+            if self._transactions is not None:
+                self._transactions.check_writable(record.transaction)
+            if delivery := self._router.place(record):
+                return delivery
             self._accumulator.check_accepting()
             if self._router.is_routable(record):
                 try:
@@ -597,10 +602,6 @@ class Producer(Generic[SentKeyT, SentValueT]):
                     raise self._buffer_full(record.topic) from None
             else:
                 await self._look_up(record)
-            if self._transactions is not None:
-                self._transactions.check_writable(record.transaction)
-            if delivery := self._router.place(record):
-                return delivery
 
     def _buffer_full(self, topic: str) -> BufferFull:
         return BufferFull(
