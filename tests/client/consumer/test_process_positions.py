@@ -6,6 +6,7 @@ from contextlib import suppress
 import pytest
 
 from ottla.client import Admin, OffsetAndMetadata, Producer, ProducerSettings, RebalanceListener
+from ottla.errors import RebalanceInProgress
 from tests.client.consumer.processing import (
     FOREVER,
     PROTOCOLS,
@@ -95,6 +96,37 @@ async def test_a_commit_for_a_partition_that_was_given_up_is_held_back_too(scrip
         await consumer.assign(consumer.assignment[1:])
         await consumer.commit({T0: 6})
         assert (await committed())[0] == 1
+    await task
+
+
+@pytest.mark.parametrize("way", ["directly", "in a transaction"])
+@staged
+async def test_an_abandoned_handler_cannot_move_the_next_owners_offset_back(script, way):
+    async def handle(record):
+        with suppress(asyncio.CancelledError):  # like a thread, it goes on
+            await asyncio.sleep(FOREVER)
+        await asyncio.sleep(10)
+        try:
+            if way == "directly":
+                await consumer.commit({T0: 1})
+            else:
+                async with producer.transaction():
+                    await producer.send_offsets_to_transaction({T0: 1}, "g")
+        except RebalanceInProgress:
+            refused.append(record.offset)
+
+    await fill(script, distinct(3))
+    await script.fill("other", 0)
+    refused, settings = [], ProducerSettings(transactional_id="late")
+    async with member() as consumer, Producer(PLAIN_ADDRESS, settings=settings, clock=script.loop) as producer:
+        await consumer.assign([T0])
+        task = asyncio.create_task(consumer.process(handle))
+        await asyncio.sleep(1)
+        await consumer.assign_topics("other")
+        async with member() as next_owner:
+            await next_owner.commit({T0: 3})
+        await asyncio.sleep(20)
+        assert (refused, (await stored())[0]) == ([0], 3)
     await task
 
 

@@ -7,7 +7,7 @@ The handlers of `process` end in any order, so one that commits the offset after
 | Anyone during `transform`, or in `on_revoked` while closing after it; `on_assigned` excepted | None |
 | A handler whose record is the first unfinished one | The offset after that record |
 | Anyone else during `process` | The first unfinished record |
-| The same for a partition that is gone, or an abandoned handler | Where it was given up |
+| The same for a partition that is gone, or a handler that has outlived its call | Where it was given up |
 | `on_revoked` while closing after `process` | Where `process` ended |
 | `on_assigned`, and anyone outside `process` | Any |
 """

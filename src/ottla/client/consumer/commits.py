@@ -87,6 +87,10 @@ class HandlerProgress(Protocol):
     def is_in_handler(self) -> bool:
         """Whether the caller is one of its handlers."""
 
+    @property
+    def is_in_abandoned_handler(self) -> bool:
+        """Whether the caller is one whose record will be read again."""
+
     def to_commit(self, state: PartitionState) -> tuple[int, str]:
         """Return the offset and the metadata to commit for a partition that has a position."""
 
@@ -297,6 +301,9 @@ class Commits:
         return self._is_transforming and (self.progress is not None or state.position == state.processed_to)
 
     def _without_forbidden(self, offsets: Committed) -> Committed:
+        """Raise for an abandoned handler. It would move the next owner's offset back, and then act on its record."""
+        if self.progress is not None and self.progress.is_in_abandoned_handler:
+            raise RebalanceInProgress("the handler is abandoned and its record will be read again, so it cannot commit")
         allowed = {key: one for key, one in offsets.items() if commit_limit(self._facts(key)) != NOTHING}
         if len(allowed) < len(offsets) and not self._has_warned_of_transform:
             self._has_warned_of_transform = True

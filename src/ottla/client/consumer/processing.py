@@ -585,6 +585,12 @@ class Processing:
     def is_in_handler(self) -> bool:
         return self._workers.is_caller
 
+    @property
+    def is_in_abandoned_handler(self) -> bool:
+        """A task that a handler has started counts only while that handler runs."""
+        job = self._workers.job_of_caller
+        return job is not None and job.window.is_abandoned and job in self._schedule.running
+
     def position(self, state: PartitionState) -> int:
         """Return the position for the application, which may store it to resume from it.
 
