@@ -250,3 +250,11 @@ async def test_a_replay_says_why_it_has_found_nothing(script):
     assert await replayed(group=None) == []
     missing, stranger, no_group = script.warnings
     assert ("does not exist" in missing, "dead-0@0" in stranger, "workers' group" in no_group) == (True, True, True)
+
+
+@staged
+async def test_a_replay_under_a_group_of_its_own_names_the_workers_group(script):
+    await reject(script, 1, groups=("g", "mail"))
+    assert ([await replayed(), await replayed()], script.warnings) == ([[0], []], [])
+    assert await replayed("replayer") == []
+    assert ["such as 'g'" in warning for warning in script.warnings] == [True]

@@ -435,6 +435,17 @@ async def test_a_replay_does_not_wait_for_buffer_space_to_write_its_first_receip
         assert await consumer.replay(Copier({0: None}), letters, producer=producer) == (1, 0)
 
 
+@pytest.mark.parametrize("result", [NewRecord("out", b""), [NewRecord("out", b"")]], ids=["one", "list"])
+@staged
+async def test_process_does_not_commit_a_record_whose_outputs_nobody_writes(script, result):
+    await prepare(script, 2)
+    async with new_consumer() as consumer:
+        await consumer.subscribe("t")
+        with pytest.raises(TypeError, match="use `transform`"):
+            await consumer.process(Copier({0: ["no output"], 1: result}), on_error=lambda _: Skip(), until_end=True)
+    assert await committed() == [1]
+
+
 @pytest.mark.parametrize("use", ["send", "transaction", "commit", "transform"])
 @staged
 async def test_nothing_else_writes_with_the_producer_until_the_call_has_ended(script, use):

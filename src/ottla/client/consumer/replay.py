@@ -24,7 +24,7 @@ from ottla.client.consumer import letter_format
 from ottla.client.consumer.dead_letters import DeadLetters, ReplayResult
 from ottla.client.consumer.processing import Processing, ProcessOptions
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
-from ottla.client.consumer.workers import NOT_RUN
+from ottla.client.consumer.workers import is_undone
 from ottla.client.errors import ClientClosed
 from ottla.client.logs import client_logger
 from ottla.client.producer.new_record import NewRecord
@@ -108,7 +108,8 @@ class Replay:
         """For the id of each letter that this replay handles, the copy that it has met first."""
         self._unfinished: dict[Place, bytes] = {}
         """The id of each of those that has no receipt yet."""
-        self._has_other_groups = False
+        self._groups: set[str | None] = set()
+        """The groups whose letters the topic holds, finished or not."""
         self._stranger: str | None = None
         """The place of a record that is neither a letter nor a receipt."""
         self._receipt_error: Exception | None = None
@@ -172,8 +173,12 @@ class Replay:
         error = await self._letter_reader.run_process(options)
         if self._stranger is not None:
             _log.warning("the replay leaves out records that `DeadLetters` has not written, such as %s", self._stranger)
-        if self._group_id is None and self._has_other_groups and not self._claims:
-            _log.warning("the replay leaves out the letters of groups; give the consumer the workers' group")
+        if self._groups and self._group_id not in self._groups and not self._is_stopping:
+            _log.warning(
+                "%s has only letters of other groups, such as %r; to replay them, give the consumer the workers' group",
+                self._topic,
+                min(self._groups, key=str),
+            )
         return error or self._receipt_error
 
     async def _read_receipts(self, reader: Reader, partitions: list[TopicPartition]) -> None:
@@ -211,8 +216,9 @@ class Replay:
             if letter_format.is_no_receipt(record):
                 self._stranger = letter_format.place_of(record)
             return False
-        if letter_format.header_text(record, letter_format.GROUP) != self._group_id:
-            self._has_other_groups = True
+        group_id = letter_format.header_text(record, letter_format.GROUP)
+        self._groups.add(group_id)
+        if group_id != self._group_id:
             return False
         letter_id, place = letter_format.letter_id(record), (record.partition, record.offset)
         is_finished = any(receipt.follows(record) for receipt in self._receipts.get(letter_id, ()))
@@ -233,8 +239,8 @@ class Replay:
         result = self._call(letter)
         if inspect.isawaitable(result):
             result = await result
-        if not isinstance(result, NOT_RUN) and not self._is_handler_cancelled():
-            await self._store_receipt(letter, result)
+        if not is_undone(result) and not self._is_handler_cancelled():
+            await self._store_receipt(letter)
         return result
 
     def _is_handler_cancelled(self) -> bool:
@@ -245,16 +251,12 @@ class Replay:
 
     def _handle_on_thread(self, letter: ConsumerRecord) -> object:
         result = self._call(letter)
-        if not isinstance(result, NOT_RUN) and not inspect.isawaitable(result):
-            asyncio.run_coroutine_threadsafe(self._store_receipt(letter, result), self._loop).result()
+        if not is_undone(result) and not inspect.isawaitable(result):
+            asyncio.run_coroutine_threadsafe(self._store_receipt(letter), self._loop).result()
         return result
 
-    async def _store_receipt(self, letter: ConsumerRecord, result: object) -> None:
+    async def _store_receipt(self, letter: ConsumerRecord) -> None:
         """A failure ends the replay. Raising it here would retry the handler, whose work is done."""
-        if any(isinstance(one, NewRecord) for one in (result, *(result if isinstance(result, list | tuple) else ()))):
-            self._receipt_error = TypeError("the handler has returned outputs; give `replay` a producer to write them")
-            self.request_stop()
-            return
         topic, value, key, partition, headers, _ = self.receipt_of(letter)
         try:
             await self._producer.send_and_wait(topic, value, key=key, partition=partition, headers=headers)

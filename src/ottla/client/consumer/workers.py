@@ -23,6 +23,7 @@ from ottla.client.consumer.records import ConsumerRecord, deserialized, is_undec
 from ottla.client.consumer.schedule import Job, Schedule
 from ottla.client.logs import client_logger
 from ottla.client.outage import Outage
+from ottla.client.producer.new_record import NewRecord
 from ottla.clock import real_monotonic
 
 _log = client_logger(__name__)
@@ -33,7 +34,7 @@ _WORKERS: Final[ContextVar[Workers | None]] = ContextVar("workers", default=None
 """Set in handlers. The tasks that they create inherit it, as do their calls of a blocking client."""
 _JOB: Final[ContextVar[Job | None]] = ContextVar("job", default=None)
 """The handler's record, which is inherited in the same way."""
-NOT_RUN: Final = (CoroutineType, GeneratorType, AsyncGeneratorType)
+_NOT_RUN: Final = (CoroutineType, GeneratorType, AsyncGeneratorType)
 """A function that returns one of these has not run its body."""
 
 
@@ -141,13 +142,15 @@ class Workers(ABC):
         job.outage = Outage(now, now, type(error).__name__).after(job.outage)  # its text may quote the record
         self.post(self._loop.call_later, decision.delay_ms / 1000, self._retry, job, is_undecoded(job.record, error))
 
-    def _end_unrun(self, job: Job, result: object) -> None:
-        """Refuse a handler whose body has not run. No `on_error` may skip that, since it affects every record."""
+    def _end_undone(self, job: Job, result: object) -> None:
+        """Refuse a result for which `is_undone` holds. No `on_error` may skip that, since it affects every record."""
         if isinstance(result, CoroutineType):
             result.close()
         kind = "`async def` or plain" if self.can_interrupt else "plain"
-        error = TypeError(f"the handler returned a {type(result).__name__}; expected a {kind} function without `yield`")
-        self._end_failed(job, error)
+        message = f"the handler returned a {type(result).__name__}; expected a {kind} function without `yield`"
+        if _has_outputs(result):
+            message = "the handler has returned outputs; to write them, use `transform`, or give `replay` a producer"
+        self._end_failed(job, TypeError(message))
 
     def _retry(self, job: Job, needs_renewal: bool) -> None:
         if needs_renewal:
@@ -228,8 +231,8 @@ class TaskWorkers(Workers):
         else:
             if task.cancelling() and self._is_owner_cancelled():  # the handler has swallowed its cancellation
                 self._schedule.end(job, is_finished=False)
-            elif isinstance(result, NOT_RUN):
-                self._end_unrun(job, result)
+            elif result is not None and is_undone(result):
+                self._end_undone(job, result)
             else:
                 self._letters.run = 0
                 self._schedule.end(job, is_finished=True)
@@ -300,8 +303,8 @@ class ThreadWorkers(Workers):
         except BaseException as error:
             self._end_failed(job, error)
         else:
-            if result is not None and (isinstance(result, NOT_RUN) or inspect.isawaitable(result)):
-                self._end_unrun(job, result)
+            if result is not None and (is_undone(result) or inspect.isawaitable(result)):
+                self._end_undone(job, result)
             else:
                 self._letters.run = 0
                 self._schedule.end(job, is_finished=True)
@@ -315,6 +318,17 @@ class ThreadWorkers(Workers):
     def close(self) -> None:
         for _ in range(self._threads):
             self._wakeups.put(False)
+
+
+def is_undone(result: object) -> bool:
+    """Return whether a handler's result is work that nobody will do: its own body, or outputs to write."""
+    return isinstance(result, _NOT_RUN) or _has_outputs(result)
+
+
+def _has_outputs(result: object) -> bool:
+    if isinstance(result, NewRecord):
+        return True
+    return isinstance(result, list | tuple) and any(isinstance(one, NewRecord) for one in result)
 
 
 def current_job() -> Job:
