@@ -253,8 +253,7 @@ async def test_a_replay_says_why_it_has_found_nothing(script):
 
 
 @staged
-async def test_a_replay_under_a_group_of_its_own_names_the_workers_group(script):
+async def test_a_group_without_letters_in_a_shared_topic_gets_no_warning(script):
     await reject(script, 1, groups=("g", "mail"))
     assert ([await replayed(), await replayed()], script.warnings) == ([[0], []], [])
-    assert await replayed("replayer") == []
-    assert ["such as 'g'" in warning for warning in script.warnings] == [True]
+    assert (await replayed("audit"), script.warnings) == ([], [])

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Final, NamedTuple, Protocol
@@ -174,7 +175,8 @@ class Replay:
         if self._stranger is not None:
             _log.warning("the replay leaves out records that `DeadLetters` has not written, such as %s", self._stranger)
         if self._groups and self._group_id not in self._groups and not self._is_stopping:
-            _log.warning(
+            _log.log(
+                logging.WARNING if self._group_id is None else logging.INFO,  # groups may share the topic
                 "%s has only letters of other groups, such as %r; to replay them, give the consumer the workers' group",
                 self._topic,
                 min(self._groups, key=str),
