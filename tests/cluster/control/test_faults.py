@@ -1,6 +1,7 @@
 """The control plane's safeguards. Each test also runs without its safeguard, and must then fail."""
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -14,6 +15,7 @@ from ottla.cluster.control import peers
 from ottla.cluster.control.controller import SharedController
 from ottla.cluster.control.leadership import ClusterLeadership
 from ottla.cluster.control.metadata_log import Proposal
+from ottla.cluster.control.probes import Probes
 from ottla.cluster.errors import DatabaseError
 from ottla.dialects.kafka.cluster_gate import ClusterGate
 from ottla.engine import Ticket
@@ -249,12 +251,12 @@ async def test_a_broker_knows_what_another_has_acknowledged(nodes, monkeypatch):
 
 def no_regression_check(patch):
     patch.setattr(SharedController, "_check_history", lambda *_: None)
+    patch.setattr(Probes, "store", AsyncMock(return_value=None))  # it could notice the loss instead
 
 
 @control(no_regression_check, AssertionError, "kept serving")
 @clustered
 async def test_promoting_an_asynchronous_standby_halts_the_cluster_until_the_loss_is_accepted(nodes):
-    nodes.limits["round_seconds"] = 60  # or a probe of the store could notice the loss instead
     node = await nodes.start(1)
     await node.wire.create("kept")
     await node.wire.append("kept", b"v")
