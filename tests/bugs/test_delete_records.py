@@ -75,7 +75,7 @@ async def test_no_offset_is_given_twice_while_a_log_is_trimmed(broker: WireBroke
     trimming_task = asyncio.ensure_future(trim())
     records = batch(*[bytes(60_000)] * 3)
     given: list[int] = []
-    for _ in range(60):
+    while len(given) < 60 or (len(starts) <= 10 and not trimming_task.done()):  # a trim waits for the disk
         response = await broker.request(produce_request({"t": {0: records}}), 12)
         (row,) = response.responses[0].partition_responses
         assert row.error_code == 0
@@ -83,7 +83,7 @@ async def test_no_offset_is_given_twice_while_a_log_is_trimmed(broker: WireBroke
     is_over = True
     await trimming_task
 
-    assert given == list(range(0, 180, 3))
+    assert given == list(range(0, 3 * len(given), 3))
     assert starts == sorted(starts)
     assert len(starts) > 10
     assert await broker.bounds("t") == (starts[-1], 180)
