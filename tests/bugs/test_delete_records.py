@@ -86,4 +86,4 @@ async def test_no_offset_is_given_twice_while_a_log_is_trimmed(broker: WireBroke
     assert given == list(range(0, 3 * len(given), 3))
     assert starts == sorted(starts)
     assert len(starts) > 10
-    assert await broker.bounds("t") == (starts[-1], 180)
+    assert await broker.bounds("t") == (starts[-1], 3 * len(given))
