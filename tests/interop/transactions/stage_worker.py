@@ -22,7 +22,7 @@ def main(address, source, target, transactional_id, protocol, client):
         return [NewRecord(target, record.value, key=record.key, partition=record.partition)]
 
     def handle_blocking(record):
-        time.sleep(random.random() / 50)
+        time.sleep(random.random() / 50)  # so that handlers finish out of order
         return copy(record)
 
     async def handle(record):

@@ -97,7 +97,7 @@ class Chain:
         paused = [self.workers[target, number].process for target in SOURCES]
         for process in paused:
             process.send_signal(signal.SIGSTOP)
-        time.sleep(TRANSACTION_SECONDS)
+        time.sleep(TRANSACTION_SECONDS)  # real processes and brokers have no clock to move
         self.catch_up()
         for process in paused:
             process.send_signal(signal.SIGCONT)

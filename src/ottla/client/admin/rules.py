@@ -150,7 +150,7 @@ def check_retention(settings: Mapping[str, str | None]) -> bool:
 
 
 async def trim_refusal(admin: Admin, topic: TopicInfo) -> KafkaError | None:
-    """Return the error with which the broker refuses to delete records of this kind of topic, whoever asks."""
+    """Return the error with which the broker refuses to delete records of this kind of topic, for any user."""
     name = topic.name
     if topic.is_internal:
         return InvalidTopicException(f"{name} is an internal topic, whose records only the broker may delete")

@@ -353,8 +353,8 @@ class Commits:
     async def _hold_back_in_transaction(self, offsets: Committed, on_end: OnEnd) -> Committed:
         """Lower the offsets that would pass an unfinished record.
 
-        A handler may leave its transaction to another task or thread. So whoever sends exactly the offset after the
-        first unfinished record, while that is running, counts as its handler.
+        A handler may leave its transaction to another task or thread. So a caller that sends exactly the offset after
+        the first unfinished record, while that is running, counts as its handler.
         """
         offsets = self._without_forbidden(offsets)
         allowed = dict(offsets)

@@ -137,7 +137,7 @@ class TransactionManager:
         self._active_sends = 0
         self._send_ended = asyncio.Event()
         self._on_end: list[Callable[[bool], None]] = []
-        """Each is told whether the open transaction has committed, once that is known."""
+        """Each is called with whether the open transaction has committed, once that is known."""
 
     # ---- state
 
