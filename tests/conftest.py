@@ -40,6 +40,10 @@ def pytest_configure(config):
     """Fail a test that hangs. In pyproject.toml, the limit would stop a user's test here that lacks pytest-timeout."""
     if getattr(config.option, "timeout", 0) is None:
         config.option.timeout = 120
+    if hasattr(config.option, "timeout") and sys.platform != "win32":  # there, pytest-timeout ends the process itself
+        from tests.support.time_limit import TimeLimit
+
+        config.pluginmanager.register(TimeLimit())
 
 
 @pytest.hookimpl(wrapper=True)
