@@ -1,6 +1,6 @@
 # Three brokers on PostgreSQL and SeaweedFS, for development: docker compose -f contrib/compose.yaml up --build
 # Clients use localhost:9092 on the host, and broker-1:19092 in other containers.
-# Neither service is replicated and the passwords are public; docs/cluster.md describes a production set-up.
+# Neither service is replicated and the passwords are public; docs/cluster/README.md describes a production set-up.
 name: ottla
 
 x-keys: &keys

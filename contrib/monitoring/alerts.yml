@@ -1,4 +1,4 @@
-# Prometheus alert rules for brokers that are scraped under the job name "ottla". See docs/monitoring.md.
+# Prometheus alert rules for brokers that are scraped under the job name "ottla". See docs/operations/monitoring.md.
 groups:
   - name: ottla
     rules:

@@ -85,7 +85,7 @@ class ProblemKind(StrEnum):
     """Warning: the check for corruption cannot start, or cannot read a segment."""
     SIZE_CAP = "size-cap"
     """Warning: the [cap on the total size](../operations/disks.md#cap-the-total-size) cannot be met, or its check
-    fails. Ends when the logs fit. In a cluster, [producers wait](../cluster-sizing.md#cap-the-size) meanwhile."""
+    fails. Ends when the logs fit. In a cluster, [producers wait](../cluster/sizing.md#cap-the-size) meanwhile."""
 
     # The broker
     CERTIFICATE = "certificate"

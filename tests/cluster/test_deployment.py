@@ -23,7 +23,7 @@ PROGRAMS = Path(OTTLA).parent
 
 
 def test_the_pages_commands_work(tmp_path, postgres, seaweedfs, database_url, cluster_settings, request):
-    pages = [ROOT / "docs" / name for name in ("cluster-operations.md", "cluster-migration.md", "cluster-backup.md")]
+    pages = [ROOT / "docs/cluster" / name for name in ("operations.md", "migration.md", "backup.md")]
     blocks = [block.text for page in pages for block in left_to(page, request.node.nodeid)]
     examples = [line for path, context in leaf_commands() if "cluster " in path for line in example_lines(context)]
     assert set(examples) <= set("\n".join(blocks).splitlines())

@@ -1,4 +1,4 @@
-"""What docs/codecrafters.md shows at its console, done."""
+"""What docs/extras/codecrafters.md shows at its console, done."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ FILE = "tests/codecrafters/test_page.py::"
 
 
 def test_the_page_starts_the_program(tmp_path: Path, request: pytest.FixtureRequest) -> None:
-    (block,) = left_to(ROOT / "docs/codecrafters.md", FILE + request.node.name)
+    (block,) = left_to(ROOT / "docs/extras/codecrafters.md", FILE + request.node.name)
     (step,) = steps(block)
     properties = lay_down(tmp_path, None, listen=f"localhost:{find_free_port()}")
     words = shlex.split(step.command.replace("/tmp/server.properties", str(properties)))

@@ -1,4 +1,4 @@
-"""The programs of `docs/how-to/` that are not Python, run as the pages have them, and what they print."""
+"""The programs of `docs/client/` that are not Python, run as the pages have them, and what they print."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.interop.brokers import KAFKA_HOME, QUICK_JVM, ROOT, Broker
 from tests.interop.clients.jvm import QUICK
 from tests.support.pages import SHOWN_ADDRESS, Block, left_to
 
-PAGES: Final = ROOT / "docs/how-to"
+PAGES: Final = ROOT / "docs/client"
 GO_MODULE: Final = ROOT / "tests/interop/clients/go"
 OLDEST_JAVA_LIBRARIES: Final = os.environ.get("OLDEST_JAVA", f"{ROOT}/.cache/interop/oldest-java/lib") + "/*"
 NODE_MODULES: Final = Path(os.environ.get("NODE_MODULES", ROOT / ".cache/interop/js/node_modules"))

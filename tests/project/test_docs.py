@@ -233,7 +233,7 @@ def test_the_examples_of_all_commands_work(
         if path in ("console", "registry"):  # these keep running; see test_commands.py in their own tests
             continue
         for line in example_lines(context):
-            if "--share-group" in line:  # follows a queue until interrupted; docs/how-to/queues.md runs one
+            if "--share-group" in line:  # follows a queue until interrupted; docs/client/queues.md runs one
                 continue
             code, messages = run_example(reader, line, monkeypatch), capfd.readouterr().err
             assert code == 0, f"{path}: {line}\n{messages}"

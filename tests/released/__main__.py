@@ -45,9 +45,8 @@ def select(release, public, later):
         and (test.node.name == PAGE_TEST or release.fingerprints[test] not in known)
         and release.exercises_ottla(test)
     ]
-    unchanged_pages = [
-        page for page, code in release.pages.items() if any(suite.pages.get(page) == code for suite in later)
-    ]
+    later_code = [code for suite in later for code in suite.pages.values()]  # under any name, since pages move
+    unchanged_pages = [page for page, code in release.pages.items() if code in later_code]
     for statement in internal:  # it is not run, so it cannot stand in for the same test of an earlier release
         release.fingerprints.pop(statement, None)
     release.rewrite(without=internal | set(release.tests) - set(tests))

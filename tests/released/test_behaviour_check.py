@@ -107,10 +107,12 @@ def test_a_test_is_run_if_a_later_release_has_it_only_with_an_internal_helper(tm
 
 def test_only_pages_whose_code_has_changed_are_followed(tmp_path):
     files = {"tests/test_docs.py": "def test_what_a_page_shows_works(ottla_broker, page): ...", "same.md": PAGE}
-    release = tree(tmp_path / "old", files | {"changed.md": PAGE, "removed.md": PAGE})
-    later = tree(tmp_path / "new", files | {"changed.md": PAGE.replace("ping", "ready")})
+    moved, changed, removed, ready = (PAGE.replace("ping", word) for word in ("moved", "changed", "removed", "ready"))
+    release = tree(tmp_path / "old", files | {"moved.md": moved, "changed.md": changed, "removed.md": removed})
+    later = tree(tmp_path / "new", files | {"docs/moved.md": moved, "changed.md": ready})
     assert select(release, PUBLIC, [later]) == [
         "tests/test_docs.py",
+        "--deselect=tests/test_docs.py::test_what_a_page_shows_works[moved.md]",
         "--deselect=tests/test_docs.py::test_what_a_page_shows_works[same.md]",
     ]
 

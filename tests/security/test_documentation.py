@@ -12,8 +12,10 @@ from tests.support.ports import find_free_port
 def test_the_examples_work(tmp_path):
     commands, acls, quotas, program = (
         block
-        for page in ("docs/security.md", "docs/security/acls.md", "docs/security/quotas.md", "docs/security/clients.md")
-        for block in left_to(ROOT / page, "tests/security/test_documentation.py::test_the_examples_work")
+        for page in ("README.md", "acls.md", "quotas.md", "clients.md")
+        for block in left_to(
+            ROOT / "docs/security" / page, "tests/security/test_documentation.py::test_the_examples_work"
+        )
     )
     (tmp_path / "example.py").write_text(program.text)
     script = f"""

@@ -87,7 +87,7 @@ def test_the_examples_pass_under_xdist(run_pytest):
 
 def test_the_manual(run_pytest):
     tasks = ("faults.md", "settings.md")
-    pages = [ROOT / "README.md", ROOT / "docs/testing.md", *(ROOT / "docs/testing" / name for name in tasks)]
+    pages = [ROOT / "README.md", ROOT / "docs/testing/README.md", *(ROOT / "docs/testing" / name for name in tasks)]
     blocks = [block for page in pages for block in left_to(page, "tests/testing/test_plugin.py::test_the_manual")]
     source = "\n".join(block.text for block in blocks if block.language == "python")
     ini = "\n".join(block.text.removeprefix("[pytest]") for block in blocks if block.language == "ini")

@@ -19,7 +19,7 @@ HEAD: Final = """\
 # The command line
 
 Generated from the commands by `make docs`; `ottla COMMAND --help` shows the same
-text. [Using the command line](../command-line.md) covers client properties, input formats, limits and signals.
+text. [Using the command line](../data/command-line.md) covers client properties, input formats, limits and signals.
 
 Data goes to standard output and messages to standard error. Tables are aligned on a terminal and tab-separated
 elsewhere, with `-` for a missing value.

@@ -14,7 +14,7 @@ HEAD = """\
 This page is generated from `src/ottla/cluster/limits.py` by `make docs`.
 
 All of these follow from `ottla.cluster.lease.ms`, and are given in seconds. [Operating a
-cluster](../cluster-operations.md#failures) describes the failures in which they apply.
+cluster](../cluster/operations.md#failures) describes the failures in which they apply.
 
 | Limit | Default lease | Lease of 30 s | Lease of 3 s | Meaning |
 |---|--:|--:|--:|---|

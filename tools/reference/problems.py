@@ -12,8 +12,8 @@ HEAD = """\
 This page is generated from `src/ottla/health.py` by `make docs`.
 
 These are the values of `kind` in the metric `ottla_problems`. An outage makes the broker not ready, and a warning does
-not; see [Monitoring](../monitoring.md#problems). A problem ends by itself after its cause, unless its entry says
-otherwise. An outage of a partition takes about a second to do so.
+not; see [Monitoring](../operations/monitoring.md#problems). A problem ends by itself after its cause, unless its
+entry says otherwise. An outage of a partition takes about a second to do so.
 
 | Kind | Meaning |
 |---|---|

@@ -203,7 +203,7 @@ def _check_single_node(config: BrokerConfig, warn: Warn) -> None:
     is_remote = is_broker_only or any(int(voter.partition("@")[0]) != config.node_id for voter in voters)
     remedy = (
         "but Ottla brokers form a cluster only in cluster mode: set ottla.cluster.database and ottla.cluster.store "
-        "(see docs/cluster.md), or remove the setting to run one independent broker"
+        "(see docs/cluster/README.md), or remove the setting to run one independent broker"
     )
     if len(controllers) > 1 or (controllers and is_remote):
         problem = f"{name}: this describes a Kafka cluster of several nodes, {remedy}"

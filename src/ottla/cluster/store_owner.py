@@ -120,7 +120,7 @@ async def rule_out_stale_promotion(services: Services, session: DatabaseSession)
 def not_owner(services: Services) -> NotOwner:
     return NotOwner(
         f"{services.database.name} is an outdated copy of the database that owns {services.store.name}; use the "
-        "current database or, if that is lost, run `ottla cluster accept-loss` (see docs/cluster-backup.md)"
+        "current database or, if that is lost, run `ottla cluster accept-loss` (see docs/cluster/backup.md)"
     )
 
 

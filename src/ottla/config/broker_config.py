@@ -281,7 +281,7 @@ class BrokerConfig:
         if not self.listeners:
             raise ConfigError(
                 "listeners: all are in controller.listener.names; add a listener for clients. "
-                "Ottla has no controller nodes, not even in cluster mode (see docs/cluster.md)"
+                "Ottla has no controller nodes, not even in cluster mode (see docs/cluster/README.md)"
             )
         self.controller_listeners = tuple(listener for listener in every if listener.name in controllers)
         self._parse_advertised(dict.fromkeys(controllers, "PLAINTEXT") | protocols)

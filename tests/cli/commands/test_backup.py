@@ -308,7 +308,7 @@ def test_wrong_directories_are_refused_before_anything_is_written(ottla, origina
     Path("cache/ottla-cluster-cache").touch()
     for backup, data, message in (
         ("backup", "nowhere", "nowhere has no meta.properties"),
-        ("backup", "cache", "see docs/cluster-backup.md"),
+        ("backup", "cache", "see docs/cluster/backup.md"),
         (f"{original}/nightly", str(original), "choose another place"),
     ):
         result = ottla("backup", "create", backup, "--data", data)

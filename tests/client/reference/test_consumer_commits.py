@@ -1,4 +1,4 @@
-"""Commits, as Kafka's Java consumer has them. See docs/client-differences.md."""
+"""Commits, as Kafka's Java consumer has them. See docs/client/java-differences.md."""
 
 import pytest
 

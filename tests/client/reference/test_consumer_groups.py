@@ -1,4 +1,4 @@
-"""Subscriptions, listeners and membership, as Kafka's Java consumer has them. See docs/client-differences.md."""
+"""Subscriptions, listeners and membership, as Kafka's Java consumer has them. See docs/client/java-differences.md."""
 
 import pytest
 

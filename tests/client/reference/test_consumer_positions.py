@@ -1,4 +1,4 @@
-"""Assignment, positions and fetching, as Kafka's Java consumer has them. See docs/client-differences.md."""
+"""Assignment, positions and fetching, as Kafka's Java consumer has them. See docs/client/java-differences.md."""
 
 import time
 

@@ -1,4 +1,4 @@
-"""The share consumer, as Kafka's Java one behaves with explicit acknowledgement. See docs/client-differences.md."""
+"""The share consumer, like Kafka's Java one with explicit acknowledgement. See docs/client/java-differences.md."""
 
 import pytest
 

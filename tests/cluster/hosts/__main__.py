@@ -12,7 +12,7 @@ from tests.cluster.hosts.network import BROKERS
 from tests.cluster.hosts.runs import checked_run, say
 from tests.cluster.hosts.workload import PRODUCERS
 
-MANUAL = Path(__file__).parents[3] / "docs/cluster-operations.md"
+MANUAL = Path(__file__).parents[3] / "docs/cluster/operations.md"
 
 parser = argparse.ArgumentParser(prog="python -m tests.cluster.hosts", description=__doc__)
 parser.add_argument("--minutes", type=float, default=60, help="for how long to draw faults (default: 60)")

@@ -63,7 +63,7 @@ def test_a_refused_login_names_the_flag(page, tmp_path, settings):
 
 
 def test_a_path_prefix(page, tmp_path, settings):
-    (documented,) = left_to(ROOT / "docs/console.md", "tests/interop/console/test_proxy.py::test_a_path_prefix")
+    (documented,) = left_to(ROOT / "docs/data/console.md", "tests/interop/console/test_proxy.py::test_a_path_prefix")
     failures = []
     page.on("response", lambda response: response.status >= 400 and failures.append((response.status, response.url)))
     with (

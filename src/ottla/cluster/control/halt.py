@@ -18,7 +18,7 @@ def check_active(state: str) -> None:
     if state == HALTED:
         raise ClusterError(
             "the cluster is halted because its database lost confirmed commits; restore them or accept the loss "
-            "(see docs/cluster-backup.md)"
+            "(see docs/cluster/backup.md)"
         )
     if state != ACTIVE:
         raise ClusterError(f"the cluster is {state}; brokers can run once that is complete")

@@ -78,5 +78,5 @@ async def _rule_out_other_brokers(services: Services, session: DatabaseSession, 
         if claim is not None and claim != first and not await is_known(session, claim):
             raise ClusterError(
                 f"brokers are using {services.store.name} with another database than {services.database.name}; stop "
-                "them first or, for a drill, use a copy of the store (see docs/cluster-backup.md)"
+                "them first or, for a drill, use a copy of the store (see docs/cluster/backup.md)"
             )

@@ -54,7 +54,7 @@ async def move_store(services: Services, target_url: str, start_progress: StartP
             "the cluster keeps its objects in its database already"
             if services.store.is_in_database
             else "one of the two stores must be `database`; between object stores, copy the prefix (see "
-            "docs/cluster-backup.md)"
+            "docs/cluster/backup.md)"
         )
     session = services.database.session()
     await rule_out_copy(services, session)  # after the move's claim, no broker could tell that this is a backup

@@ -1,4 +1,4 @@
-"""Request decoding and response encoding. `docs/lite.md` specifies the format.
+"""Request decoding and response encoding. `docs/extras/lite.md` specifies the format.
 
 Requests have no length prefix, so `read_request` is a generator: it yields the number of bytes that it needs and is
 sent exactly those. No memory is allocated for a length that a client merely declares.

@@ -14,7 +14,7 @@ from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER, META_PROPERTIES
 
 INSIDE_NAME: Final = ".backup"
 """The only place for a backup inside a log directory. A broker would take another subdirectory for misplaced data."""
-IN_CLUSTER: Final = "a cluster's data is in PostgreSQL and its object store; see docs/cluster-backup.md"
+IN_CLUSTER: Final = "a cluster's data is in PostgreSQL and its object store; see docs/cluster/backup.md"
 _LIST_ALL: Final = "list each once, as in --data DIR,DIR, including a separate metadata.log.dir and any that is lost"
 
 
