@@ -1,1 +1,1 @@
-"""Benchmarks. `bench` compares Ottla with Apache Kafka and a C baseline; docs/performance.md lists the others."""
+"""Benchmarks. `bench` compares Ottla with Apache Kafka and a C baseline; README.md lists the others."""

@@ -410,7 +410,7 @@ def main() -> int:
     parser.add_argument("--scales", default="1", help="1 is the usual size (%(default)s)")
     parser.add_argument("--systems", default="ottla", help="ottla, ottla-os, kafka (%(default)s)")
     parser.add_argument("--keep", type=Path, help="where aged directories are kept, for less than four days")
-    parser.add_argument("--write", type=Path, metavar="PAGE", help="write the tables into this page")
+    parser.add_argument("--write", action="store_true", help="replace the published tables")
     options = parser.parse_args()
     if unknown := set(options.jobs) - {*JOBS, "restart"}:
         parser.error(f"unknown jobs: {', '.join(sorted(unknown))}")

@@ -1,9 +1,9 @@
 """Measure Ottla versus Apache Kafka and the C baseline, and print or publish the tables.
 
-    python -m benchmarks.bench [SECTION ...] [--rounds 3] [--seconds 0.3] [--only REGEX] [--write docs/performance.md]
+    python -m benchmarks.bench [SECTION ...] [--rounds 3] [--seconds 0.3] [--only REGEX] [--write]
 
 All sections take 10 to 20 minutes. `--write` replaces each section's tables as it finishes, and redraws the chart.
-docs/performance.md describes the method. Exits with 1 if a load failed.
+README.md describes the method. Exits with 1 if a load failed.
 """
 
 from __future__ import annotations
@@ -13,14 +13,13 @@ import re
 import sys
 import time
 import traceback
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
-from pathlib import Path
 from typing import Final
 
 from benchmarks.applications import application_loads, java_clients
-from benchmarks.chart import cpu_ratios, draw
+from benchmarks.chart import CHART, draw_published
 from benchmarks.client import measure_clients
 from benchmarks.client_loops import measure_beside_busy_threads, measure_loops
 from benchmarks.client_partitions import measure_partitions
@@ -30,12 +29,12 @@ from benchmarks.java import JavaProgram
 from benchmarks.loads import DURABLE_LOADS, PROTOCOL_LOADS, warm_up_jvm
 from benchmarks.memory import measure_memory
 from benchmarks.producer_ids import measure_producer_ids
-from benchmarks.report import DURABLE_FLOOR, FLUSHING_KAFKA, KAFKA, Sheet, progress, publish
+from benchmarks.report import COMPILED, DURABLE_FLOOR, FLUSHING_KAFKA, KAFKA, PURE, Sheet, progress, publish
 from benchmarks.restart import measure_recovery, measure_restart, measure_startup
 from benchmarks.round_trips import measure_round_trips
 from benchmarks.rounds import Comparison, Load
 from benchmarks.stalls import measure_stalls
-from benchmarks.systems import SYSTEMS, Unavailable, available, prepare_loadgen
+from benchmarks.systems import SYSTEMS, Unavailable, available, check_compiled, prepare_loadgen
 from benchmarks.target import Target, started
 from ottla.system import raise_descriptor_limit
 
@@ -96,6 +95,15 @@ class Bench(ExitStack):
         with JavaProgram("DefaultProducer.java") as java:
             return self._compare(default_loads(java), (DURABLE_FLOOR, KAFKA, FLUSHING_KAFKA, "ottla-os", "ottla"))
 
+    def builds(self) -> list[Sheet]:
+        check_compiled()
+        with (
+            started(SYSTEMS[PURE]) as pure,
+            started(SYSTEMS["ottla"]) as compiled,
+            JavaProgram("DefaultProducer.java") as java,
+        ):
+            return self._compare_targets(default_loads(java), {PURE: pure, COMPILED: compiled})
+
     def applications(self) -> list[Sheet]:
         with java_clients() as java:
             return self._compare(application_loads(java), BROKERS)
@@ -116,6 +124,9 @@ class Bench(ExitStack):
 
     def _compare(self, loads: Iterable[Load], names: Sequence[str]) -> list[Sheet]:
         targets = {name: target for name in names if (target := self._target(name)) is not None}
+        return self._compare_targets(loads, targets)
+
+    def _compare_targets(self, loads: Iterable[Load], targets: Mapping[str, Target]) -> list[Sheet]:
         comparison = Comparison(targets, self._options.rounds, self._options.seconds)
         return comparison.measure(load for load in loads if re.search(self._options.only, load.name))
 
@@ -132,6 +143,7 @@ SECTIONS: Final[dict[str, Callable[[Bench], list[Sheet]]]] = {
     "protocol": Bench.protocol,
     "durable": Bench.durable,
     "defaults": Bench.defaults,
+    "builds": Bench.builds,
     "applications": Bench.applications,
     "growth": Bench.growth,  # last, because it leaves 10,000 partitions on each broker
 }
@@ -151,7 +163,7 @@ def _parse_options() -> argparse.Namespace:
     output.add_argument(
         "--only", default="", metavar="REGEX", help="in sections that compare loads, select them by name"
     )
-    output.add_argument("--write", type=Path, metavar="PAGE", help="update this page and the chart beside it")
+    output.add_argument("--write", action="store_true", help="replace the published tables")
     options = parser.parse_args()
     unknown = {*options.sections} - {*SECTIONS} | {*options.systems.split(",")} - {*SYSTEMS}
     if unknown:
@@ -159,7 +171,7 @@ def _parse_options() -> argparse.Namespace:
     return options
 
 
-def _run_section(bench: Bench, name: str, page: Path | None) -> bool:
+def _run_section(bench: Bench, name: str, write: bool) -> bool:
     """Measure and report one section. Returns whether all of its loads succeeded."""
     begin = time.monotonic()
     try:
@@ -169,9 +181,9 @@ def _run_section(bench: Bench, name: str, page: Path | None) -> bool:
         return False
     rounds = max((len(values) for cells in sheets[0].cells.values() for values in cells.values()), default=0)
     print(f"\n## {name}\n")
-    publish("\n\n".join(sheet.format() for sheet in sheets), page, name, rounds)
-    if page is not None:
-        page.with_suffix(".svg").write_text(draw(cpu_ratios(page.read_text())))
+    publish("\n\n".join(sheet.format() for sheet in sheets), write, name, rounds)
+    if write:
+        CHART.write_text(draw_published())
     progress(f"section {name}: {time.monotonic() - begin:.0f} s")
     return not any(sheet.notes for sheet in sheets)
 

@@ -1,6 +1,6 @@
-"""Draw the CPU ratios of the performance page as an SVG bar chart.
+"""Draw the CPU ratios of the published tables as an SVG bar chart.
 
-The chart is read from the page's tables, so the two agree even if only some sections were measured again.
+The chart is read from the pages' tables, so the two agree even if only some sections were measured again.
 """
 
 from __future__ import annotations
@@ -8,14 +8,19 @@ from __future__ import annotations
 from html import escape
 from typing import Final
 
-from benchmarks.report import KAFKA, MISSING, RATIOS
+from benchmarks.report import KAFKA, MISSING, PAGES, RATIOS, ROOT
 
+CHART: Final = ROOT / "docs/performance.svg"
 CPU_TITLE: Final = "Broker CPU"
 SERIES: Final = (("Ottla, os", "#0072b2"), ("Ottla, fsync (default)", "#e69f00"))
 LEFT: Final = 390
 TOP: Final = 70
 PLOT_WIDTH: Final = 440
 ROW_HEIGHT: Final = 26
+
+
+def draw_published() -> str:
+    return draw(cpu_ratios("\n".join(page.read_text() for page in PAGES)))
 
 
 def cpu_ratios(page: str) -> dict[str, list[float]]:

@@ -1,7 +1,7 @@
 """Compact the same log with Kafka's cleaner and with Ottla's.
 
     python -m benchmarks.compaction [--megabytes 1024] [--size 1000] [--copies 10] [--codec none] [--rounds 1]
-                                    [--write docs/performance.md]
+                                    [--write]
 
 The log has random keys, each about `--copies` times, in batches of 16 KB. Each system starts on a copy, with one
 cleaner thread and Kafka's default buffers. It is timed from setting `cleanup.policy=compact` until the cleaner's
@@ -124,7 +124,7 @@ def main() -> None:
     parser.add_argument("--codec", default="none", choices=[codec.name.lower() for codec in Codec])
     parser.add_argument("--rounds", type=int, default=1, help="(%(default)s)")
     parser.add_argument("--systems", default=",".join(SYSTEM_NAMES), help="(%(default)s)")
-    parser.add_argument("--write", type=Path, metavar="PAGE", help="update the results in this page")
+    parser.add_argument("--write", action="store_true", help="replace the published tables")
     options = parser.parse_args()
     names: list[str] = options.systems.split(",")
     for name in names:

@@ -171,8 +171,8 @@ def measure_search(server: Running, port: int, query: dict[str, str]) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--write", type=Path, metavar="PAGE", help="update the results in this page")
-    page = parser.parse_args().write
+    parser.add_argument("--write", action="store_true", help="replace the published tables")
+    write = parser.parse_args().write
     sheet, port = Sheet(), find_free_port(2)
     address = f"127.0.0.1:{port + 1}"
     flags = ["--listen", address, "--http", f"127.0.0.1:{port}", "-o", "ottla.flush.policy=os"]
@@ -193,7 +193,7 @@ def main() -> None:
         for query in SEARCHES:
             sheet.note(measure_search(server, port, query))
         server.kill()
-    publish(sheet.format(), page, "console", ROUNDS)
+    publish(sheet.format(), write, "console", ROUNDS)
 
 
 if __name__ == "__main__":

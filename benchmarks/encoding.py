@@ -121,8 +121,8 @@ def rate(serialize: Serializer, value: Any) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--write", type=Path, metavar="PAGE", help="update the results in this page")
-    page, sheet = parser.parse_args().write, Sheet("Records per CPU second")
+    parser.add_argument("--write", action="store_true", help="replace the published tables")
+    write, sheet = parser.parse_args().write, Sheet("Records per CPU second")
     with (
         tempfile.TemporaryDirectory(prefix="bench-encoding-") as scratch,
         serve_with_registry(Path(scratch)) as server,
@@ -135,7 +135,7 @@ def main() -> None:
                 sheet.put("Ottla", label, our_rate)
                 sheet.put("confluent-kafka", label, their_rate)
                 sheet.put("Ratio", label, our_rate / their_rate)
-    publish(sheet.format(), page, "encoding", ROUNDS)
+    publish(sheet.format(), write, "encoding", ROUNDS)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """Consumer groups on Ottla and Kafka: many active groups, and startup with many committed offsets.
 
-    python -m benchmarks.groups [--systems kafka,ottla] [--seconds 60] [--write docs/performance.md]
+    python -m benchmarks.groups [--systems kafka,ottla] [--seconds 60] [--write]
 
 First, 1,000 groups of 10 members send heartbeats over 100 connections (`group_load`). Then a new broker is restarted
 with 50 and with 100,000 committed offsets, and timed until every shard serves them.
@@ -22,7 +22,7 @@ import uvloop
 
 from benchmarks.group_load import Connection, connect, run_load
 from benchmarks.processes import Running, running
-from benchmarks.report import Sheet, describe_machine, write_into
+from benchmarks.report import Sheet, describe_machine, page_of, write_into
 from benchmarks.systems import System, available
 from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
@@ -209,7 +209,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="Measure consumer groups on several systems.")
     parser.add_argument("--systems", default="kafka,ottla", help="names, separated by commas (%(default)s)")
     parser.add_argument("--seconds", type=float, default=60, help="how long the groups live (%(default)s)")
-    parser.add_argument("--write", type=Path, help="a page to put the table into, between its marks")
+    parser.add_argument("--write", action="store_true", help="replace the published tables")
     options = parser.parse_args()
     sheet = Sheet()
     for system in available(options.systems.split(",")):
@@ -221,8 +221,8 @@ def main() -> None:
             sheet.note(f"{system.name}: {failure}")
     text = f"{sheet.format()}\n\nOne run of {options.seconds:g} s on {describe_machine()}."
     print(text)
-    if options.write is not None:
-        write_into(options.write, text, MARK)
+    if options.write:
+        write_into(page_of(MARK), text, MARK)
     sys.exit(1 if sheet.notes else 0)
 
 

@@ -1,6 +1,6 @@
 """`Consumer.process` beside pyrallel-consumer and faststream-concurrent-aiokafka.
 
-    python -m benchmarks.handlers [--rivals PYTHON] [--rounds N] [--write docs/performance.md]
+    python -m benchmarks.handlers [--rivals PYTHON] [--rounds N] [--write]
 
 `--rivals`, or else OTTLA_BENCH_RIVALS, names an interpreter, 3.12 or later, in which those two packages are installed.
 Each library reads one partition with 1,000 keys as a group member, and runs 200 handlers at once on asyncio's own loop.
@@ -15,7 +15,6 @@ import argparse
 import os
 import subprocess
 import sys
-from pathlib import Path
 from typing import Final
 
 from benchmarks import handler_loads
@@ -72,7 +71,7 @@ def main() -> None:
         "--rivals", metavar="PYTHON", default=rivals, help="an interpreter that has the other two libraries"
     )
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--write", type=Path, metavar="PAGE", help="update the results in this page")
+    parser.add_argument("--write", action="store_true", help="replace the published tables")
     options = parser.parse_args()
     publish(measure_handlers(options.rivals, options.rounds).format(), options.write, "handlers", options.rounds)
 

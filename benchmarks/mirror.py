@@ -1,6 +1,6 @@
 """`ottla mirror run` beside MirrorMaker 2: CPU per GB, memory, and lag with 1,000 partitions.
 
-    python -m benchmarks.mirror [--rounds 3] [--seconds 15] [--write docs/performance.md]
+    python -m benchmarks.mirror [--rounds 3] [--seconds 15] [--write]
 
 Each copies from the same Kafka into a new Ottla. The copier is suspended while a backlog is written, so the brokers'
 CPU time is that of the copy alone. Warm-up rounds and JIT threads are not counted. Exits with 1 if a target is missed.
@@ -221,7 +221,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="Compare `ottla mirror run` with MirrorMaker 2.")
     parser.add_argument("--rounds", type=int, default=3, help="backlogs to measure (%(default)s)")
     parser.add_argument("--seconds", type=int, default=15, help="how long to measure the lag (%(default)s)")
-    parser.add_argument("--write", type=Path, metavar="PAGE", help="replace the page's mirror table")
+    parser.add_argument("--write", action="store_true", help="replace the published tables")
     options, sheet = parser.parse_args(), Sheet()
     for name in ("kafka", "ottla"):
         SYSTEMS[name].prepare()

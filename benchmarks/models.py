@@ -85,8 +85,8 @@ def rows(url: str, client: SchemaRegistryClient, value: BaseModel) -> Iterator[t
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--write", type=Path, metavar="PAGE", help="update the results in this page")
-    page, sheet = parser.parse_args().write, Sheet("Records per CPU second")
+    parser.add_argument("--write", action="store_true", help="replace the published tables")
+    write, sheet = parser.parse_args().write, Sheet("Records per CPU second")
     with (
         tempfile.TemporaryDirectory(prefix="bench-models-") as scratch,
         serve_with_registry(Path(scratch)) as server,
@@ -100,7 +100,7 @@ def main() -> None:
                     sheet.put("Ottla", label, our_rate)
                     sheet.put("confluent-kafka", label, their_rate)
                     sheet.put("Ratio", label, our_rate / their_rate)
-    publish(sheet.format(), page, "models", ROUNDS)
+    publish(sheet.format(), write, "models", ROUNDS)
 
 
 if __name__ == "__main__":

@@ -1,9 +1,9 @@
-"""Measure every figure of docs/performance.md, one module after another. This is `make bench`.
+"""Measure every figure of docs/performance.md and benchmarks/README.md. This is `make bench`.
 
     python -m benchmarks.page [SECTION ...]
 
-A run of all sections also rewrites the page's commit and machine. A section that fails does not stop the others, and
-the exit code is then 1. The page describes the sizes that are chosen here.
+A run of all sections also rewrites the pages' commit and machine. A section that fails does not stop the others, and
+the exit code is then 1. The pages describe the sizes that are chosen here.
 """
 
 from __future__ import annotations
@@ -13,14 +13,11 @@ import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
-from pathlib import Path
 from typing import Final
 
 from benchmarks import bench
-from benchmarks.report import progress, write_origin
-from benchmarks.systems import ROOT
+from benchmarks.report import PAGES, ROOT, progress, write_origin
 
-PAGE: Final = ROOT / "docs/performance.md"
 COMMANDS: Final = {
     "handlers": "handlers --rounds 1",
     "stages": "stages",
@@ -55,13 +52,13 @@ def select(sections: Sequence[str]) -> dict[str, str]:
     return {shared: f"bench {shared}", **others} if shared else others
 
 
-def run(commands: Mapping[str, str], page: Path) -> bool:
+def run(commands: Mapping[str, str]) -> bool:
     """Run each command, list their durations, and return whether all succeeded."""
     results = []
     for name, command in commands.items():
         progress(f"python -m benchmarks.{command}")
         began, words = time.monotonic(), f"benchmarks.{command}".split()
-        code = subprocess.call([sys.executable, "-m", *words, "--write", page], cwd=ROOT)
+        code = subprocess.call([sys.executable, "-m", *words, "--write"], cwd=ROOT)
         line = f"{time.monotonic() - began:5.0f} s  {'FAILED' if code else 'done':6}  {name}"
         results.append((code, line))
         progress(line)
@@ -76,8 +73,9 @@ def main() -> None:
     if unknown := {*sections} - {*SECTIONS}:
         parser.error(f"unknown section: {', '.join(sorted(unknown))}")
     if not sections:
-        write_origin(PAGE)
-    sys.exit(0 if run(select(sections or SECTIONS), PAGE) else 1)
+        for page in PAGES:
+            write_origin(page)
+    sys.exit(0 if run(select(sections or SECTIONS)) else 1)
 
 
 if __name__ == "__main__":

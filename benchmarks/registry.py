@@ -113,8 +113,8 @@ def measure(sheet: Sheet, size: int, row: str, target: Target, request: Callable
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--write", type=Path, metavar="PAGE", help="update the results in this page")
-    page, sheet = parser.parse_args().write, Sheet()
+    parser.add_argument("--write", action="store_true", help="replace the published tables")
+    write, sheet = parser.parse_args().write, Sheet()
     requests = {
         "Read by id": (Target.by_id, LOOKUPS),
         "Read the latest version": (Target.latest, LOOKUPS),
@@ -135,7 +135,7 @@ def main() -> None:
             for row, (request, times) in requests.items():
                 for size, target in targets.items():
                     measure(sheet, size, row, target, request, times)
-    publish(sheet.format(), page, "registry", ROUNDS)
+    publish(sheet.format(), write, "registry", ROUNDS)
 
 
 if __name__ == "__main__":

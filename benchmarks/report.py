@@ -1,4 +1,4 @@
-"""Collect measurements, format them as Markdown tables and write them into a page."""
+"""Collect measurements, format them as Markdown tables and write them into the pages that publish them."""
 
 from __future__ import annotations
 
@@ -15,14 +15,21 @@ from typing import Final
 Cells = dict[str, list[float]]
 """One system's measurements by row, with one value per round."""
 
+ROOT: Final = Path(__file__).resolve().parents[1]
+PAGES: Final = (ROOT / "docs/performance.md", ROOT / "benchmarks/README.md")
+"""The manual has the main tables, and the README all others. To move a table, move it with its two comments."""
+
 KAFKA: Final = "kafka"
 FLUSHING_KAFKA: Final = "kafka-flush"
 DURABLE_FLOOR: Final = "durable-floor"
+PURE: Final = "ottla-pure"
+COMPILED: Final = "ottla-compiled"
 RATIOS: Final = {
     ("ottla", DURABLE_FLOOR): "fsync ÷ C",
     ("ottla", FLUSHING_KAFKA): "fsync ÷ flushing",
     ("ottla-os", KAFKA): "os ÷ Kafka",
     ("ottla", KAFKA): "fsync ÷ Kafka",
+    (PURE, COMPILED): "pure ÷ compiled",
 }
 """The pairs of systems that are compared, and the headings of their ratio columns."""
 HEADINGS: Final = {
@@ -32,6 +39,8 @@ HEADINGS: Final = {
     FLUSHING_KAFKA: "Kafka, flushing",
     "ottla-os": "Ottla `os`",
     "ottla": "Ottla `fsync`",
+    PURE: "Pure build",
+    COMPILED: "Compiled build",
 }
 MISSING: Final = "–"
 BOLD: Final = "**"
@@ -103,7 +112,7 @@ def describe_origin() -> str:
 
     def git(*words: str) -> str:
         command = ["git", *words, "--", "src", "setup.py", "requirements*.lock"]
-        done = subprocess.run(command, cwd=Path(__file__).parents[1], capture_output=True, text=True, check=False)
+        done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
         return done.stdout.strip()
 
     commit = git("log", "-1", "--abbrev=8", "--format=%h") or "unknown"
@@ -123,12 +132,20 @@ def write_origin(page: Path) -> None:
     page.write_text(_SECTION.sub(label, text.replace(earlier, origin, 1)))
 
 
-def publish(text: str, page: Path | None, mark: str, rounds: int = 1) -> None:
-    """Print a section with its number of rounds, and write it into the page if there is one."""
+def publish(text: str, write: bool, mark: str, rounds: int = 1) -> None:
+    """Print a section with its number of rounds, and with `write` also replace it in its page."""
     text += f"\n\n{f'Medians of {rounds} rounds' if rounds > 1 else 'One run'} on {describe_machine()}."
     print(text, flush=True)
-    if page is not None:
-        write_into(page, text, mark)
+    if write:
+        write_into(page_of(mark), text, mark)
+
+
+def page_of(mark: str) -> Path:
+    """Return the page that has the section `mark`. Raises `ValueError` unless exactly one has it."""
+    pages = [page for page in PAGES if f"<!-- {mark} begins -->" in page.read_text()]
+    if len(pages) != 1:
+        raise ValueError(f"{len(pages)} of the pages have the section {mark!r}, expected 1")
+    return pages[0]
 
 
 def write_into(page: Path, text: str, mark: str) -> None:

@@ -1,6 +1,6 @@
 """Share groups: broker CPU per acknowledged record, and memory as the backlog grows.
 
-    python -m benchmarks.share [--rounds 3] [--write docs/performance.md]
+    python -m benchmarks.share [--rounds 3] [--write]
 
 Four members drain one partition. Like Java's consumer, each accepts its previous records with its next fetch. Fetches
 are limited to 1 MiB, since Kafka's cost grows with that limit. Warm-up rounds and JIT threads are not counted.
@@ -11,7 +11,6 @@ from __future__ import annotations
 import argparse
 import time
 from contextlib import ExitStack
-from pathlib import Path
 from typing import Final, NamedTuple
 
 from benchmarks.report import Sheet, progress, publish
@@ -139,7 +138,7 @@ def measure(name: str, rounds: int, sheet: Sheet) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description="Compare the cost of share groups with Apache Kafka.")
     parser.add_argument("--rounds", type=int, default=3, help="(%(default)s)")
-    parser.add_argument("--write", type=Path, metavar="PAGE", help="replace the page's share table")
+    parser.add_argument("--write", action="store_true", help="replace the published tables")
     options, sheet = parser.parse_args(), Sheet()
     for name in ("kafka", "ottla-os", "ottla"):
         measure(name, options.rounds, sheet)

@@ -1,6 +1,6 @@
 """`Consumer.transform` beside Quix Streams and a loop on confluent-kafka.
 
-    python -m benchmarks.stages [--quix PYTHON] [--rounds N] [--write docs/performance.md]
+    python -m benchmarks.stages [--quix PYTHON] [--rounds N] [--write]
 
 `--quix` names an interpreter that has Quix Streams; by default that of `make clients`. Each stage reads JSON from three
 partitions with 1,000 keys, changes it and writes it exactly once. The broker has its default settings.
@@ -22,8 +22,8 @@ from typing import Final
 from uuid import uuid4
 
 from benchmarks import stage_loads
-from benchmarks.report import Sheet, publish
-from benchmarks.systems import ROOT, SYSTEMS
+from benchmarks.report import ROOT, Sheet, publish
+from benchmarks.systems import SYSTEMS
 from benchmarks.target import LoadFailed, Target, own_broker
 from ottla.client import IsolationLevel
 from ottla.client.sync import Consumer, Producer
@@ -113,7 +113,7 @@ def main() -> None:
         "--quix", type=Path, metavar="PYTHON", default=QUIX, help="an interpreter that has Quix Streams"
     )
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--write", type=Path, metavar="PAGE", help="update the results in this page")
+    parser.add_argument("--write", action="store_true", help="replace the published tables")
     options = parser.parse_args()
     publish(measure_stages(options.quix, options.rounds).format(), options.write, "stages", options.rounds)
 

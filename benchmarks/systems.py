@@ -13,9 +13,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from benchmarks.report import DURABLE_FLOOR, progress
+from benchmarks.report import DURABLE_FLOOR, PURE, ROOT, progress
 
-ROOT: Final = Path(__file__).resolve().parents[1]
 CACHE: Final = ROOT / ".cache"
 TOOLS: Final = ROOT / "tools"
 KAFKA_VERSION: Final = "4.4.0"
@@ -138,6 +137,19 @@ def _ottla_os_command(data: Path, port: int) -> list[str]:
     return [*_ottla_command(data, port), "-o", "ottla.flush.policy=os"]
 
 
+def _pure_command(data: Path, port: int) -> list[str]:
+    """Run the source as `pip install .` leaves it: uncompiled, and without uvloop."""
+    program = "import sys; sys.modules['uvloop'] = None; import ottla.__main__"
+    _, *arguments = _ottla_command(data, port)
+    return ["env", f"PYTHONPATH={ROOT / 'src'}", sys.executable, "-c", program, *arguments]
+
+
+def check_compiled() -> None:
+    version = subprocess.run([ottla_program(), "--version"], capture_output=True, text=True, check=True).stdout
+    if "compiled build" not in version:
+        raise Unavailable(f"expected the compiled build, found {version.strip()}; run `make build`")
+
+
 SYSTEMS: Final = {
     system.name: system
     for system in (
@@ -146,6 +158,7 @@ SYSTEMS: Final = {
         System("kafka", _prepare_kafka, _kafka_command, ports=2),
         System("ottla-os", _prepare_ottla, _ottla_os_command),
         System("ottla", _prepare_ottla, _ottla_command),
+        System(PURE, _prepare_ottla, _pure_command),
         System("noida", _prepare_peer, _peer_command),
     )
 }

@@ -15,7 +15,6 @@ import tempfile
 import time
 from collections.abc import Callable
 from functools import partial
-from pathlib import Path
 from typing import Any, Final
 
 import pandas
@@ -94,7 +93,7 @@ def peak_mb(*words: str) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--records", type=int, default=200_000)
-    parser.add_argument("--write", type=Path, metavar="PAGE", help="update the results in this page")
+    parser.add_argument("--write", action="store_true", help="replace the published tables")
     arguments = parser.parse_args()
     records, speed, memory = arguments.records, Sheet("Records per CPU second"), Sheet("Peak memory, MB")
     with EmbeddedBroker() as broker, tempfile.TemporaryDirectory(prefix="bench-tables-") as scratch:

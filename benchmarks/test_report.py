@@ -1,12 +1,12 @@
 """The benchmark report: ratios, Kafka's wins, and a chart that matches the published tables."""
 
-from pathlib import Path
+import re
 
-from benchmarks import report
-from benchmarks.chart import CPU_TITLE, cpu_ratios, draw
-from benchmarks.report import format_table, publish, write_into, write_origin
+import pytest
 
-PAGE = Path(__file__).parents[1] / "docs/performance.md"
+from benchmarks import bench, report
+from benchmarks.chart import CHART, CPU_TITLE, cpu_ratios, draw_published
+from benchmarks.report import PAGES, format_table, page_of, publish, write_into, write_origin
 
 
 def table(row, title=CPU_TITLE):
@@ -36,11 +36,12 @@ def test_only_a_section_from_another_run_names_its_origin(tmp_path, monkeypatch)
 
     page, old, new = tmp_path / "page.md", "Measured at 1.", "Measured at 2."
     monkeypatch.setattr(report, "describe_origin", lambda: new)
+    monkeypatch.setattr(report, "PAGES", [page])
     page.write_text(text(old, "a1", "b1"))
-    publish("a2", page, "a")
+    publish("a2", True, "a")
     assert page.read_text() == text(old, f"a2\n\nOne run.\n\n{new}", "b1")
     write_origin(page)
-    publish("a3", page, "a", 3)
+    publish("a3", True, "a", 3)
     assert page.read_text() == text(new, "a3\n\nMedians of 3 rounds.", f"b1\n\n{old}")
 
 
@@ -48,5 +49,24 @@ def test_the_chart_shows_only_cpu_tables():
     assert cpu_ratios(f"{table('a, b, µs/MB')}\n\n{table('c, MB/s', 'Throughput')}") == {"a, b": [0.5, 2.0]}
 
 
-def test_the_published_chart_matches_the_page():
-    assert PAGE.with_suffix(".svg").read_text() == draw(cpu_ratios(PAGE.read_text()))
+def test_a_section_is_written_into_the_page_that_has_it(tmp_path, monkeypatch):
+    first, second = tmp_path / "first.md", tmp_path / "second.md"
+    first.write_text("<!-- a begins -->\n<!-- a ends -->")
+    second.write_text("<!-- b begins -->\n<!-- b ends -->")
+    monkeypatch.setattr(report, "PAGES", [first, second])
+    publish("printed only", False, "a")
+    publish("measured", True, "b")
+    assert first.read_text() == "<!-- a begins -->\n<!-- a ends -->"
+    assert "measured" in second.read_text()
+    with pytest.raises(ValueError, match="0 of the pages have the section 'c'"):
+        publish("measured", True, "c")
+
+
+def test_each_section_is_published_once():
+    marks = [mark for page in PAGES for mark in re.findall(r"<!-- (.+) begins -->", page.read_text())]
+    assert len(marks) == len(set(marks))
+    assert {page_of(name) for name in bench.SECTIONS} == set(PAGES)
+
+
+def test_the_published_chart_matches_the_pages():
+    assert CHART.read_text() == draw_published()

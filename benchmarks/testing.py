@@ -1,6 +1,6 @@
 """The cost of the pytest plugin, and whether its brokers leak.
 
-    python -m benchmarks.testing [--tests 1000] [--write docs/performance.md]
+    python -m benchmarks.testing [--tests 1000] [--write]
 
 Needs an installed Ottla. Exits with 1 after a leak. Leaks are counted in /proc, on Linux.
 """
@@ -120,7 +120,7 @@ def main() -> None:
 
     parser = argparse.ArgumentParser(description="Measure the pytest plugin.")
     parser.add_argument("--tests", type=int, default=1000, help="(%(default)s)")
-    parser.add_argument("--write", type=Path, metavar="PAGE", help="update the results in this page")
+    parser.add_argument("--write", action="store_true", help="replace the published tables")
     options, sheet = parser.parse_args(), Sheet()
     recorder = run_suite(options.tests)
     put("Set-up and teardown, ms", recorder.seconds.values(), 25)

@@ -1,6 +1,6 @@
 """Broker CPU per GB over TLS and in plaintext, versus Apache Kafka, and the startup cost of security.
 
-    python -m benchmarks.tls [--megabytes 400] [--rounds 3] [--baseline PATH_TO_ANOTHER_OTTLA] [--write PAGE]
+    python -m benchmarks.tls [--megabytes 400] [--rounds 3] [--baseline PATH_TO_ANOTHER_OTTLA] [--write]
 
 confluent-kafka produces 10 kB records to one partition and consumes them. Neither broker flushes. Each figure is the
 median after one warm-up round. `--baseline` adds another installation to the plaintext and startup rows.
@@ -119,7 +119,7 @@ def main() -> None:
     parser.add_argument("--megabytes", type=int, default=400)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--baseline")
-    parser.add_argument("--write", type=Path, metavar="PAGE", help="update the results in this page")
+    parser.add_argument("--write", action="store_true", help="replace the published tables")
     arguments = parser.parse_args()
     baseline = {"baseline": arguments.baseline} if arguments.baseline else {}
     sheet = Sheet("Broker CPU seconds per GB")

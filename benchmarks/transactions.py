@@ -1,6 +1,6 @@
 """Transactions per second versus Kafka, and startup with many transactional ids.
 
-    python -m benchmarks.transactions [--only os fsync ids] [--write docs/performance.md]
+    python -m benchmarks.transactions [--only os fsync ids] [--write]
 
 Each transaction writes ten records of 100 bytes to three partitions. Producers send bare requests and retry after 1 ms,
 so that no client library's backoff limits Kafka. Ottla's `os` policy is compared with Kafka's defaults, and `fsync`
@@ -176,7 +176,7 @@ def main() -> None:
     parser.add_argument("--only", nargs="+", choices=("os", "fsync", "ids"), help="sections to run (default: all)")
     parser.add_argument("--rounds", type=int, default=3, help="(default: %(default)s)")
     parser.add_argument("--seconds", type=float, default=0.7, help="length of a sample (default: %(default)s)")
-    parser.add_argument("--write", type=Path, metavar="PAGE", help="replace the tables in this page")
+    parser.add_argument("--write", action="store_true", help="replace the published tables")
     options = parser.parse_args()
     sections = {
         "os": partial(compare, "ottla-os", [], options.rounds, options.seconds),

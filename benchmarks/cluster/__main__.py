@@ -1,6 +1,6 @@
 """Three Ottla brokers on PostgreSQL and SeaweedFS, then three Kafka brokers, all on this machine.
 
-python -m benchmarks.cluster [--seconds 4] [--megabytes 900] [--without-kafka] [--write docs/performance.md]
+python -m benchmarks.cluster [--seconds 4] [--megabytes 900] [--without-kafka] [--write]
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from tempfile import TemporaryDirectory
 from benchmarks.cluster import loads, tables
 from benchmarks.cluster.brokers import NODES, Brokers
 from benchmarks.cluster.services import Services
-from benchmarks.report import describe_machine, progress, write_into
+from benchmarks.report import describe_machine, page_of, progress, write_into
 from benchmarks.systems import available
 from tests.cluster.services import Postgres, isolated_seaweedfs
 
@@ -129,7 +129,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=4, help="the length of each timed load")
     parser.add_argument("--megabytes", type=int, default=900, help="the size of the bulk load")
     parser.add_argument("--without-kafka", action="store_true")
-    parser.add_argument("--write", type=Path, metavar="PAGE")
+    parser.add_argument("--write", action="store_true", help="replace the published tables")
     arguments = parser.parse_args()
     machine = f"One run on {describe_machine()}."
     with Postgres(fsync=True) as postgres, isolated_seaweedfs() as seaweedfs:
@@ -143,7 +143,7 @@ def main() -> None:
     for mark, text in sections.items():
         print(text, end="\n\n")
         if arguments.write:
-            write_into(arguments.write, text, mark)
+            write_into(page_of(mark), text, mark)
 
 
 if __name__ == "__main__":

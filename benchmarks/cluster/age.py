@@ -1,6 +1,6 @@
 """Failover time and memory when every partition has sealed a segment each hour for a long time.
 
-python -m benchmarks.cluster.age [--partitions 1000] [--days 365] [--scale 1] [--write docs/performance.md]
+python -m benchmarks.cluster.age [--partitions 1000] [--days 365] [--scale 1] [--write]
 
 The rows are generated in the order of their hours and have no objects. Two of three brokers are killed together, so the
 survivor leads all partitions. The internal topics have the history of `benchmarks.history` at the given scale.
@@ -91,7 +91,7 @@ def main() -> None:
     parser.add_argument("--partitions", type=int, default=1000)
     parser.add_argument("--days", type=int, default=365)
     parser.add_argument("--scale", type=int, default=1)
-    parser.add_argument("--write", type=Path, metavar="PAGE", help="update the results in this page")
+    parser.add_argument("--write", action="store_true", help="replace the published tables")
     arguments = parser.parse_args()
     count, hours = arguments.partitions, arguments.days * 24
     sheet = Sheet(f"Failover of {count:,} partitions with {arguments.days} days of segments")

@@ -1,6 +1,6 @@
 """What records cost PostgreSQL when it is the store, from their commit until they have been deleted and vacuumed.
 
-python -m benchmarks.cluster.database_cost [--megabytes 625] [--write docs/performance.md] [KILOBYTES ...]
+python -m benchmarks.cluster.database_cost [--megabytes 625] [--write] [KILOBYTES ...]
 
 One broker gets batches of each given size: those of 1,000 KB as fast as it takes them, and smaller ones at 5 MB/s. All
 records are sealed. They are then vacuumed and checkpointed before they expire, as happens with any usual retention.
@@ -150,7 +150,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("kilobytes", nargs="*", type=int, default=(2, 16, BULK_KILOBYTES), help="the sizes of batches")
     parser.add_argument("--megabytes", type=int, default=625)
-    parser.add_argument("--write", type=Path, metavar="PAGE", help="update the results in this page")
+    parser.add_argument("--write", action="store_true", help="replace the published tables")
     arguments = parser.parse_args()
     lines = [_HEADING, *map(row, arguments.kilobytes)]
     if (POSTGRESQL_18 / "bin/postgres").exists():

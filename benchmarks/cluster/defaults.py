@@ -1,6 +1,6 @@
 """One cluster broker against one Kafka broker, with default settings and the default Java producer.
 
-python -m benchmarks.cluster.defaults [--rounds 3] [--store s3|database] [--write docs/performance.md]
+python -m benchmarks.cluster.defaults [--rounds 3] [--store s3|database] [--write]
 
 The database responds after 1 ms and the store after 30 ms. The paced loads follow the unlimited ones at once, so their
 latency includes the sealing and packing of that burst.
@@ -17,7 +17,6 @@ import time
 from collections import defaultdict
 from contextlib import ExitStack, closing
 from dataclasses import replace
-from pathlib import Path
 from typing import Final
 
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -111,7 +110,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--store", choices=("s3", "database"), default="s3")
-    parser.add_argument("--write", type=Path, metavar="PAGE")
+    parser.add_argument("--write", action="store_true", help="replace the published tables")
     arguments = parser.parse_args()
     mark = "cluster defaults" if arguments.store == "s3" else "database store defaults"
     with ExitStack() as stack:

@@ -27,7 +27,7 @@ from tools.reference.commands import example_lines, leaf_commands
 
 DOCS: Final = ROOT / "docs"
 REFERENCE: Final = DOCS / "reference"
-PAGES: Final = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md")])
+PAGES: Final = sorted([*ROOT.glob("*.md"), ROOT / "benchmarks/README.md", *DOCS.rglob("*.md")])
 SHOWING: Final = [page for page in PAGES if REFERENCE not in page.parents and "```" in page.read_text(encoding="utf-8")]
 LINK: Final = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 NAMED: Final = re.compile(r"\[`(?P<name>[\w.]+)`\]\((?P<file>[^)#]+\.py)\)")
