@@ -5,6 +5,7 @@ import json
 from contextlib import asynccontextmanager, suppress
 
 import pytest
+from pydantic import BaseModel
 
 from ottla.client import (
     Admin,
@@ -489,6 +490,17 @@ async def test_a_future_that_the_handler_has_not_awaited_is_no_empty_result(scri
     await prepare(script, 1)
     with pytest.raises(TypeError, match="has returned a Task"):
         await transform(script, handle)
+    assert await committed() == []
+
+
+@staged
+async def test_a_model_that_is_returned_without_its_record_is_named(script):
+    class Entry(BaseModel):
+        cents: int = 1
+
+    await prepare(script, 1)
+    with pytest.raises(TypeError, match="has returned a Entry; expected a list of NewRecord"):
+        await transform(script, lambda _: Entry())
     assert await committed() == []
 
 

@@ -150,6 +150,8 @@ def _listed(result: object) -> list[Any] | None:
         return [result]
     if isinstance(result, AsyncGeneratorType | CoroutineType):
         return None
-    if not isinstance(result, Iterable) or isinstance(result, str | bytes | dict | Awaitable):  # a future is iterable
-        raise TypeError(f"the handler has returned a {type(result).__name__}; expected a list of NewRecord, or None")
-    return list(result)
+    if isinstance(result, Iterable) and not isinstance(result, str | bytes | dict | Awaitable):  # a future is iterable
+        outputs = list(result)
+        if all(isinstance(output, NewRecord) for output in outputs):  # a model is iterable too
+            return outputs
+    raise TypeError(f"the handler has returned a {type(result).__name__}; expected a list of NewRecord, or None")
