@@ -44,7 +44,7 @@ HOST_ROOT := .cache/host-root/.complete
 KUBERNETES := .cache/kubernetes/bin/kube-apiserver
 WINDOWS := .cache/windows/.complete
 # These modules contain calls that Windows lacks and never reaches.
-POSIX_CALLS := ottla/(clock|system|dialects/stream|storage/fs/files|storage/fs/links|storage/tools/ownership).py
+POSIX_CALLS := ottla/(clock|system/system|dialects/stream|storage/fs/files|storage/fs/links|storage/tools/ownership).py
 FUZZ_SECONDS ?= 5
 CRASH_SECONDS ?= 120
 SEED ?=

@@ -27,7 +27,7 @@ COMPILED: Final = (
     # Globs below src/ottla; each must match. Package initializers are never compiled.
     "clock.py",
     "engine.py",
-    "waits.py",
+    "health/waits.py",
     "records/*.py",
     "protocol/apis.py",
     "protocol/filling.py",

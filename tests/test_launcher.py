@@ -7,8 +7,9 @@ from contextlib import suppress
 
 import pytest
 
-from ottla import child_watchdog, launcher
-from ottla.health import Health
+from ottla import launcher
+from ottla.health.health import Health
+from ottla.system import child_watchdog
 from ottla.web import supervisor
 from tests.support.polling import until
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from uuid import RFC_4122, UUID
 
-from ottla.random_ids import random_below, random_uuid
+from ottla.system.random_ids import random_below, random_uuid
 
 
 def test_a_random_uuid_is_one_of_version_4() -> None:

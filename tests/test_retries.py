@@ -6,8 +6,8 @@ import pytest
 
 from ottla.clock import Timers
 from ottla.errors import KafkaStorageError
-from ottla.health import Health, Problem, ProblemKind
-from ottla.retries import RETRY_SECONDS, Retries, TaskRetries
+from ottla.health.health import Health, Problem, ProblemKind
+from ottla.health.retries import RETRY_SECONDS, Retries, TaskRetries
 from ottla.testing.clock import ManualClock
 
 LOG = logging.getLogger(__name__)

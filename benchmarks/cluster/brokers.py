@@ -18,7 +18,7 @@ from ottla.model import format_uuid
 from ottla.protocol.messages.create_topics import CreatableTopic, CreatableTopicConfig, CreateTopicsRequest
 from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
-from ottla.random_ids import random_uuid
+from ottla.system.random_ids import random_uuid
 from tests.support.ports import find_free_port
 
 NODES: Final = (1, 2, 3)

@@ -15,7 +15,7 @@ from typing import Final, Protocol
 
 from mypy_extensions import mypyc_attr
 
-from ottla.pacer import Pacer
+from ottla.system.pacer import Pacer
 
 _monotonic: Final = time.monotonic
 _time_ns: Final = time.time_ns

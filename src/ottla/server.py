@@ -30,9 +30,9 @@ from ottla.engines.base import Engine, EngineParts, StartError
 from ottla.engines.host_name import local_host_name
 from ottla.engines.local import METADATA_FORMAT_LEVEL, LocalEngine
 from ottla.errors import KafkaStorageError
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
+from ottla.health.waits import TICK_SECONDS
 from ottla.storage.fs.files import FileSystem
-from ottla.waits import TICK_SECONDS
 
 __all__ = ["DRAIN_SECONDS", "METADATA_FORMAT_LEVEL", "Server", "StartError"]
 

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 
 from ottla.cli import watchdog
 from ottla.cli.watchdog import LoopWatchdog, WatchedExecutor
-from ottla.waits import AWAITED_SECONDS, Waits
+from ottla.health.waits import AWAITED_SECONDS, Waits
 from tests.support.polling import wait_until
 from tests.support.process import READY, TERM, command, launched, serving
 

@@ -12,7 +12,7 @@ from ottla.cluster.errors import StoreError, StoreRefused, StoreSilent
 from ottla.cluster.limits import Limits
 from ottla.cluster.store import PART_BYTES, ObjectStore
 from ottla.cluster.transfers import Lane
-from ottla.waits import BACKGROUND_SECONDS
+from ottla.health.waits import BACKGROUND_SECONDS
 
 MIB = 1 << 20
 PACKET_BYTES = 16 << 10

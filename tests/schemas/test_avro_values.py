@@ -11,7 +11,7 @@ from uuid import UUID
 import fastavro
 import pytest
 
-from ottla.doubts import Doubt, Doubts
+from ottla.inputs.doubts import Doubt, Doubts
 from ottla.schemas.json_text import load_value
 from ottla.schemas.model import InvalidValue
 from tests.schemas.builders import array, avro, record

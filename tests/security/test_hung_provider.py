@@ -4,7 +4,7 @@ import threading
 
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
-from ottla.health import Health
+from ottla.health.health import Health
 from ottla.security.sasl.jwks import JWKS_URL, SigningKeys
 from ottla.testing.clock import ManualClock
 from tests.support.polling import wait_until

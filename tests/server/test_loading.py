@@ -6,7 +6,6 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from ottla import pacer
 from ottla.broker.runtime.loop import run_steps
 from ottla.config.broker_config import BrokerConfig
 from ottla.dialects.kafka.handlers import add_partitions_to_txn, write_txn_markers
@@ -16,6 +15,7 @@ from ottla.errors import CoordinatorLoadInProgress
 from ottla.model import TRANSACTION_TOPIC
 from ottla.protocol.apis import API, ApiKey
 from ottla.server import Server
+from ottla.system import pacer
 from ottla.testing.settings import TEST_SETTINGS
 from tests.support.share import build
 from tests.support.turns import BusyClock

@@ -9,7 +9,7 @@ import pytest
 
 from ottla.config.broker_config import BrokerConfig
 from ottla.errors import KafkaStorageError
-from ottla.health import ProblemKind
+from ottla.health.health import ProblemKind
 from ottla.model import TopicPartition
 from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from ottla.protocol.messages.delete_topics import DeleteTopicsRequest

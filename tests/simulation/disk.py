@@ -5,7 +5,7 @@ import os
 from functools import partial
 
 from ottla.storage.journal.layout import FILE_NAME as JOURNAL
-from ottla.system import SyncNotStarted
+from ottla.system.system import SyncNotStarted
 from ottla.testing.faults.filesystem import PowerCut
 from ottla.testing.memory import MemoryFile, MemoryFileSystem
 

@@ -6,8 +6,8 @@ import itertools
 from collections import deque, namedtuple
 from contextvars import ContextVar
 
+from ottla.health.waits import AwaitedWork
 from ottla.testing.faults.filesystem import PowerCut
-from ottla.waits import AwaitedWork
 from tests.simulation.model import Violation, require
 
 MINUTE, HOUR, DAY = 60, 3_600, 86_400

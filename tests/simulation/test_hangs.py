@@ -5,9 +5,9 @@ import gc
 
 import pytest
 
-from ottla.health import ProblemKind
+from ottla.health.health import ProblemKind
+from ottla.health.waits import BACKGROUND_SECONDS
 from ottla.storage.flush import flusher
-from ottla.waits import BACKGROUND_SECONDS
 from tests.simulation.audit import Auditor
 from tests.simulation.hangs import NOTICED_SECONDS, hang_disk
 from tests.simulation.loop import MINUTE

@@ -2,12 +2,12 @@
 
 from pathlib import Path
 
-from ottla import system
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.model import TopicPartition
 from ottla.storage.loader import DEFERRED_BYTES, MANY_LOGS
+from ottla.system import system
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.disks import FaultyDisk

@@ -12,10 +12,11 @@ from contextlib import closing
 
 import pytest
 
-from ottla import child_watchdog, launcher
+from ottla import launcher
 from ottla.storage import worker as module
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.worker import MIN_CHILD_BYTES, Worker
+from ottla.system import child_watchdog
 from ottla.testing.faults.disk import ScratchDisk
 from tests.support.polling import wait_until
 

@@ -15,7 +15,7 @@ import pytest
 from ottla.client import Consumer, Producer, sync
 from ottla.config.values import ConfigError
 from ottla.errors import KafkaError
-from ottla.system import CAN_SHARE_BOUND_PORTS
+from ottla.system.system import CAN_SHARE_BOUND_PORTS
 from ottla.testing import EmbeddedBroker, ManualClock, WaitTimeout, broker_in_thread, running_broker
 
 

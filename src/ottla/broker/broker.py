@@ -48,7 +48,8 @@ from ottla.errors import (
     RecordValidationFailed,
     UnknownTopicOrPartition,
 )
-from ottla.health import Health, ProblemKind
+from ottla.health.health import Health, ProblemKind
+from ottla.health.retries import TaskRetries
 from ottla.model import (
     NO_OFFSET,
     OFFSETS_TOPIC,
@@ -56,8 +57,7 @@ from ottla.model import (
     TopicPartition,
     TxnMarker,
 )
-from ottla.random_ids import random_below, random_uuid
-from ottla.retries import TaskRetries
+from ottla.system.random_ids import random_below, random_uuid
 
 if TYPE_CHECKING:
     from ottla.broker.admin.administration import Administration

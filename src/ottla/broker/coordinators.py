@@ -24,13 +24,13 @@ from ottla.errors import (
     CoordinatorNotAvailable,
     RequestTimedOut,
 )
-from ottla.health import ProblemKind
+from ottla.health.health import ProblemKind
+from ottla.health.retries import TaskRetries
 from ottla.model import (
     OFFSETS_TOPIC,
     SHARE_GROUP_STATE_TOPIC,
     TRANSACTION_TOPIC,
 )
-from ottla.retries import TaskRetries
 
 if TYPE_CHECKING:
     from ottla.broker.groups.coordinator import GroupCoordinator

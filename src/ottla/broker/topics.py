@@ -20,7 +20,7 @@ from ottla.errors import (
     UnknownTopicId,
     UnknownTopicOrPartition,
 )
-from ottla.health import Health, Problem, ProblemKind
+from ottla.health.health import Health, Problem, ProblemKind
 from ottla.model import (
     ZERO_TOPIC_ID,
     TopicId,

@@ -30,8 +30,8 @@ from ottla.cli.watchdog import LoopWatchdog, WatchedExecutor
 from ottla.config.broker_config import BrokerConfig, ConfigError
 from ottla.config.memory_budgets import SCALED_SETTINGS, memory_limit
 from ottla.config.redaction import hide_private_keys
-from ottla.installation import Installation
-from ottla.system import new_event_loop, raise_descriptor_limit, retain_freed_memory
+from ottla.health.installation import Installation
+from ottla.system.system import new_event_loop, raise_descriptor_limit, retain_freed_memory
 
 if TYPE_CHECKING:
     from ottla.cli.serve_port import ChildPort

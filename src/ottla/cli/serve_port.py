@@ -8,7 +8,7 @@ from abc import ABC, abstractmethod
 from typing import Self
 
 from ottla.cli.serve_listeners import OwnListeners
-from ottla.health import Health
+from ottla.health.health import Health
 from ottla.server import Server, StartError
 from ottla.web.link import Calls
 from ottla.web.listening import CannotListen, listen

@@ -15,8 +15,8 @@ from threading import Thread, get_ident
 from typing import Final, ParamSpec, TypeVar
 
 from ottla.cli.common.queued_output import WRITING
-from ottla.health import Health
-from ottla.waits import TICK_SECONDS, Waits
+from ottla.health.health import Health
+from ottla.health.waits import TICK_SECONDS, Waits
 
 SHUTDOWN_SECONDS: Final = 30
 """From this age on, a shutdown is abandoned if an operation is overdue. One that makes progress may take any time."""

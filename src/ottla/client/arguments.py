@@ -11,9 +11,9 @@ from ottla.client.logs import client_logger
 from ottla.client.serializers import as_bytes
 from ottla.client.validation import conform, wrong_type
 from ottla.config.values import INT32_MAX
+from ottla.inputs.times import MAX_TIMESTAMP_MS, ExactTime, doubt_about
 from ottla.model import TopicPartition
 from ottla.records.record import Headers
-from ottla.times import MAX_TIMESTAMP_MS, ExactTime, doubt_about
 
 _log = client_logger(__name__)
 

@@ -26,7 +26,7 @@ from weakref import WeakSet
 from ottla.client.logs import client_logger, records_text
 from ottla.client.loop_thread import shared_loop
 from ottla.errors import KafkaError
-from ottla.system import ProcessMarker, mark_process
+from ottla.system.system import ProcessMarker, mark_process
 
 _log = client_logger("ottla.client.producer.producer")
 

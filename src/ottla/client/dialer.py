@@ -25,7 +25,7 @@ from ottla.client.threads import ip_addresses_of
 from ottla.errors import KafkaError
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
-from ottla.system import hosts_to_try
+from ottla.system.system import hosts_to_try
 
 
 async def open_connection(

@@ -23,7 +23,7 @@ from typing import Any, Final, Generic, TypeVar, cast
 from ottla.client.logs import client_logger, holds_logging_lock, relay_logs, without_logging_lock
 from ottla.client.threads import THREAD_PER_CALL, start_thread
 from ottla.clock import real_monotonic
-from ottla.system import mark_process, new_selector
+from ottla.system.system import mark_process, new_selector
 
 T = TypeVar("T")
 

@@ -20,8 +20,8 @@ from types import FunctionType, MethodDescriptorType, NoneType, SimpleNamespace,
 from typing import Annotated, Any, Final, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 
 from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
+from ottla.inputs.times import ExactTime
 from ottla.protocol.primitives import EncodeError
-from ottla.times import ExactTime
 
 ClassT = TypeVar("ClassT", bound=type)
 FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])

@@ -18,7 +18,7 @@ from ottla.cluster.errors import ClusterError, DatabaseError, DatabaseFull, Serv
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.progress import Progress, find_working_processes
 from ottla.cluster.schema import FORMAT_VERSION
-from ottla.waits import Waits
+from ottla.health.waits import Waits
 
 __all__ = ["Connection", "Database", "DatabaseSession"]
 

@@ -22,7 +22,7 @@ from ottla.cluster.schema import ACTIVE, CREATING, DATABASE_STORE_VERSION, FORMA
 from ottla.cluster.stalled_sessions import ending_stalled_sessions
 from ottla.cluster.store import ObjectStore, Store
 from ottla.model import format_uuid
-from ottla.random_ids import random_uuid
+from ottla.system.random_ids import random_uuid
 
 MARKER_KEY: Final = "ottla-cluster.json"
 CLAIM_KEY: Final = "ottla-owner.json"

@@ -25,8 +25,8 @@ from ottla.client.threads import THREAD_PER_CALL
 from ottla.cluster.errors import ClusterError, CorruptData, MissingObject, StoreError, StoreRefused, StoreSilent
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.transfers import Lane, Patience
+from ottla.health.waits import OutsideWait, Waits
 from ottla.storage.fs.files import LocalFileSystem
-from ottla.waits import OutsideWait, Waits
 
 T = TypeVar("T")
 

@@ -35,8 +35,8 @@ from ottla.console.sessions import Sessions
 from ottla.console.settings import ConsoleSettings
 from ottla.console.static_files import static_routes
 from ottla.console.visit import Page, Visit, cookie_name, url
-from ottla.doubts import Doubts
 from ottla.errors import SaslAuthenticationFailed
+from ottla.inputs.doubts import Doubts
 
 TIMEOUT_SECONDS: Final = 30
 MAX_FORM_BYTES: Final = 16 * 1024 * 1024

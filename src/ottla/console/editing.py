@@ -13,7 +13,7 @@ from typing import Final
 from ottla.console.formats import content, size
 from ottla.console.forms import parse_pairs
 from ottla.console.queries.writing import ChosenSchema
-from ottla.doubts import Doubts, only_warning
+from ottla.inputs.doubts import Doubts, only_warning
 from ottla.records.record import Headers
 from ottla.schemas.wire import unframe
 from ottla.search.parts import MESSAGE_PACK, Part, as_text

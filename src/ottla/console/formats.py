@@ -6,8 +6,8 @@ import json
 import re
 from typing import Final, NamedTuple
 
+from ottla.inputs.times import format_time
 from ottla.search.parts import CONTROL_CHARACTER, ENVELOPE, MESSAGE_PACK, Part, as_integer, as_text
-from ottla.times import format_time
 
 UNKNOWN: Final = "–"
 PREVIEW_BYTES: Final = 240

@@ -10,7 +10,7 @@ from starlette.responses import Response
 
 from ottla.console.problems import EXPECTED, Rejected, explain
 from ottla.console.visit import Visit
-from ottla.doubts import Doubt, Doubts
+from ottla.inputs.doubts import Doubt, Doubts
 
 
 class FormField(NamedTuple):

@@ -8,9 +8,9 @@ from ottla import errors
 from ottla.client.admin.offset_reset import ResetRefused
 from ottla.client.admin.rules import UnsafeChange
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
+from ottla.inputs.times import InvalidTime
 from ottla.protocol.primitives import EncodeError
 from ottla.search.errors import SearchError
-from ottla.times import InvalidTime
 
 
 class Rejected(Exception):

@@ -11,7 +11,7 @@ from ottla.dialects.kafka.admission import Admission
 from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.session import Dialect
 from ottla.protocol.connection import ReceiveBuffers
-from ottla.random_ids import random_below
+from ottla.system.random_ids import random_below
 
 if TYPE_CHECKING:
     from ottla.broker.adapters.jafka_topics import ByteLogs

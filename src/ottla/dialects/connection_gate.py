@@ -23,8 +23,8 @@ from ottla.broker.security.quotas import Buckets
 from ottla.clock import Clock, Timer, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.values import INT32_MAX
-from ottla.health import Problem, ProblemKind
-from ottla.system import descriptor_limit, has_free_descriptor
+from ottla.health.health import Problem, ProblemKind
+from ottla.system.system import descriptor_limit, has_free_descriptor
 
 _log = logging.getLogger(__name__)
 

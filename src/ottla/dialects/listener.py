@@ -21,7 +21,7 @@ from ottla.dialects.request_memory import RequestMemory
 from ottla.dialects.session import Dialect, Peer
 from ottla.dialects.stream import Stream
 from ottla.engine import Offload
-from ottla.system import allow_rebinding
+from ottla.system.system import allow_rebinding
 
 DEFAULT_BACKLOG: Final = 1024
 ANY_ADDRESS: Final = ("", "::")

@@ -15,7 +15,7 @@ from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.session import Dialect
 from ottla.dialects.work_queue import WorkQueue
 from ottla.engine import Offload
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
 from ottla.security.sasl.server import load_mechanisms
 
 if TYPE_CHECKING:

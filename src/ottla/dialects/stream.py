@@ -27,8 +27,8 @@ from ottla.clock import Clock
 from ottla.dialects.request_memory import RequestMemory
 from ottla.dialects.session import Encryption, Part, Session
 from ottla.engine import FileSpan, Offload
-from ottla.system import SEND_MORE, BorrowedSocket, send_file
-from ottla.waits import AwaitedWork
+from ottla.health.waits import AwaitedWork
+from ottla.system.system import SEND_MORE, BorrowedSocket, send_file
 
 SENDFILE_FROM_BYTES: Final = 32 * 1024
 """Smaller spans are cheaper to read and join into one write."""

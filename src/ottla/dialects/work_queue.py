@@ -8,7 +8,7 @@ from concurrent.futures import Future
 from typing import Any, Final, TypeVar
 
 from ottla.engine import Offload
-from ottla.waits import AwaitedWork
+from ottla.health.waits import AwaitedWork
 
 MAX_THREADS: Final = 2
 

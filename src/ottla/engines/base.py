@@ -13,7 +13,7 @@ from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.image import ListenerImage
 from ottla.broker.runtime.peers import Peers
 from ottla.engine import CoordinatorStore, LogDirectories, Membership, RecordLog
-from ottla.health import Health
+from ottla.health.health import Health
 
 if TYPE_CHECKING:
     from ottla.broker.adapters.jafka_topics import ByteLogs

@@ -23,7 +23,7 @@ from ottla.cluster.stalled_sessions import ending_stalled_sessions
 from ottla.config.broker_config import SINGLE_CAP_IN_CLUSTER, BrokerConfig
 from ottla.engine import Offload
 from ottla.engines.base import EngineParts, ObserverFactory, StartError
-from ottla.health import Health
+from ottla.health.health import Health
 from ottla.records.compression import Codec
 
 if TYPE_CHECKING:

@@ -33,7 +33,6 @@ from ottla.engines.base import EngineParts, ObserverFactory, StartError
 from ottla.engines.host_name import local_host_name
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.model import TRANSACTION_TOPIC, TopicId, TopicPartition, format_uuid
-from ottla.random_ids import random_uuid
 from ottla.records.compression import Codec
 from ottla.storage.backup.responder import BackupResponder, BackupStatus
 from ottla.storage.backup.state import (
@@ -63,6 +62,7 @@ from ottla.storage.logdir.reserve import release_reserve, renew_reserve
 from ottla.storage.manager import LogManager
 from ottla.storage.partitions.registry import directory_paths
 from ottla.storage.state_store import LocalStateStore, ReadOnlyStateStore
+from ottla.system.random_ids import random_uuid
 
 if TYPE_CHECKING:
     from ottla.broker.adapters.jafka_topics import ByteLogs

@@ -13,7 +13,7 @@ from ottla.broker.groups.group import GroupType
 from ottla.broker.groups.share.offsets import ShareProgress
 from ottla.broker.runtime.loop import run_steps
 from ottla.errors import KafkaError
-from ottla.lag import sum_lags
+from ottla.health.lag import sum_lags
 from ottla.metrics.lag import LagReader
 from ottla.metrics.scrape import Family, Scrape
 from ottla.model import OFFSETS_TOPIC, TopicPartition

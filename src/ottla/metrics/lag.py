@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from ottla.broker.broker import Broker
 from ottla.broker.partition import Partition
 from ottla.errors import KafkaError
-from ottla.lag import partition_lag
+from ottla.health.lag import partition_lag
 from ottla.model import NO_TIMESTAMP_MS, IsolationLevel, TopicPartition
 from ottla.records.reading import Aborted, RecordReader, split_readable
 

@@ -10,8 +10,8 @@ from typing import Final
 
 from ottla.acls import WILDCARD, Acl, AclFilter, Pattern, Resource
 from ottla.client.admin.users import QuotaEntity
-from ottla.doubts import only_warning
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled, UnsupportedVersion
+from ottla.inputs.doubts import only_warning
 from ottla.mirror.model import ACLS, QUOTAS, Selection
 from ottla.mirror.side import Side
 

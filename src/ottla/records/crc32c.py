@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
-from ottla.extensions import load_extension
+from ottla.system.extensions import load_extension
 
 Checksum: TypeAlias = Callable[[bytes | bytearray | memoryview, int], int]
 

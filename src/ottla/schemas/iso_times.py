@@ -1,6 +1,6 @@
 """The spellings of dates and times in typed data: Avro's logical types, Protobuf's Timestamp and a table's columns.
 
-Times that people type in options and filters are read by `ottla.times`.
+Times that people type in options and filters are read by `ottla.inputs.times`.
 """
 
 from __future__ import annotations

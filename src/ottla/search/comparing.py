@@ -8,11 +8,11 @@ from decimal import Decimal
 from typing import Final
 from unicodedata import normalize
 
+from ottla.inputs.times import as_instant
 from ottla.search.errors import SearchError, Unexaminable
 from ottla.search.fields import QUOTED, FieldPath, Fields, spelled, unquote
 from ottla.search.matching import TextFilter
 from ottla.search.parts import as_integer
-from ottla.times import as_instant
 
 OPERATOR: Final = r"(?:==|!=|<=|>=|[=<>~])"
 _COMPARISON: Final = re.compile(rf'((?:{QUOTED}|[^"=!<>~])++)({OPERATOR})(.*)', re.DOTALL)

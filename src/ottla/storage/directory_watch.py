@@ -14,13 +14,13 @@ from typing import Final
 
 from ottla.engine import Offload
 from ottla.errors import KafkaStorageError
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
+from ottla.health.waits import AwaitedWork
 from ottla.storage.flush.flusher import Flushable
 from ottla.storage.fs.file_names import log_directory_of
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.storage.manager import LogManager
-from ottla.waits import AwaitedWork
 
 CHECK_SECONDS: Final = 1.0
 LOGS_PER_CHECK: Final = 100

@@ -16,7 +16,7 @@ from typing import Final
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
 from ottla.model import (
     METADATA_PARTITION,
     METADATA_TOPIC_ID,

@@ -30,7 +30,9 @@ from ottla.engine import (
     TimestampOffset,
 )
 from ottla.errors import KafkaStorageError, OffsetOutOfRange, UnknownTopicOrPartition
-from ottla.health import Health, Problem, ProblemKind
+from ottla.health.health import Health, Problem, ProblemKind
+from ottla.health.retries import Retries
+from ottla.health.waits import AwaitedWork
 from ottla.model import (
     NO_LEADER_EPOCH,
     NO_OFFSET,
@@ -43,7 +45,6 @@ from ottla.model import (
 )
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
 from ottla.records.validation import ValidatedBatch
-from ottla.retries import Retries
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.directory_admin import DirectoryAdmin
 from ottla.storage.flush.flusher import Flusher, flush_concurrency
@@ -76,7 +77,6 @@ from ottla.storage.partitions.location import Creation, Ownership, Removal, coll
 from ottla.storage.partitions.moves import LogMoves
 from ottla.storage.partitions.registry import PartitionRegistry
 from ottla.storage.shutdown import prepare_close, shut_down
-from ottla.waits import AwaitedWork
 
 if TYPE_CHECKING:
     from ottla.storage.cleanup.size_cap import CapUsage

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from ottla.clock import Timer, Timers
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
 from ottla.records.batch import ATTRIBUTES_AT
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.fs.file_names import LOG_SUFFIX, file_offsets

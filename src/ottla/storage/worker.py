@@ -19,9 +19,10 @@ from functools import partial
 from threading import Lock
 from typing import Any, BinaryIO, Final, Generic, Protocol, TypeVar, cast
 
-from ottla import child_watchdog, launcher
+from ottla import launcher
 from ottla.storage.fs.files import File, FileSystem, LocalFileSystem
-from ottla.system import enlarge_pipe
+from ottla.system import child_watchdog
+from ottla.system.system import enlarge_pipe
 
 _log = logging.getLogger(__name__)
 

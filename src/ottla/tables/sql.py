@@ -18,7 +18,7 @@ import duckdb
 import pyarrow as pa
 from pyarrow import types
 
-from ottla.doubts import doubt, only_warning
+from ottla.inputs.doubts import doubt, only_warning
 from ottla.tables.columns import JSON, NO_FIELDS, mixed_in, replaced
 from ottla.tables.errors import Path, TableError
 from ottla.tables.scan import TopicScan

@@ -17,6 +17,7 @@ from ottla.client.registry.client import RegistryClient
 from ottla.client.validation import conform, wrong_type
 from ottla.schemas.numerals import DECIMAL_MARKS
 from ottla.search.fetching import Ranges
+from ottla.system.whole_files import replacing
 from ottla.tables.choosing import parse_type
 from ottla.tables.columns import JSON, NO_FIELDS, mapped, mixed_in
 from ottla.tables.decoding import Format, PartDecoder
@@ -27,7 +28,6 @@ from ottla.tables.ranges import Bound, TopicSource
 from ottla.tables.raw_bytes import SELF_DESCRIBING, checks_of
 from ottla.tables.sampling import ScanOptions
 from ottla.tables.scan import TopicScan
-from ottla.whole_files import replacing
 
 METADATA_KEY: Final = "ottla"
 """The entry of a Parquet file's metadata that holds the topic and the offsets."""

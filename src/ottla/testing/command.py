@@ -24,7 +24,7 @@ from ottla.config.declared_topics import with_declared_topics
 from ottla.config.properties import format_properties
 from ottla.errors import KafkaError
 from ottla.schemas.extra import MissingExtra
-from ottla.system import IS_WINDOWS
+from ottla.system.system import IS_WINDOWS
 from ottla.testing.client_config import client_config, registry_config
 from ottla.testing.options import MAX_BROKERS, Location, Options
 
@@ -165,7 +165,7 @@ def _program(name: str) -> str:
 
 def _wait(process: subprocess.Popen[bytes]) -> int:
     if sys.platform == "win32":
-        from ottla.win32 import job
+        from ottla.system.win32 import job
 
         with ExitStack() as stack:
             with suppress(OSError):  # it has exited already

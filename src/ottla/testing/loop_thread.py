@@ -7,7 +7,7 @@ import threading
 from collections.abc import Coroutine
 from typing import Any, Final, TypeVar
 
-from ottla.system import new_event_loop
+from ottla.system.system import new_event_loop
 
 T = TypeVar("T")
 

@@ -6,7 +6,7 @@ import socket
 from collections.abc import Iterable
 
 from ottla.dialects.listener import ProtocolListener
-from ottla.system import CAN_SHARE_BOUND_PORTS, allow_rebinding
+from ottla.system.system import CAN_SHARE_BOUND_PORTS, allow_rebinding
 
 
 class ReservedPorts:

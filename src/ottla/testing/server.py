@@ -12,7 +12,7 @@ from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.kafka.router import Router
 from ottla.engines.local import LocalEngine
 from ottla.server import Server
-from ottla.system import CAN_SHARE_BOUND_PORTS
+from ottla.system.system import CAN_SHARE_BOUND_PORTS
 from ottla.testing.faults.disk import ScratchDisk
 from ottla.testing.nodes.topology import NodeTopology
 from ottla.testing.ports import ReservedPorts

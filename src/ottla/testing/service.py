@@ -15,7 +15,7 @@ from ottla.protocol.apis import ApiKey
 from ottla.records.record import Record
 from ottla.schemas.extra import require_extra
 from ottla.storage.fs.files import LocalFileSystem
-from ottla.system import IS_WINDOWS
+from ottla.system.system import IS_WINDOWS
 from ottla.testing import conditions, coordinators, topics
 from ottla.testing.api_names import find_selectable_api
 from ottla.testing.arguments import to_properties

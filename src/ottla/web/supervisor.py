@@ -16,12 +16,13 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import Final, NoReturn
 
-from ottla import child_watchdog, launcher
-from ottla.health import Health, Problem, ProblemKind
+from ottla import launcher
+from ottla.health.health import Health, Problem, ProblemKind
+from ottla.system import child_watchdog
 from ottla.web.link import Calls, serve_calls
 
 if sys.platform == "win32":
-    from ottla import win32
+    from ottla.system import win32
 
 RESTART_SECONDS: Final = 1.0
 MAX_BUSY_SECONDS: Final = 300.0

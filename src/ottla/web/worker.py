@@ -11,8 +11,8 @@ from collections.abc import Callable, Coroutine, Sequence
 from itertools import islice
 from typing import Any
 
-from ottla.child_watchdog import CHECK_SECONDS
-from ottla.system import new_selector
+from ottla.system.child_watchdog import CHECK_SECONDS
+from ottla.system.system import new_selector
 from ottla.web.link import BrokerLink
 
 Serve = Callable[..., Coroutine[Any, Any, None]]
@@ -21,7 +21,7 @@ Serve = Callable[..., Coroutine[Any, Any, None]]
 def run_worker(serve: Serve, arguments: Sequence[str], socket_count: int = 1) -> None:
     """Call `serve` with the sockets that were passed to this process, followed by the link to its parent."""
     if sys.platform == "win32":
-        from ottla.win32 import receive_sockets
+        from ottla.system.win32 import receive_sockets
 
         sockets = list(islice(receive_sockets(arguments[0]), socket_count + 1))
     else:

@@ -31,7 +31,7 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.current_config import CurrentConfig
 from ottla.engine import Shard, StateBatch, StateRecord, StateStore, Ticket
 from ottla.errors import KafkaError
-from ottla.health import Health
+from ottla.health.health import Health
 from ottla.model import TopicPartition
 from ottla.protocol.internal.consumer_protocol import ConsumerProtocolSubscription
 from ottla.protocol.internal.framing import CoordinatorRecord, decode_group_record, encode_versioned

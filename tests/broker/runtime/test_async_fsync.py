@@ -18,7 +18,7 @@ import pytest
 
 from ottla.broker.runtime.async_fsync import QUEUE_DEPTH, AsyncFsync
 from ottla.broker.runtime.loop import SYNCED_BY_THREADS, LoopOffload
-from ottla.extensions import load_extension
+from ottla.system.extensions import load_extension
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the kernel of Linux is asked")
 

@@ -10,7 +10,7 @@ from ottla.cluster import store as store_module
 from ottla.cluster.data.uploader import upload
 from ottla.cluster.errors import StoreError, StoreRefused
 from ottla.errors import NotLeaderOrFollower
-from ottla.health import ProblemKind
+from ottla.health.health import ProblemKind
 from tests.cluster.control.harness import LARGE, clustered, until_reported
 from tests.support.batches import batch
 from tests.support.polling import until

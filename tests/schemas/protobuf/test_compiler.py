@@ -10,10 +10,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
-from ottla import child_watchdog
 from ottla.schemas.model import InvalidSchema
 from ottla.schemas.protobuf.built_in import built_in_texts
 from ottla.schemas.protobuf.protoc import Protoc
+from ottla.system import child_watchdog
 from tests.support.protobuf import PROTO3, schema, source
 
 CITY = PROTO3 + "package geo; message City { string name = 1; }"

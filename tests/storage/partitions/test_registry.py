@@ -10,7 +10,7 @@ import pytest
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.errors import InvalidReplicaAssignment, LogDirNotFound, UnknownTopicOrPartition
-from ottla.health import Health
+from ottla.health.health import Health
 from ottla.model import TopicId, TopicPartition
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.logdir.checkpoint_files import RECOVERY_POINTS, format_partition_metadata

@@ -29,7 +29,7 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.engine import LogDirectories, LogDirectoryInfo, ProducerSummary, RecordLog
 from ottla.errors import ReplicaNotAvailable, UnknownTopicOrPartition
 from ottla.model import TopicPartition
-from ottla.random_ids import random_uuid
+from ottla.system.random_ids import random_uuid
 
 
 class Administration:

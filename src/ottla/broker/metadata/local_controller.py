@@ -40,7 +40,7 @@ from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Shard, StateRecord, StateStore, Ticket
 from ottla.errors import KafkaStorageError
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
 from ottla.model import METADATA_TOPIC, TopicId, TopicPartition
 
 _log = logging.getLogger(__name__)

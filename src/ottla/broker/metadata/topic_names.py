@@ -11,7 +11,7 @@ from typing import Final
 
 from ottla.errors import InvalidTopicException
 from ottla.model import METADATA_TOPIC, OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
-from ottla.system import IS_WINDOWS
+from ottla.system.system import IS_WINDOWS
 
 INTERNAL_TOPICS: Final = frozenset({OFFSETS_TOPIC, TRANSACTION_TOPIC, SHARE_GROUP_STATE_TOPIC})
 

@@ -16,8 +16,8 @@ from functools import partial
 from typing import Any, Final
 
 from ottla.engine import Sync
-from ottla.extensions import load_extension
-from ottla.system import HAS_KERNEL_AIO, has_free_descriptor
+from ottla.system.extensions import load_extension
+from ottla.system.system import HAS_KERNEL_AIO, has_free_descriptor
 
 QUEUE_DEPTH: Final = 256
 """The maximum number of fsyncs in flight."""

@@ -6,7 +6,7 @@ from typing import Final
 
 from ottla.clock import Clock, Timers
 from ottla.engine import Offload
-from ottla.system import release_freed_memory
+from ottla.system.system import release_freed_memory
 
 PEAK_BYTES: Final = 8 * 1024 * 1024
 QUIET_SECONDS: Final = 1.0

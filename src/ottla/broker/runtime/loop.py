@@ -17,7 +17,7 @@ from ottla.broker.runtime.threads import Threads
 from ottla.broker.runtime.time_slices import Steps, T, TimeSlices
 from ottla.clock import Clock, Timer, Timers
 from ottla.engine import Sync
-from ottla.waits import AwaitedWork, OutsideWait, Waits
+from ottla.health.waits import AwaitedWork, OutsideWait, Waits
 
 SYNCED_BY_THREADS: Final = 64
 """The number of fsyncs run on threads before switching to asynchronous I/O."""

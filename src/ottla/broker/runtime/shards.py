@@ -33,11 +33,11 @@ from ottla.errors import (
     NotLeaderOrFollower,
     UnknownTopicOrPartition,
 )
-from ottla.health import Health, Problem, ProblemKind
+from ottla.health.health import Health, Problem, ProblemKind
+from ottla.health.retries import RETRY_SECONDS, TaskRetries
 from ottla.model import ProducerIdentity, TopicPartition, TxnMarker
 from ottla.protocol.primitives import DecodeError
 from ottla.records.hashing import coordinator_partition
-from ottla.retries import RETRY_SECONDS, TaskRetries
 
 _log = logging.getLogger(__name__)
 

@@ -24,7 +24,7 @@ from ottla.errors import (
     UnsupportedVersion,
 )
 from ottla.model import format_uuid
-from ottla.random_ids import random_uuid
+from ottla.system.random_ids import random_uuid
 
 TOKENS_METADATA_VERSION: Final = 14
 MAX_PRINCIPAL_BYTES: Final = 32_767

@@ -17,7 +17,7 @@ from ottla.config.broker_settings import broker_setting, is_security_setting
 from ottla.config.effects import ignored_settings
 from ottla.config.listeners import SECURITY_PROTOCOLS
 from ottla.model import METADATA_TOPIC
-from ottla.system import IS_WINDOWS
+from ottla.system.system import IS_WINDOWS
 
 _ALLOW_EVERYONE: Final = "allow.everyone.if.no.acl.found"
 _STATIC_ONLY: Final = ("listeners", "listener.security.protocol.map", "principal.builder.class")

@@ -25,7 +25,7 @@ from ottla.broker.share.settings import Rules
 from ottla.broker.share.state_writer import Outcome
 from ottla.broker.share.window import Window
 from ottla.errors import CorruptMessage, InvalidConfig, KafkaError, NotLeaderOrFollower, OffsetOutOfRange
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
 from ottla.model import IsolationLevel
 from ottla.records.builder import BatchBuilder
 from ottla.records.reading import PIECE_BYTES, RecordReader

@@ -14,7 +14,7 @@ from ottla.broker.topics import Topics
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Offload, Ticket
-from ottla.health import Health
+from ottla.health.health import Health
 
 
 class ShareHost(Protocol):

@@ -9,10 +9,10 @@ from typing import Final, NamedTuple
 
 from ottla.broker.partition import Partition, PartitionRead, take_bytes
 from ottla.engine import AbortedTransaction, Offload, Pending, Ticket
+from ottla.health.waits import AwaitedWork
 from ottla.model import IsolationLevel
 from ottla.records.batch import RecordBatch
 from ottla.records.reading import Aborted, Batches, split_readable
-from ottla.waits import AwaitedWork
 
 FIRST_READ_BYTES: Final = 16 * 1024
 MAX_CHUNK_BYTES: Final = 4 << 20

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from ottla.byte_progress import Advance, StartProgress
 from ottla.cli.backup_send import check_send_command, run_send_command
 from ottla.cli.common.options import examples, json_option
 from ottla.cli.common.output import Refused, count_text, print_json, print_line, run_blocking, say, say_error, warn
@@ -40,6 +39,7 @@ from ottla.storage.backup.state import (
     required_settings,
     write_kept_topics,
 )
+from ottla.storage.byte_progress import Advance, StartProgress
 from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.logdir.directory import DirectoryError
 from ottla.storage.partitions.registry import directory_paths

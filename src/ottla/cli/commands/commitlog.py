@@ -45,8 +45,8 @@ from ottla.cli.common.output import (
 from ottla.cli.common.process import drop_output
 from ottla.client.chunks import chunks
 from ottla.commitlog import DEFAULT_MAX_VALUE_BYTES, CommitLog, LogRecord, TornTail, check_log, read_log
-from ottla.doubts import doubt
 from ottla.errors import UnknownTopicOrPartition
+from ottla.inputs.doubts import doubt
 from ottla.model import TopicPartition
 
 if TYPE_CHECKING:

@@ -27,8 +27,8 @@ from ottla.client.admin.retention import DELETION_WARNING, topics_losing_records
 from ottla.client.admin.rules import check_retention, check_topic_settings
 from ottla.clock import SystemClock
 from ottla.config.effects import is_known_setting, similar_setting
-from ottla.doubts import doubt
 from ottla.errors import KafkaError
+from ottla.inputs.doubts import doubt
 
 ALL_BROKERS: Final = "default"
 """The resource name for cluster-wide broker defaults."""

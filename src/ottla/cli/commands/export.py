@@ -12,8 +12,8 @@ from ottla.cli.common.output import DONE, Refused, count_text, print_json, run_b
 from ottla.cli.common.rows import csv_lines, rows_of
 from ottla.cli.common.signals import StopSignals
 from ottla.cli.common.tables import Topics, table_errors, table_options
-from ottla.doubts import doubt
-from ottla.whole_files import replacing
+from ottla.inputs.doubts import doubt
+from ottla.system.whole_files import replacing
 
 if TYPE_CHECKING:
     from ottla.tables.scan import TopicScan

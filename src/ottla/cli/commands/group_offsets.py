@@ -30,8 +30,8 @@ from ottla.client.admin.offset_reset import (
     plan_reset,
 )
 from ottla.client.positions import RESET
-from ottla.doubts import doubt
 from ottla.errors import GroupSubscribedToTopic, KafkaError, NonEmptyGroup
+from ottla.inputs.doubts import doubt
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey
 

@@ -15,8 +15,8 @@ from ottla.cli.common.output import DONE, print_json, print_table, report_change
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.users import DEFAULT_ENTITY, QuotaEntity
 from ottla.config.quota_settings import IP_QUOTAS, USER_AND_CLIENT_QUOTAS
-from ottla.doubts import doubt
 from ottla.errors import KafkaError
+from ottla.inputs.doubts import doubt
 from ottla.security.acl_checks import user_problem
 
 _ENTITY_TYPES: Final = {"user": "user", "client_id": "client id", "ip": "IP address"}

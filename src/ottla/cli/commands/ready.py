@@ -2,7 +2,7 @@
 
 The probe validates a topic without creating it, acquires a producer id and lists groups. It also checks that every
 partition has a leader, that the cluster is large enough for its replication factors, and that no broker reports an
-outage (`ottla.health`).
+outage (`ottla.health.health`).
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from ottla.errors import (
     LeaderNotAvailable,
     UnsupportedVersion,
 )
-from ottla.health import OUTAGES_ENTRY
+from ottla.health.health import OUTAGES_ENTRY
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
 from ottla.protocol.messages.describe_configs import (

@@ -22,7 +22,7 @@ from ottla.client.profiles import read_profile
 from ottla.client.properties import ClientProperties, canonical_name, similar_property
 from ottla.config.properties import read_properties, syntax_warnings
 from ottla.config.values import ConfigError
-from ottla.doubts import doubt
+from ottla.inputs.doubts import doubt
 
 _SOURCES: Final = "ottla.property_sources"
 _REPORTED_BY_COMMANDS: Final = (ClientProperties.__module__, "ottla.client.producer.router")

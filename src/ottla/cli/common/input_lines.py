@@ -11,9 +11,9 @@ from typing import BinaryIO, Final
 from ottla.cli.common.options import BINARY
 from ottla.cli.common.output import Refused
 from ottla.cli.common.pipes import blocking_descriptor, call_on_thread, wait_ready
-from ottla.doubts import doubt
 from ottla.errors import MessageTooLarge
-from ottla.system import IS_WINDOWS
+from ottla.inputs.doubts import doubt
+from ottla.system.system import IS_WINDOWS
 
 CHUNK_BYTES: Final = 256 * 1024
 

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 import click
 
-from ottla import times
 from ottla.clock import SystemClock
 from ottla.config.redaction import without_value
-from ottla.doubts import Doubt, Doubts, doubt
+from ottla.inputs import times
+from ottla.inputs.doubts import Doubt, Doubts, doubt
 
 if TYPE_CHECKING:
     from ottla.client.cluster import ClusterSettings

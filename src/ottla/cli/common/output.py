@@ -17,9 +17,9 @@ from ottla.cli.common.process import drop_output
 from ottla.cli.common.signals import INTERRUPTED, StopSignals
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
 from ottla.config.redaction import hide_private_keys
-from ottla.doubts import Doubt
 from ottla.errors import KafkaError
-from ottla.system import new_event_loop
+from ottla.inputs.doubts import Doubt
+from ottla.system.system import new_event_loop
 
 DONE: Final = 0
 FAILED: Final = 1

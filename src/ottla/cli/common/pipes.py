@@ -14,7 +14,7 @@ import stat
 from collections.abc import Callable
 from typing import BinaryIO, Final, TypeVar
 
-from ottla.system import cancel_io
+from ottla.system.system import cancel_io
 
 T = TypeVar("T")
 

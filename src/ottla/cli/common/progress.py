@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from typing import TYPE_CHECKING, Protocol
 
-from ottla.byte_progress import Advance, StartProgress
+from ottla.storage.byte_progress import Advance, StartProgress
 
 if TYPE_CHECKING:
     from rich.progress import Progress as RichProgress

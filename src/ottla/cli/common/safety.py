@@ -9,7 +9,7 @@ from typing import Final
 import click
 
 from ottla.client.admin.rules import UnsafeChange
-from ottla.doubts import doubt
+from ottla.inputs.doubts import doubt
 
 force_option: Final = click.option("--force", is_flag=True, help="Apply a change that is refused as a likely mistake.")
 

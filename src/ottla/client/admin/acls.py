@@ -11,8 +11,8 @@ from ottla.client.chunks import chunks
 from ottla.client.cluster import Cluster
 from ottla.client.errors import raise_error
 from ottla.client.validation import checked_arguments
-from ottla.doubts import doubt
 from ottla.errors import KafkaError, error_for_code
+from ottla.inputs.doubts import doubt
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.create_acls import AclCreation, CreateAclsRequest, CreateAclsResponse
 from ottla.protocol.messages.delete_acls import (

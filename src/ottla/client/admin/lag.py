@@ -18,7 +18,7 @@ from ottla.client.group.offsets import BATCHED_GROUPS_FROM, TOPIC_IDS_FROM, fetc
 from ottla.client.list_offsets import available_offsets
 from ottla.client.time_limits import Progress
 from ottla.errors import GroupIdNotFound, KafkaError, UnknownTopicOrPartition, UnsupportedVersion
-from ottla.lag import partition_lag, sum_lags
+from ottla.health.lag import partition_lag, sum_lags
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse

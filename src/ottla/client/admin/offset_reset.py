@@ -9,8 +9,8 @@ from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, GroupDescription, PartitionLag
 from ottla.client.group.offsets import OffsetAndMetadata
 from ottla.client.positions import RESET, Anchor, Position, check_one_offset, resolve
-from ottla.doubts import doubt
 from ottla.errors import GroupIdNotFound, KafkaError
+from ottla.inputs.doubts import doubt
 from ottla.model import TopicPartition
 
 EMPTY: Final = "Empty"

@@ -17,8 +17,8 @@ from ottla.client.admin.controller import only
 from ottla.client.admin.topic_settings import source_in, topic_settings
 from ottla.client.metadata import TopicInfo
 from ottla.config.topic_settings import MIRROR
-from ottla.doubts import doubt
 from ottla.errors import InvalidTopicException, InvalidTxnState, KafkaError, PolicyViolation
+from ottla.inputs.doubts import doubt
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
 from ottla.security.acl_checks import (
     host_problem,

@@ -14,7 +14,7 @@ from ottla.client.consumer.epochs import EpochHistory
 from ottla.client.errors import NotAssigned
 from ottla.client.logs import client_logger
 from ottla.client.outage import Outage
-from ottla.lag import partition_lag
+from ottla.health.lag import partition_lag
 from ottla.model import NO_LEADER_EPOCH, NO_OFFSET, ZERO_TOPIC_ID, TopicId, TopicPartition
 
 if TYPE_CHECKING:

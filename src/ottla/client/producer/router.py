@@ -21,10 +21,10 @@ from ottla.client.producer.delivery import Delivery
 from ottla.client.serializers import as_bytes
 from ottla.client.validation import conform
 from ottla.errors import UnknownTopicOrPartition
+from ottla.inputs.times import is_plausible
 from ottla.model import TopicPartition
 from ottla.records.hashing import partition_for_key
 from ottla.records.record import Headers
-from ottla.times import is_plausible
 
 LAST_TIMESTAMP_MS: Final = 2**63 - 1
 IDLE_SECONDS: Final = 300.0

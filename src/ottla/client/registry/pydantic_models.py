@@ -26,7 +26,7 @@ from ottla.client.registry.model_choice import ModelValidator
 from ottla.client.registry.model_places import Outline, is_custom, parts_of
 from ottla.client.registry.model_records import RecordMaker
 from ottla.client.registry.model_types import models_of
-from ottla.doubts import doubt
+from ottla.inputs.doubts import doubt
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue, ParsedSchema, SchemaType
 

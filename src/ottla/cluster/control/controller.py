@@ -30,7 +30,7 @@ from ottla.cluster.errors import CommitsLost, DatabaseError, LeaseLost
 from ottla.config.broker_config import BrokerConfig
 from ottla.errors import InvalidConfig, RequestTimedOut
 from ottla.model import TopicId
-from ottla.random_ids import random_uuid
+from ottla.system.random_ids import random_uuid
 
 POLL_SECONDS: Final = 0.1
 

@@ -28,7 +28,7 @@ from ottla.broker.runtime.waiting import Promise, wait_for
 from ottla.cluster.limits import Limits
 from ottla.engine import Offload, SharedLog, Ticket
 from ottla.errors import KafkaError, NotLeaderOrFollower, RequestTimedOut
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 
 BRIEF_WAIT_SECONDS: Final = 2.0

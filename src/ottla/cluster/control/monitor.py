@@ -19,7 +19,7 @@ from ottla.cluster.errors import ClusterError, DatabaseError, ServiceError, Stor
 from ottla.cluster.services import Services
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.replication import REPLICATION_FACTORS
-from ottla.health import MAX_LISTED, Health, Problem, ProblemKind
+from ottla.health.health import MAX_LISTED, Health, Problem, ProblemKind
 
 MAX_CLOCK_SKEW_SECONDS: Final = 5.0
 BRIEF_PROBLEM_CHARACTERS: Final = 400

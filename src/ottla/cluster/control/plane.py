@@ -48,7 +48,7 @@ from ottla.cluster.store_owner import rule_out_stale_promotion
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Offload, SharedLog
 from ottla.errors import DuplicateBrokerRegistration
-from ottla.health import Health
+from ottla.health.health import Health
 from ottla.model import TopicPartition
 
 LEAVE_SECONDS: Final = 2.0

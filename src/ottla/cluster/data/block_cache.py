@@ -20,7 +20,7 @@ from ottla.cluster.errors import ClusterError, CorruptData
 from ottla.cluster.store import Store
 from ottla.engine import Offload, Pending, Ticket
 from ottla.errors import KafkaStorageError
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.remote import SealedSegment
 

@@ -22,7 +22,7 @@ from ottla.cluster.errors import CorruptData, ServiceError, StoreError
 from ottla.config.log_config import LogConfig
 from ottla.engine import Ticket
 from ottla.errors import KafkaError, KafkaStorageError, NotLeaderOrFollower
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 
 MAX_ATTEMPTS: Final = 3

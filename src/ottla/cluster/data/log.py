@@ -35,7 +35,7 @@ from ottla.engine import (
     TimestampOffset,
 )
 from ottla.errors import KafkaError, KafkaStorageError, LogDirNotFound, NotLeaderOrFollower, UnknownTopicOrPartition
-from ottla.health import Problem
+from ottla.health.health import Problem
 from ottla.model import NO_LEADER_EPOCH, NO_TIMESTAMP_MS, AppendOrigin, TopicId, TopicPartition, TxnMarker
 from ottla.records.compression import Codec
 from ottla.records.validation import ValidatedBatch

@@ -21,7 +21,7 @@ from ottla.cluster.data.tasks import LoggedBackoff, Tasks
 from ottla.cluster.data.vacuum import PromptVacuum
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.errors import ServiceError
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
 
 TICK_SECONDS: Final = 0.5
 BUDGET_INTERVAL_MS: Final = 1000

@@ -25,7 +25,7 @@ from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database import DatabaseSession
 from ottla.cluster.neighbours import HIDDEN_HOLDERS, SnapshotHolders
-from ottla.health import Health, Problem, ProblemKind
+from ottla.health.health import Health, Problem, ProblemKind
 from ottla.model import NO_TIMESTAMP_MS, TopicPartition
 from ottla.storage.remote import (
     Candidate,

@@ -6,7 +6,6 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ottla.byte_progress import StartProgress
 from ottla.cluster.data.manifest import Manifest, StoredRun, WalRow
 from ottla.cluster.data.segments import block_count, download_block
 from ottla.cluster.data.tasks import for_each
@@ -17,6 +16,7 @@ from ottla.cluster.services import Services
 from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, Catalog, named_partitions, read_catalog
 from ottla.model import format_uuid
 from ottla.records.crc32c import crc32c
+from ottla.storage.byte_progress import StartProgress
 from ottla.storage.remote import CorruptStoredLog, SealedSegment, check_checkpoint
 
 

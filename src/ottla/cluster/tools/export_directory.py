@@ -12,7 +12,6 @@ from ottla.broker.metadata.quorum import QuorumListener, Voter
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.tools.catalog import Catalog, named_partitions
 from ottla.cluster.tools.migration import relocated_snapshot
-from ottla.random_ids import random_uuid
 from ottla.records.control import ControlType
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.logdir.directory import (
@@ -23,6 +22,7 @@ from ottla.storage.logdir.directory import (
     is_system_name,
 )
 from ottla.storage.remote import ControlBodies, ExportedMetadata, finish_exported_directory
+from ottla.system.random_ids import random_uuid
 
 
 @contextmanager

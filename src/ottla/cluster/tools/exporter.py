@@ -9,7 +9,6 @@ import asyncio
 from contextlib import closing
 
 from ottla.broker.runtime.loop import LoopOffload
-from ottla.byte_progress import StartProgress
 from ottla.clock import SystemClock
 from ottla.cluster.data.manifest import Manifest
 from ottla.cluster.data.restore import download_tails, open_log
@@ -27,6 +26,7 @@ from ottla.cluster.tools.stopped import fence_stopped_brokers
 from ottla.config.log_config import LogConfig
 from ottla.engine import Offload
 from ottla.model import TopicPartition
+from ottla.storage.byte_progress import StartProgress
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.remote import SealedSegment, cache_context, finish_exported_log, segment_stem
 

@@ -13,7 +13,6 @@ from contextlib import asynccontextmanager, closing
 from uuid import uuid4
 
 from ottla.broker.metadata.quorum import NO_DIRECTORY
-from ottla.byte_progress import Advance, StartProgress
 from ottla.cluster.control.metadata_log import write_snapshot
 from ottla.cluster.data.segments import COLUMNS, delete_segments, insert_segment, matches_files, upload_segment
 from ottla.cluster.data.tasks import for_each
@@ -25,6 +24,7 @@ from ottla.cluster.services import Services, open_services
 from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, SCAN_SECONDS, named_partitions
 from ottla.cluster.tools.import_source import ImportSource
 from ottla.cluster.tools.migration import Migrated, relocated_snapshot
+from ottla.storage.byte_progress import Advance, StartProgress
 from ottla.storage.remote import SealedSegment, SourceLog, SourceSegment
 
 

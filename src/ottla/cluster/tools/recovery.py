@@ -11,7 +11,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
-from ottla.byte_progress import StartProgress
 from ottla.cluster.control.halt import check_active, halt, resume
 from ottla.cluster.control.startup import rule_out_store_copy
 from ottla.cluster.data.orphans import HOLD, hold_inherited_objects, mark_orphans
@@ -22,6 +21,7 @@ from ottla.cluster.services import Services
 from ottla.cluster.store_owner import Claimant, StoreClaim, is_known, read_claim, read_origin
 from ottla.cluster.tools.check import inspect_cluster
 from ottla.cluster.tools.salvage import Loss, salvage_cluster
+from ottla.storage.byte_progress import StartProgress
 
 MIN_WATCH_SECONDS: Final = 3.0
 _POLL_SECONDS: Final = 0.25

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import NamedTuple
 
-from ottla.byte_progress import Advance, StartProgress
 from ottla.cluster.control.halt import check_active
 from ottla.cluster.control.startup import rule_out_copy
 from ottla.cluster.data.segments import BLOCK_BYTES
@@ -25,6 +24,7 @@ from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, SCAN_SECONDS
 from ottla.cluster.tools.check import inspect_cluster, raise_first
 from ottla.cluster.tools.stopped import fence_stopped_brokers
 from ottla.records.crc32c import crc32c
+from ottla.storage.byte_progress import Advance, StartProgress
 
 
 class Moved(NamedTuple):

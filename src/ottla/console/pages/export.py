@@ -23,6 +23,7 @@ from ottla.console.pages import selection
 from ottla.console.problems import EXPECTED, Rejected, explain
 from ottla.console.queries.browsing import Search, examine_all
 from ottla.console.visit import Visit
+from ottla.inputs.times import format_time
 from ottla.model import TopicPartition
 from ottla.records.record import Record
 from ottla.search.decoding import BoundedDecoder, Decoder
@@ -32,7 +33,6 @@ from ottla.search.fields import Fields, spelled
 from ottla.search.parts import as_text
 from ottla.search.spreadsheets import without_formulas
 from ottla.search.unexamined import Unexamined
-from ottla.times import format_time
 
 _log = logging.getLogger("ottla.console")
 

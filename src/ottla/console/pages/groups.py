@@ -19,8 +19,8 @@ from ottla.console.queries.partitions import all_topics
 from ottla.console.tables import paginate, search
 from ottla.console.visit import INT64_MAX, Visit, parse_integer, url
 from ottla.errors import UnknownTopicOrPartition
+from ottla.inputs.times import InvalidTime
 from ottla.model import TopicPartition
-from ottla.times import InvalidTime
 
 
 async def index(visit: Visit) -> Response:

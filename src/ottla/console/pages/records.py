@@ -24,6 +24,7 @@ from ottla.console.queries.writing import stored_schema
 from ottla.console.tables import PAGE_ROWS
 from ottla.console.visit import Visit, url
 from ottla.errors import CorruptMessage, InvalidRecord, TopicAuthorizationFailed
+from ottla.inputs.times import InvalidTime
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Headers, Record
 from ottla.schemas.model import SchemaType
@@ -33,7 +34,6 @@ from ottla.search.fetching import Ranges, count, log_ranges
 from ottla.search.fields import MAX_COLUMNS, Fields, field_names
 from ottla.search.parts import Part, as_integer, schema_format
 from ottla.search.unexamined import Unexamined
-from ottla.times import InvalidTime
 
 MAX_COPIED_BYTES: Final = 64 * 1024
 MAX_HEADERS: Final = 200

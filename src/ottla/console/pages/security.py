@@ -14,8 +14,8 @@ from ottla.console.forms import Form, FormField, run_form
 from ottla.console.problems import Rejected
 from ottla.console.tables import paginate, search
 from ottla.console.visit import Visit
-from ottla.doubts import only_warning
 from ottla.errors import KafkaError, SecurityDisabled
+from ottla.inputs.doubts import only_warning
 from ottla.security.acl_checks import problems_among
 
 E = TypeVar("E", bound=IntEnum)

@@ -16,8 +16,8 @@ from ottla.console.queries.browsing import Search
 from ottla.console.queries.partitions import Offsets
 from ottla.console.tables import PAGE_ROWS
 from ottla.console.visit import INT64_MAX, Visit, parse_integer
-from ottla.doubts import doubt, only_warning
 from ottla.errors import OffsetOutOfRange
+from ottla.inputs.doubts import doubt, only_warning
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.schemas.extra import MissingExtra
 from ottla.search.decoding import Decoder, decoder_for, has_value_schema

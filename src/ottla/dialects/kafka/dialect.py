@@ -11,9 +11,9 @@ from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.router import Router
 from ottla.dialects.kafka.session import KafkaSession
 from ottla.dialects.session import Channel, Peer
-from ottla.health import ProblemKind
+from ottla.health.health import ProblemKind
+from ottla.health.retries import TaskRetries
 from ottla.protocol.connection import MAX_FRAME_BYTES, FrameReader, ReceiveBuffers
-from ottla.retries import TaskRetries
 
 IMPORT_AFTER_SECONDS: Final = 10.0
 """The delay before unused handlers are imported, which spares startup and short runs."""

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from avro.schema import make_avsc_object
 
-from ottla.doubts import Doubts
+from ottla.inputs.doubts import Doubts
 from ottla.schemas.avro.scalars import Output, ValueForm, Writer, expected, scalar_writer, write_long
 from ottla.schemas.avro.unions import RECORDS, Union
 from ottla.schemas.json_text import shortened, shown

@@ -15,11 +15,11 @@ from uuid import UUID
 
 from avro.io import BinaryDecoder
 
-from ottla.doubts import Doubt
+from ottla.inputs.doubts import Doubt
+from ottla.inputs.times import IMPLAUSIBLE, ExactTime, is_plausible, is_plausible_field
 from ottla.schemas.iso_times import parse_iso
 from ottla.schemas.json_text import exact, is_numeral, shown, usual_numeral
 from ottla.schemas.mismatch import Mismatch
-from ottla.times import IMPLAUSIBLE, ExactTime, is_plausible, is_plausible_field
 
 
 class _Moment(NamedTuple):

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from decimal import Decimal
 from typing import Any, Final, TypeAlias
 
-from ottla.doubts import Doubt
+from ottla.inputs.doubts import Doubt
 from ottla.schemas.avro.logical import converter, logical_type
 from ottla.schemas.floats import FLOAT, NOT_FINITE
 from ottla.schemas.json_text import exact, shortened, shown

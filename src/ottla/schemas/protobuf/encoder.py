@@ -15,7 +15,7 @@ from google.protobuf import json_format, message_factory
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
-from ottla.doubts import Doubts
+from ottla.inputs.doubts import Doubts
 from ottla.schemas.iso_times import parse_iso
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue

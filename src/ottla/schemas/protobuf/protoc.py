@@ -24,8 +24,9 @@ import grpc_tools  # type: ignore[import-untyped]
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 from google.protobuf.message import DecodeError
 
-from ottla import child_watchdog, launcher
+from ottla import launcher
 from ottla.schemas.model import InvalidSchema
+from ottla.system import child_watchdog
 
 MAX_CPU_SECONDS: Final = 3.0
 MAX_MEMORY_BYTES: Final = 512 << 20
@@ -37,7 +38,7 @@ _LOGGED_ERROR: Final = re.compile(r"E\d{4} [^\]]*\] (?P<text>.*)")
 _MESSAGE: Final = re.compile(r"(?P<file>[^:]+):(?:(?P<line>\d+):(?P<column>\d+):)? ?(?P<text>.*)")
 
 if sys.platform == "win32":
-    from ottla import win32
+    from ottla.system import win32
 
     _TIMED_OUT: Final = 1
     _CRASHED: Final = (3, 0xC0000005, 0xC00000FD, 0xC0000409, 0xE06D7363)

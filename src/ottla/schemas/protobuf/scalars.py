@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from google.protobuf.descriptor import EnumDescriptor, FieldDescriptor
 
-from ottla.doubts import Doubts
+from ottla.inputs.doubts import Doubts
 from ottla.schemas.floats import FLOAT, json_float, shortest_float
 from ottla.schemas.json_text import exact, is_numeral, shown, usual_numeral
 from ottla.schemas.mismatch import Mismatch

@@ -20,7 +20,7 @@ from ottla._version import __version__
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.values import ConfigError
-from ottla.waits import Waits
+from ottla.health.waits import Waits
 
 JWKS_URL: Final = "sasl.oauthbearer.jwks.endpoint.url"
 FETCH_TIMEOUT_SECONDS: Final = 10.0

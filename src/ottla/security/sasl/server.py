@@ -11,12 +11,12 @@ from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.files import read_text
 from ottla.config.values import ConfigError
+from ottla.health.waits import Waits
 from ottla.security.sasl import jaas
 from ottla.security.sasl.exchange import ServerExchange
 from ottla.security.sasl.oauthbearer import OAuthBearerServer
 from ottla.security.sasl.plain import PlainServer
 from ottla.security.sasl.scram import HASHES, CredentialStore, ScramServer
-from ottla.waits import Waits
 
 _log = logging.getLogger(__name__)
 

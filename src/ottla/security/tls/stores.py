@@ -26,7 +26,7 @@ from ottla.config.files import read_file, read_text
 from ottla.config.values import ConfigError
 from ottla.security.tls.chains import all_certificates, build_chain, trusted_certificates
 from ottla.security.tls.names import distinguished_name
-from ottla.system import anonymous_file
+from ottla.system.system import anonymous_file
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes

@@ -7,11 +7,11 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from ottla.byte_progress import Advance
 from ottla.clock import Clock
 from ottla.storage.backup.files import CHUNK_BYTES, BackupFiles, check_space, read_chunks, write_chunks
 from ottla.storage.backup.manifest import StoredFile
 from ottla.storage.backup.request import Pausing
+from ottla.storage.byte_progress import Advance
 
 
 class Copier:

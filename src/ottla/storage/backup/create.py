@@ -13,7 +13,6 @@ from contextlib import ExitStack, closing, suppress
 from typing import NamedTuple
 
 from ottla._version import __version__
-from ottla.byte_progress import StartProgress
 from ottla.clock import Clock
 from ottla.model import METADATA_PARTITION, TopicId, TopicPartition, format_uuid
 from ottla.storage.backup.copier import Copier
@@ -34,6 +33,7 @@ from ottla.storage.backup.messages import LAST_BACKUP_FILE, Cut, LogCut
 from ottla.storage.backup.request import HoldRequest, Pausing, post
 from ottla.storage.backup.sources import Sources, find_sources
 from ottla.storage.backup.state import RETENTION_FILE, STATE_FILE, CopyState, write_state
+from ottla.storage.byte_progress import StartProgress
 from ottla.storage.fs.file_names import PARTITION_METADATA, FileRole, role_of
 from ottla.storage.journal.file import unapplied_names
 from ottla.storage.logdir.checkpoint_files import format_partition_metadata, read_topic_id

@@ -7,7 +7,6 @@ from contextlib import suppress
 from typing import Final, TypeAlias, TypeVar
 
 from ottla.clock import Clock
-from ottla.random_ids import random_uuid
 from ottla.storage.backup.files import BackupError, BackupFiles
 from ottla.storage.backup.messages import (
     ANSWER_FILE,
@@ -21,6 +20,7 @@ from ottla.storage.backup.messages import (
 )
 from ottla.storage.fs.files import Lock
 from ottla.storage.logdir.directory import LOCK_FILE as BROKER_LOCK_FILE
+from ottla.system.random_ids import random_uuid
 
 T = TypeVar("T")
 Pausing: TypeAlias = Generator[float, None, T]

@@ -26,7 +26,6 @@ from typing import Final, NamedTuple
 from ottla.clock import Clock, Timer, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Offload
-from ottla.random_ids import random_uuid
 from ottla.storage.backup.cut import Survey, directory_key, find_unsettled
 from ottla.storage.backup.messages import (
     ANSWER_FILE,
@@ -43,6 +42,7 @@ from ottla.storage.backup.state import RETENTION_FILE, format_retention
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.storage.manager import LogManager
+from ottla.system.random_ids import random_uuid
 
 POLL_SECONDS = 1.0  # not `Final`: the simulation changes it
 HELD_POLL_SECONDS: Final = 0.05

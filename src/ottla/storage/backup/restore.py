@@ -6,7 +6,6 @@ import hashlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
 
-from ottla.byte_progress import Advance
 from ottla.model import METADATA_PARTITION
 from ottla.storage.backup.damage import DamageCheck
 from ottla.storage.backup.files import (
@@ -25,6 +24,7 @@ from ottla.storage.backup.files import (
 from ottla.storage.backup.manifest import BackupManifest, StoredFile, directories_in, prefixes
 from ottla.storage.backup.outcome import record_restored_backup
 from ottla.storage.backup.state import STATE_FILE, CopyState, check_usable, write_state
+from ottla.storage.byte_progress import Advance
 from ottla.storage.logdir.directory import BOOT_ID, CLUSTER_CACHE_MARKER, META_PROPERTIES
 from ottla.storage.tools.finding import Finding
 

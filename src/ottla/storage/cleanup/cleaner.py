@@ -19,9 +19,9 @@ from typing import Final, Protocol
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.errors import KafkaError
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
+from ottla.health.retries import RETRY_SECONDS
 from ottla.model import TopicPartition
-from ottla.retries import RETRY_SECONDS
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.cleanup.compaction import CompactionPlan
 from ottla.storage.cleanup.eligibility import Eligible, LocalSummary, assess

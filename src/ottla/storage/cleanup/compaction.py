@@ -24,7 +24,7 @@ from ottla.storage.log.index import MAX_RELATIVE_OFFSET
 from ottla.storage.log.producer_state import decode_snapshot
 from ottla.storage.log.segment import LOG_OVERHEAD_BYTES, Segment
 from ottla.storage.log.txn_index import AbortedTxn, decode_aborted
-from ottla.system import share_gil
+from ottla.system.system import share_gil
 
 READ_BYTES = 1 << 20  # not `Final`: the simulation lowers it
 STEP_BYTES = 4 << 20  # not `Final`: the simulation lowers it

@@ -24,7 +24,7 @@ from typing import Final, NamedTuple, Protocol
 
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaError, KafkaStorageError, UnknownTopicOrPartition
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.cleanup.retention import (

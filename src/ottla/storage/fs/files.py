@@ -19,7 +19,7 @@ from mypy_extensions import mypyc_attr
 from ottla.storage.fs.file_names import directory_mode
 from ottla.storage.fs.links import break_hard_link, is_file_at, remove_linked_directory, stat_target
 from ottla.storage.fs.locks import LocalLock, check_not_lost, hold_directory
-from ottla.system import (
+from ottla.system.system import (
     anonymous_file,
     boot_id,
     descriptor_limit,

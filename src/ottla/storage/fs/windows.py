@@ -21,11 +21,11 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from threading import RLock
 from typing import Final, TypeVar
 
-from ottla import win32
 from ottla.storage.fs.file_names import directory_mode
 from ottla.storage.fs.links import remove_linked_directory, stat_target
-from ottla.system import SyncNotStarted, anonymous_file, boot_id, descriptor_limit
-from ottla.win32 import extended_path
+from ottla.system import win32
+from ottla.system.system import SyncNotStarted, anonymous_file, boot_id, descriptor_limit
+from ottla.system.win32 import extended_path
 
 T = TypeVar("T")
 

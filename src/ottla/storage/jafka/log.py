@@ -17,7 +17,7 @@ from functools import partial
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaError, KafkaStorageError, OffsetOutOfRange
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.flush.flusher import Flushable, FlushWork
 from ottla.storage.fs.file_cache import SegmentFile

@@ -25,7 +25,7 @@ from ottla.engine import (
     TimestampOffset,
 )
 from ottla.errors import KafkaError, KafkaStorageError, UnsupportedForMessageFormat
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
 from ottla.model import (
     EARLIEST_LOCAL_TIMESTAMP,
     EARLIEST_TIMESTAMP,

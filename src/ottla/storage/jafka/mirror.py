@@ -14,7 +14,7 @@ from typing import Final
 
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.flush.flusher import FlushWork
 from ottla.storage.fs.file_cache import SegmentFile

@@ -30,7 +30,7 @@ from ottla.errors import (
     KafkaStorageError,
     OffsetOutOfRange,
 )
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
 from ottla.model import NO_LEADER_EPOCH, NO_TIMESTAMP_MS, TopicPartition
 from ottla.records.batch import RecordBatch
 from ottla.records.builder import BatchBuilder

@@ -7,12 +7,12 @@ from contextlib import ExitStack, closing, suppress
 from typing import Final
 
 from ottla.model import METADATA_PARTITION, TopicId, TopicPartition
-from ottla.random_ids import random_uuid
 from ottla.storage.fs.file_names import QUORUM_STATE
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.journal.layout import FILE_NAME, HEADER_BYTES, Header, encode_header
 from ottla.storage.logdir import quorum_state
 from ottla.storage.logdir.directory import DELETE_SUFFIX, LocalLogDirectory
+from ottla.system.random_ids import random_uuid
 
 MIN_BYTES: Final = 32 * 1024
 NO_EPOCH: Final = -1

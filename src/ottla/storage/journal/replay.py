@@ -30,7 +30,7 @@ from ottla.storage.journal.layout import FILE_NAME, Frame, Header, UnreadableJou
 from ottla.storage.logdir.checkpoint_files import read_topic_id
 from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, DirectoryError, LocalLogDirectory
 from ottla.storage.partitions.future_log import segment_bases
-from ottla.system import SyncNotStarted
+from ottla.system.system import SyncNotStarted
 
 _log = logging.getLogger(__name__)
 

@@ -18,7 +18,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
+from ottla.health.waits import OutsideWait
 from ottla.model import TopicId
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.flush.flusher import IDLE, describe_sync
@@ -32,7 +33,6 @@ from ottla.storage.log.journal_link import JournalLink
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import Segment, format_offset
 from ottla.storage.logdir.directory import LocalLogDirectory
-from ottla.waits import OutsideWait
 
 _log = logging.getLogger(__name__)
 

@@ -27,7 +27,7 @@ from ottla.clock import Clock
 from ottla.config.log_config import LogConfig
 from ottla.engine import Shard, StateBatch, StateRecord, Ticket
 from ottla.errors import KafkaStorageError
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
 from ottla.model import METADATA_PARTITION, METADATA_TOPIC, AppendOrigin
 from ottla.records.batch import RecordBatch
 from ottla.records.builder import BatchBuilder

@@ -7,15 +7,15 @@ from functools import partial
 
 from ottla.clock import Clock
 from ottla.engine import Offload
-from ottla.health import Health
+from ottla.health.health import Health
+from ottla.health.retries import Retries
 from ottla.model import METADATA_PARTITION, TopicPartition
-from ottla.pacer import Pacer
-from ottla.retries import Retries
 from ottla.storage.flush.flusher import Flushable
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.hold import Hold
 from ottla.storage.log.index_cache import IndexCache
+from ottla.system.pacer import Pacer
 
 
 class LogContext:

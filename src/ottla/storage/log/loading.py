@@ -8,7 +8,7 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from ottla.config.log_config import LogConfig
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.flush.failure_marker import rewrite_unflushed
 from ottla.storage.fs.file_cache import OpenFiles

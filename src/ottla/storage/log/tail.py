@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
 from ottla.model import METADATA_TOPIC, NO_TIMESTAMP_MS
 from ottla.records.builder import empty_batch
 from ottla.storage.log.boundaries import find_lost_marker

@@ -18,7 +18,7 @@ from typing import Final, Protocol
 
 from ottla.engine import Ticket
 from ottla.errors import KafkaError, KafkaStorageError
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.flush.failure_marker import keep_marking
 from ottla.storage.fs.file_names import PROBE_NAME

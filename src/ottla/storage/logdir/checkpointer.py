@@ -17,9 +17,9 @@ from typing import NamedTuple, Protocol
 
 from ottla.engine import Offload, Ticket
 from ottla.errors import KafkaStorageError
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
+from ottla.health.retries import Retries
 from ottla.model import NO_OFFSET, NO_TIMESTAMP_MS, TopicPartition
-from ottla.retries import Retries
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.fs.files import FileSystem, is_out_of_space
 from ottla.storage.logdir.checkpoint_files import LOG_START_OFFSETS

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final
 
 from ottla.errors import UnknownTopicOrPartition
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.log.context import LogContext
 from ottla.storage.partitions.registry import PartitionRegistry

@@ -21,10 +21,9 @@ from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import FutureLogInfo, Ticket
 from ottla.errors import KafkaError, KafkaStorageError
-from ottla.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind
+from ottla.health.retries import RETRY_SECONDS
 from ottla.model import TopicId, TopicPartition
-from ottla.random_ids import random_uuid
-from ottla.retries import RETRY_SECONDS
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.flush.flusher import FlushWork
 from ottla.storage.fs.delayed_delete import DeletionQueue
@@ -42,6 +41,7 @@ from ottla.storage.partitions.future_log import (
     FutureLog,
     mark_complete,
 )
+from ottla.system.random_ids import random_uuid
 
 _log = logging.getLogger(__name__)
 

@@ -15,9 +15,8 @@ from contextlib import suppress
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.errors import InvalidReplicaAssignment, KafkaStorageError, LogDirNotFound, UnknownTopicOrPartition
-from ottla.health import Health, Problem, ProblemKind
+from ottla.health.health import Health, Problem, ProblemKind
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
-from ottla.random_ids import random_uuid
 from ottla.storage.fs.file_names import PARTITION_METADATA, is_log_file
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.logdir.checkpoint_files import format_partition_metadata, read_topic_id
@@ -41,6 +40,7 @@ from ottla.storage.partitions.location import (
     read_recovery_points,
 )
 from ottla.storage.partitions.stale_offsets import RemovedLogs
+from ottla.system.random_ids import random_uuid
 
 _log = logging.getLogger(__name__)
 

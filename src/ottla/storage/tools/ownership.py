@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 from ottla.storage.fs.file_names import REMOVED_SUFFIX, is_log_file
 from ottla.storage.logdir.directory import LOCK_FILE
-from ottla.system import IS_WINDOWS
+from ottla.system.system import IS_WINDOWS
 
 
 @contextmanager

@@ -13,7 +13,7 @@ from ottla.broker.metadata.partition_records import change_record
 from ottla.broker.metadata.records import BrokerRegistrationChangeRecord, MetadataRecord
 from ottla.broker.metadata.registration import BrokerIdentity, registration_record
 from ottla.model import TopicPartition
-from ottla.random_ids import random_uuid
+from ottla.system.random_ids import random_uuid
 from ottla.testing.nodes.topology import NodeTopology
 
 

@@ -22,7 +22,7 @@ from ottla.cli.common.options import (
 from ottla.cli.common.output import run, warn
 from ottla.client.positions import END, READ_FROM, START, Anchor, Position, Use, check_order
 from ottla.clock import SystemClock
-from ottla.doubts import doubt
+from ottla.inputs.doubts import doubt
 from ottla.model import IsolationLevel
 
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from ottla.cli.common.output import say_stopped
 from ottla.cli.common.pipes import blocking_descriptor, call_on_thread, wait_ready
 from ottla.model import TopicPartition
 from ottla.records.record import Record
-from ottla.system import IS_WINDOWS, writable_bytes
+from ottla.system.system import IS_WINDOWS, writable_bytes
 
 WRITE_SECONDS: Final = 0.2
 YIELD_SECONDS: Final = 0.01

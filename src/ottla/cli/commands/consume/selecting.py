@@ -8,7 +8,7 @@ from collections.abc import Coroutine, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ottla.cli.common.output import FAILED, Refused, say_error, warn
-from ottla.doubts import Doubt, doubt
+from ottla.inputs.doubts import Doubt, doubt
 from ottla.model import TopicPartition
 from ottla.records.record import Record
 from ottla.search.errors import Unexaminable

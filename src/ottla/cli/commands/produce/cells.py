@@ -7,11 +7,11 @@ import re
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
-from ottla.doubts import Doubt
+from ottla.inputs.doubts import Doubt
+from ottla.inputs.times import ExactTime, is_plausible_field
 from ottla.schemas.json_text import bounded_number, is_numeral, load_value, shown
 from ottla.schemas.numerals import plain_numeral
 from ottla.schemas.shapes import Kind, Shape
-from ottla.times import ExactTime, is_plausible_field
 
 _BOOLEANS: Final = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
 _ONLY_TEXT: Final[list[Kind]] = [Kind.TEXT, Kind.TEXT | Kind.NULL, Kind(0)]

@@ -42,8 +42,8 @@ from ottla.cli.common.output import (
 )
 from ottla.client.admin.rules import check_written_by_hand
 from ottla.client.producer.producer import ACKS, Producer
-from ottla.doubts import doubt, only_warning
 from ottla.errors import KafkaError, MessageTooLarge
+from ottla.inputs.doubts import doubt, only_warning
 
 SUBJECT_SECONDS: Final = 2.0
 """How long plain input waits to learn whether its topic has a schema."""

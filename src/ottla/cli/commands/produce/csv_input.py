@@ -13,7 +13,7 @@ from ottla.cli.commands.produce.record_columns import warn_of_record_columns
 from ottla.cli.common.input_lines import read_text_lines, too_large
 from ottla.cli.common.output import Refused, count_text, say
 from ottla.config.values import INT32_MAX
-from ottla.doubts import doubt
+from ottla.inputs.doubts import doubt
 
 SEPARATORS: Final = ",;\t|"
 

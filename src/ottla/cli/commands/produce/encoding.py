@@ -17,7 +17,7 @@ from ottla.cli.common.schema_registry import read_schema, split_version, using
 from ottla.client.registry.client import RegistryClient, load_shape
 from ottla.client.registry.errors import RegistryError
 from ottla.client.registry.serializers import RegistrySerializer
-from ottla.doubts import Doubt, doubt
+from ottla.inputs.doubts import Doubt, doubt
 from ottla.schemas.json_text import shown
 from ottla.schemas.model import ParsedSchema, SchemaType
 from ottla.schemas.shapes import Kind, Shape, shape_of

@@ -10,7 +10,7 @@ from itertools import islice
 from typing import Final, TypeVar
 
 from ottla.cli.common.output import Refused
-from ottla.doubts import doubt, only_warning
+from ottla.inputs.doubts import doubt, only_warning
 from ottla.schemas.json_text import load_value
 
 _OBJECTS: Final = re.compile(rb'\s*\[\s*(\{\s*("|$)|$)')

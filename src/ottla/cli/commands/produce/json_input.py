@@ -12,13 +12,13 @@ from ottla.cli.commands.produce.sending import InputRecord
 from ottla.cli.common.options import MAX_PARTITIONS, MAX_TIMESTAMP_MS
 from ottla.cli.common.output import Refused
 from ottla.config.values import INT32_MAX
-from ottla.doubts import doubt, only_warning
+from ottla.inputs.doubts import doubt, only_warning
+from ottla.inputs.times import doubt_about
 from ottla.model import NO_TIMESTAMP_MS, TopicPartition
 from ottla.records.record import Headers
 from ottla.schemas.json_text import InvalidJson, Number, Repeating, compact, load_value
 from ottla.schemas.model import SchemaType
 from ottla.schemas.wire import unframe
-from ottla.times import doubt_about
 
 _RECORD_FIELDS: Final = frozenset(
     {"key", "key_base64", "value", "value_base64", "headers", "timestamp_ms", "topic", "partition", "offset"}

@@ -16,14 +16,14 @@ from ottla.cli.commands.produce.record_columns import warn_of_record_columns
 from ottla.cli.commands.produce.sending import InputRecord
 from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.output import Refused
-from ottla.doubts import doubt, only_warning
+from ottla.inputs.doubts import doubt, only_warning
+from ottla.inputs.times import IMPLAUSIBLE
 from ottla.schemas.wire import KEY_HEADER, VALUE_HEADER
 from ottla.tables.errors import Unfit
 from ottla.tables.names import CHECK_COLUMNS, RAW_COLUMNS, RECORD_COLUMNS, RESERVED
 from ottla.tables.printing import json_texts
 from ottla.tables.raw_bytes import Verdict, verdicts_on
 from ottla.tables.topic import METADATA_KEY
-from ottla.times import IMPLAUSIBLE
 
 BATCH_ROWS: Final = 1000
 

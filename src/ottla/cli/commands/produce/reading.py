@@ -21,8 +21,8 @@ from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.input_lines import read_lines, read_text_lines, read_whole
 from ottla.cli.common.options import BINARY
 from ottla.cli.common.output import Refused
-from ottla.doubts import Doubt, doubt
 from ottla.errors import MessageTooLarge
+from ottla.inputs.doubts import Doubt, doubt
 from ottla.records.record import Headers
 
 _JSON_BYTES_PER_BYTE: Final = len(r"\u0000")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterable, Sequence
 
-from ottla.doubts import doubt, only_warning
+from ottla.inputs.doubts import doubt, only_warning
 from ottla.tables.names import CHECK_COLUMNS, RESERVED
 
 

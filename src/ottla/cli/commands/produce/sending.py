@@ -16,7 +16,6 @@ from ottla.client.errors import CommitOutcomeUnknown
 from ottla.client.partitioner import KEY_PLACEMENTS
 from ottla.client.producer.producer import Producer, ProducerSettings, wait_notice
 from ottla.clock import SystemClock
-from ottla.doubts import Doubt, doubt, only_warning
 from ottla.errors import (
     InvalidProducerEpoch,
     InvalidRecord,
@@ -27,10 +26,11 @@ from ottla.errors import (
     ProducerFenced,
     UnknownTopicOrPartition,
 )
+from ottla.inputs.doubts import Doubt, doubt, only_warning
+from ottla.inputs.times import format_time
 from ottla.model import TopicPartition
 from ottla.records.batch import HEADER_BYTES
 from ottla.records.record import Headers
-from ottla.times import format_time
 
 AUTO_CREATE_TIMEOUT_MS: Final = 900
 STALL_SECONDS: Final = 5.0

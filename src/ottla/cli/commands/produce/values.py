@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from ottla.cli.commands.produce.json_input import DecodedRecord, fields_of, load_line
 from ottla.cli.commands.produce.sending import InputRecord
 from ottla.cli.common.output import Refused
-from ottla.doubts import Doubt
+from ottla.inputs.doubts import Doubt
 from ottla.records.record import Headers
 from ottla.schemas.json_text import compact
 from ottla.schemas.wire import KEY_HEADER, VALUE_HEADER

@@ -31,7 +31,7 @@ from ottla.config.setting import Scope
 from ottla.dialects.kafka.authorization import config_denial
 from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.errors import InvalidRequest, KafkaError, UnknownTopicOrPartition
-from ottla.health import OUTAGES_ENTRY
+from ottla.health.health import OUTAGES_ENTRY
 from ottla.protocol.messages.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,

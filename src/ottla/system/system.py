@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from selectors import BaseSelector
 
 if sys.platform == "win32":
-    from ottla import win32
+    from ottla.system import win32
 else:
     import fcntl
     import resource

@@ -13,11 +13,11 @@ from importlib import import_module, invalidate_caches
 from typing import Final
 
 from ottla import _version
-from ottla.health import Health, Problem, ProblemKind
+from ottla.health.health import Health, Problem, ProblemKind
 
 _log = logging.getLogger("ottla")
 
-_ROOT: Final = __file__[: -len("/installation.py")]
+_ROOT: Final = __file__[: -len("/health/installation.py")]
 
 
 class Installation:

@@ -11,7 +11,7 @@ from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Final
 
-from ottla.doubts import doubt
+from ottla.inputs.doubts import doubt
 
 MAX_TIMESTAMP_MS: Final = 2**63 - 1
 IMPLAUSIBLE: Final = "implausible times"

@@ -12,14 +12,14 @@ from collections.abc import Callable, Iterable
 from enum import StrEnum
 from typing import Final, NamedTuple, TypeAlias
 
+from ottla.health.waits import Waits
 from ottla.model import TopicPartition
-from ottla.waits import Waits
 
 OUTAGES_ENTRY: Final = "ottla-outages"
 """The DescribeConfigs entry with a broker's outages. It is no setting, and is returned only if requested by name."""
 MAX_LISTED: Final = 5
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ottla.health")
 
 Subject: TypeAlias = TopicPartition | str
 """What a problem affects. A partition with an outage counts as offline."""

@@ -9,7 +9,7 @@ from typing import Final, TypeAlias
 
 from ottla.clock import Clock, Timer, Timers
 from ottla.errors import KafkaError, KafkaStorageError
-from ottla.health import Health, Problem, ProblemKind, Subject
+from ottla.health.health import Health, Problem, ProblemKind, Subject
 
 RETRY_SECONDS: Final = 1.0
 

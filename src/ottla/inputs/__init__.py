@@ -1,0 +1,1 @@
+"""What users type, and read back: times, records as JSON, and input that is probably a mistake."""

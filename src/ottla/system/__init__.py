@@ -1,0 +1,1 @@
+"""What Ottla needs from the operating system and the interpreter: system calls, files, randomness and CPU time."""
