@@ -8,7 +8,7 @@ import pytest
 
 from ottla.client import ProducerSettings, sync
 from ottla.client.admin import total_lag
-from ottla.client.cluster import Cluster
+from ottla.client.network.cluster import Cluster
 from tests.cli.harness import Ottla
 from tests.support.polling import wait_until
 from tests.support.share import SETTINGS

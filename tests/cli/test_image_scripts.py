@@ -12,8 +12,8 @@ import pytest
 from ottla.cli.main import main
 from ottla.cli.registry import COMMANDS
 from ottla.client.admin.admin import Admin
+from ottla.client.config.profiles import write_profile
 from ottla.client.errors import ClusterUnreachable
-from ottla.client.profiles import write_profile
 from ottla.testing import broker_in_thread
 from tests.support.pages import ROOT
 from tests.support.ports import find_free_port

@@ -17,7 +17,7 @@ from ottla.acls import Acl, Operation, Resource
 from ottla.cli.main import main
 from ottla.client import GroupSettings, sync
 from ottla.client.admin.users import QuotaEntity
-from ottla.client.profiles import write_profile
+from ottla.client.config.profiles import write_profile
 from ottla.client.registry import Schema
 from ottla.testing.cluster import broker_in_thread
 from tests.cli.json_shapes import misfit

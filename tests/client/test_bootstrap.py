@@ -6,7 +6,7 @@ import pytest
 
 from ottla import client
 from ottla.client import sync
-from ottla.client.metadata import format_address, parse_bootstrap
+from ottla.client.network.metadata import format_address, parse_bootstrap
 
 
 @pytest.mark.parametrize(

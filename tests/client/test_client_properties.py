@@ -5,8 +5,8 @@ from dataclasses import fields
 import pytest
 
 from ottla.client import ClusterSettings, ConnectionSettings, FetchSettings, GroupSettings, ProducerSettings
-from ottla.client.profiles import read_profile, write_profile
-from ottla.client.properties import PROPERTIES, ClientProperties
+from ottla.client.config.profiles import read_profile, write_profile
+from ottla.client.config.properties import PROPERTIES, ClientProperties
 from ottla.config.values import ConfigError
 
 

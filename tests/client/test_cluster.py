@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from ottla.client import Producer
-from ottla.client.cluster import Cluster
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
+from ottla.client.network.cluster import Cluster
 from ottla.errors import LeaderNotAvailable, RebootstrapRequired, TopicAuthorizationFailed
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message

@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from ottla.client.connection import Connection
-from ottla.client.connection_settings import ConnectionSettings
-from ottla.client.dialer import open_connection
 from ottla.client.errors import ConnectionLost
+from ottla.client.network.connection import Connection
+from ottla.client.network.connection_settings import ConnectionSettings
+from ottla.client.network.dialer import open_connection
 from ottla.errors import UnsupportedVersion
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import encode
@@ -170,7 +170,7 @@ def test_a_connection_that_is_closed_at_once_may_have_met_a_limit() -> None:
 
 
 def test_a_refused_address_is_followed_by_the_next(monkeypatch):
-    monkeypatch.setattr("ottla.client.dialer.hosts_to_try", lambda host: ("::1", host))
+    monkeypatch.setattr("ottla.client.network.dialer.hosts_to_try", lambda host: ("::1", host))
 
     async def check(connection):
         assert connection.is_open
@@ -179,7 +179,7 @@ def test_a_refused_address_is_followed_by_the_next(monkeypatch):
 
 
 def test_a_failed_handshake_is_reported_rather_than_an_earlier_refusal(monkeypatch):
-    monkeypatch.setattr("ottla.client.dialer.hosts_to_try", lambda host: ("::1", host))
+    monkeypatch.setattr("ottla.client.network.dialer.hosts_to_try", lambda host: ("::1", host))
 
     async def plaintext(reader, writer):
         await reader.read(1)

@@ -6,8 +6,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from ottla.client import Consumer, GroupSettings, Producer, ProducerSettings
-from ottla.client.cluster import Cluster
-from ottla.client.list_offsets import available_offsets
+from ottla.client.network.cluster import Cluster
+from ottla.client.requests.list_offsets import available_offsets
 from ottla.errors import UnknownLeaderEpoch
 from ottla.model import LATEST_TIMESTAMP
 from ottla.protocol.apis import ApiKey

@@ -45,7 +45,7 @@ from ottla.client import sync
 with sync.LazyProducer(sys.argv[1]) as producer:
     producer.flush(), producer.send_buffered(), producer.abandon(), producer.close()
     assert (producer.delivered_count, producer.failed_count, producer.written) == (0, 0, {})
-assert not sys.modules["ottla.client.loop_thread"]._loops
+assert not sys.modules["ottla.client.runtime.loop_thread"]._loops
 """
     run(program, f"127.0.0.1:{find_free_port()}")
 

@@ -7,7 +7,8 @@ import pytest
 
 PROGRAM = """
 import logging, sys, threading
-from ottla.client import logs, sync
+from ottla.client import sync
+from ottla.client.runtime import logs
 logs.HANDLER_SECONDS = 0.01
 producer = sync.Producer(sys.argv[1])
 sent = threading.Semaphore(0)
@@ -31,7 +32,8 @@ def test_a_handler_that_sends_records_also_gets_the_warnings_of_its_producer(ott
 
 CONFIGURED = """
 import logging, logging.config, sys
-from ottla.client import ClusterSettings, ConnectionSettings, logs, sync
+from ottla.client import ClusterSettings, ConnectionSettings, sync
+from ottla.client.runtime import logs
 logs.HANDLER_SECONDS = 0.01
 address, level = sys.argv[1:]
 

@@ -17,9 +17,9 @@ from ottla.client import (
     TopicPartition,
 )
 from ottla.client.consumer.fetch_session import FetchPosition, FetchSessionHandler, forgotten_rows
-from ottla.client.dialer import Dialer, open_connection
 from ottla.client.errors import ConnectionLost
-from ottla.client.retry import Backoff
+from ottla.client.network.dialer import Dialer, open_connection
+from ottla.client.network.retry import Backoff
 from ottla.errors import RequestTimedOut
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.metadata import MetadataRequest

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.client.positions import (
+from ottla.client.requests.positions import (
     END,
     READ_FROM,
     READ_UNTIL,

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from ottla.client.list_offsets import OffsetAndTimestamp
-from ottla.client.positions import READ_FROM, RESET, parse_position, resolve
+from ottla.client.requests.list_offsets import OffsetAndTimestamp
+from ottla.client.requests.positions import READ_FROM, RESET, parse_position, resolve
 from ottla.errors import NotLeaderOrFollower
 from ottla.model import TopicPartition
 

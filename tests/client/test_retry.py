@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
-from ottla.client.retry import Backoff, Reaction, reaction_to
+from ottla.client.network.retry import Backoff, Reaction, reaction_to
 from ottla.errors import (
     InvalidTopicException,
     MessageTooLarge,

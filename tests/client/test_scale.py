@@ -7,9 +7,9 @@ import pytest
 
 from ottla.client import Admin, Consumer, Producer
 from ottla.client.admin import NewTopic
-from ottla.client.cluster import Cluster
 from ottla.client.errors import BufferFull
-from ottla.client.negotiation import negotiate_versions
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.negotiation import negotiate_versions
 from ottla.protocol.apis import ApiKey
 from ottla.testing.cluster import running_broker
 from tests.client.scripted import TOPIC, ScriptedCluster
@@ -67,7 +67,7 @@ def test_topics_stay_apart_on_brokers_without_topic_ids(monkeypatch, versions):
         await negotiate_versions(connection, *arguments)
         connection.versions.update({key: (0, version) for key, version in versions.items()})
 
-    monkeypatch.setattr("ottla.client.connection.negotiate_versions", learn_old_versions)
+    monkeypatch.setattr("ottla.client.network.connection.negotiate_versions", learn_old_versions)
     asyncio.run(round_trip(["a", "b", "c"], subscribes=True))
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from ottla.client import sync
-from ottla.client.cluster import Cluster
 from ottla.client.errors import ClusterUnreachable
+from ottla.client.network.cluster import Cluster
 
 
 @pytest.mark.parametrize("kind", [sync.Producer, sync.Consumer, sync.Admin])

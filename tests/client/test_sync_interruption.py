@@ -21,7 +21,7 @@ from ottla.client import (
 )
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.consumer import loan
-from ottla.client.loop_thread import CallbackQueue, shared_loop
+from ottla.client.runtime.loop_thread import CallbackQueue, shared_loop
 from ottla.config.resource_type import ResourceType
 from ottla.testing.cluster import broker_in_thread
 

@@ -14,9 +14,9 @@ import pytest
 
 from ottla.client import Admin, GroupSettings, TopicPartition, sync
 from ottla.client.admin.groups import GroupDescription
-from ottla.client.cluster import ClusterSettings
-from ottla.client.connection_settings import ConnectionSettings
 from ottla.client.group.offsets import OffsetAndMetadata
+from ottla.client.network.cluster import ClusterSettings
+from ottla.client.network.connection_settings import ConnectionSettings
 from tests.interop.brokers import Broker
 from tests.interop.clients.scripts import script_output
 

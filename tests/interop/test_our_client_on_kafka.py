@@ -17,7 +17,7 @@ from ottla.client.admin.configs import ConfigResource, ConfigSource
 from ottla.client.admin.replicas import LogDirectory
 from ottla.client.admin.users import DEFAULT_ENTITY, QuotaEntity, ScramMechanism
 from ottla.client.errors import RefusedWithBatch
-from ottla.client.list_offsets import OffsetAndTimestamp
+from ottla.client.requests.list_offsets import OffsetAndTimestamp
 from ottla.errors import (
     ElectionNotNeeded,
     InvalidPartitions,

@@ -8,7 +8,7 @@ import pytest
 from ottla.acls import Acl, Operation, Resource
 from ottla.cli.main import main
 from ottla.client import sync
-from ottla.client.profiles import write_profile
+from ottla.client.config.profiles import write_profile
 from ottla.testing import EmbeddedBroker
 from tests.cli.json_shapes import misfit
 from tests.mirror.harness import ORDERS, Pair, append, commit, transact, values

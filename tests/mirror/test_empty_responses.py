@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from ottla.client import fetch
+from ottla.client.consumer import single_fetch as fetch
 from ottla.mirror import lane, side
 from tests.mirror.harness import replace_segment, values
 

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from ottla.client.fetch import send_fetch
+from ottla.client.consumer.single_fetch import send_fetch
 from ottla.mirror import copier, lane
 from ottla.testing import EmbeddedBroker
 from tests.mirror.harness import Pair, append, bounds, end_transaction, settings, transact, trim, values

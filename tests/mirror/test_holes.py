@@ -192,7 +192,7 @@ def test_the_search_waits_out_the_sources_quota(orders, monkeypatch):
     transact(orders.source, 7, b"aborted", commit=False)
     orders.copy()
     monkeypatch.setattr(side, "send_fetch", throttle_once)
-    monkeypatch.setattr("ottla.client.leaders._can_retry", lambda *_: False)  # as after the API timeout
+    monkeypatch.setattr("ottla.client.requests.leaders._can_retry", lambda *_: False)  # as after the API timeout
     assert (status(orders).code, len(throttled)) == (0, 2)
 
 

@@ -4,8 +4,8 @@ import asyncio
 import functools
 from contextlib import asynccontextmanager
 
-from ottla.client.dialer import open_connection
-from ottla.client.properties import ClientProperties
+from ottla.client.config.properties import ClientProperties
+from ottla.client.network.dialer import open_connection
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.create_delegation_token import CreateDelegationTokenRequest, CreateDelegationTokenResponse
 from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest

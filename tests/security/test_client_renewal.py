@@ -5,8 +5,8 @@ import ssl
 import pytest
 
 from ottla.client import ClientProperties
+from ottla.client.network.renewal import current_context
 from ottla.client.security.oauth import _ClientCredentials
-from ottla.client.security.renewal import current_context
 from ottla.security.tls.certificates import create_authority, issue_certificate
 from ottla.testing.cluster import running_broker
 from tests.client.registry.scripted import scripted_registry

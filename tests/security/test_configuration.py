@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from ottla.client.properties import ClientProperties
+from ottla.client.config.properties import ClientProperties
 from ottla.config.broker_config import STANDARD_AUTHORIZER, BrokerConfig, ConfigError, environment_properties
 from ottla.config.java_classes import BUILT_IN_CLASSES
 from ottla.config.properties import read_properties

@@ -11,8 +11,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from ottla._version import __version__
 from ottla.client import ConnectionSettings
+from ottla.client.config.properties import ClientProperties
 from ottla.client.errors import ConnectionLost
-from ottla.client.properties import ClientProperties
 from ottla.client.security import SaslOAuthBearer
 from ottla.errors import SaslAuthenticationFailed
 from ottla.security.sasl.jaas import format_jaas_config

@@ -7,8 +7,8 @@ from base64 import b64encode
 import pytest
 
 from ottla.client import Admin, Producer
+from ottla.client.config.properties import ClientProperties
 from ottla.client.errors import ConnectionLost
-from ottla.client.properties import ClientProperties
 from ottla.errors import IllegalSaslState, SaslAuthenticationFailed, UnsupportedSaslMechanism
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.messages.api_versions import ApiVersionsRequest

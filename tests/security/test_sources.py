@@ -4,8 +4,8 @@ from base64 import b64encode
 
 import pytest
 
-from ottla.client.profiles import read_profile, write_profile
-from ottla.client.properties import ClientProperties
+from ottla.client.config.profiles import read_profile, write_profile
+from ottla.client.config.properties import ClientProperties
 from ottla.config.broker_config import BrokerConfig, ConfigError
 from ottla.config.properties import decode_properties, syntax_warnings
 from ottla.security.sasl.jaas import format_jaas_config

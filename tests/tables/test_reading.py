@@ -244,7 +244,7 @@ def test_a_broker_that_never_returns_the_records_ends_the_read(fill, read, monke
     fill(*numbered(3))
     table = read(cluster=ClusterSettings())
     monkeypatch.setattr(fetching, "MIN_EMPTY_FETCHES", 2)
-    monkeypatch.setattr("ottla.client.time_limits.TimeLimits.deadline", lambda _: 0.0)
+    monkeypatch.setattr("ottla.client.network.time_limits.TimeLimits.deadline", lambda _: 0.0)
     withhold_records(monkeypatch, fetching, math.inf)
     with pytest.raises(RequestTimedOut, match="from offset 0 to 2"):
         table.to_arrow()

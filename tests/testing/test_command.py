@@ -11,7 +11,7 @@ import pytest
 
 from ottla.cli.common.client_config import _temporary_login
 from ottla.cli.registry import run_command
-from ottla.client.properties import ClientProperties
+from ottla.client.config.properties import ClientProperties
 from ottla.testing.cluster import broker_in_thread
 from tests.support.pages import OTTLA
 

@@ -20,7 +20,7 @@ import asyncio, os, pytest
 from contextlib import ExitStack, contextmanager
 from unittest import mock
 from ottla.client import sync
-from ottla.client.properties import ClientProperties
+from ottla.client.config.properties import ClientProperties
 
 def exercise(broker):
     config = broker.client_config("ottla")

@@ -11,8 +11,8 @@ import pytest
 from ottla import client
 from ottla.broker.metadata.controller import MANY_PARTITIONS
 from ottla.client.admin import NewTopic
-from ottla.client.connection_settings import ConnectionSettings
-from ottla.client.dialer import open_connection
+from ottla.client.network.connection_settings import ConnectionSettings
+from ottla.client.network.dialer import open_connection
 from ottla.client.sync import Admin, Producer
 from ottla.errors import InvalidTopicException
 from ottla.schemas.model import InvalidSchema

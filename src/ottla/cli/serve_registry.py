@@ -110,7 +110,7 @@ class RegistryPort(ChildPort):
 def _read_client_config(path: str | None) -> dict[str, str] | None:
     if path is None:
         return None
-    from ottla.client.properties import ClientProperties
+    from ottla.client.config.properties import ClientProperties
     from ottla.config.properties import read_properties
 
     try:

@@ -15,8 +15,7 @@ from ottla.model import IsolationLevel, TopicPartition
 
 if TYPE_CHECKING:
     from ottla.client.admin.admin import Admin
-    from ottla.client.cluster import ClusterSettings
-    from ottla.client.connection_settings import ConnectionSettings
+    from ottla.client.config.properties import ClientProperties
     from ottla.client.consumer.consumer import Consumer
     from ottla.client.consumer.dead_letters import DeadLetters, ReplayResult
     from ottla.client.consumer.failures import FailedRecord, Retry, Skip
@@ -25,17 +24,18 @@ if TYPE_CHECKING:
     from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
     from ottla.client.group.membership import GroupSettings, RebalanceListener
     from ottla.client.group.offsets import GroupMetadata, MemberIdentity, OffsetAndMetadata
-    from ottla.client.list_offsets import OffsetAndTimestamp
-    from ottla.client.metadata import BrokerAddress, PartitionInfo, TopicInfo
-    from ottla.client.metrics import ConsumerCollector
+    from ottla.client.network.cluster_settings import ClusterSettings
+    from ottla.client.network.connection_settings import ConnectionSettings
+    from ottla.client.network.metadata import BrokerAddress, PartitionInfo, TopicInfo
     from ottla.client.partitioner import Partitioner
     from ottla.client.producer.delivery import Delivery, RecordMetadata, Written
     from ottla.client.producer.new_record import NewRecord
     from ottla.client.producer.producer import Producer, ProducerSettings
-    from ottla.client.properties import ClientProperties
+    from ottla.client.requests.list_offsets import OffsetAndTimestamp
     from ottla.client.serializers import Deserializer, Serializer
     from ottla.client.share.consumer import ShareConsumer
     from ottla.client.share.records import ShareRecord
+    from ottla.client.sync.metrics import ConsumerCollector
 
 __all__ = [
     "Admin",
@@ -80,13 +80,13 @@ __all__ = [
 
 _MODULES: Final = {
     "Admin": "admin.admin",
-    "BrokerAddress": "metadata",
-    "ClientProperties": "properties",
-    "ClusterSettings": "cluster",
-    "ConnectionSettings": "connection_settings",
+    "BrokerAddress": "network.metadata",
+    "ClientProperties": "config.properties",
+    "ClusterSettings": "network.cluster_settings",
+    "ConnectionSettings": "network.connection_settings",
     "Consumer": "consumer.consumer",
     "ConsumerBatch": "consumer.records",
-    "ConsumerCollector": "metrics",
+    "ConsumerCollector": "sync.metrics",
     "ConsumerPartitionStatus": "consumer.status",
     "ConsumerRecord": "consumer.records",
     "ConsumerStatus": "consumer.status",
@@ -100,8 +100,8 @@ _MODULES: Final = {
     "MemberIdentity": "group.offsets",
     "NewRecord": "producer.new_record",
     "OffsetAndMetadata": "group.offsets",
-    "OffsetAndTimestamp": "list_offsets",
-    "PartitionInfo": "metadata",
+    "OffsetAndTimestamp": "requests.list_offsets",
+    "PartitionInfo": "network.metadata",
     "Partitioner": "partitioner",
     "Producer": "producer.producer",
     "ProducerSettings": "producer.producer",
@@ -113,7 +113,7 @@ _MODULES: Final = {
     "ShareConsumer": "share.consumer",
     "ShareRecord": "share.records",
     "Skip": "consumer.failures",
-    "TopicInfo": "metadata",
+    "TopicInfo": "network.metadata",
     "Written": "producer.delivery",
 }
 

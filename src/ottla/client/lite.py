@@ -11,7 +11,7 @@ import socket
 import struct
 from collections.abc import Sequence
 
-from ottla.client.validation import checked_arguments
+from ottla.client.arguments.validation import checked_arguments
 from ottla.errors import NetworkException, error_for_code
 
 

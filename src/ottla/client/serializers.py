@@ -7,9 +7,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any, NoReturn
 
-from ottla.client.generics import Generic
-from ottla.client.outage import Outage
-from ottla.client.type_variables import ReadT, SentT
+from ottla.client.runtime.generics import Generic
+from ottla.client.runtime.outage import Outage
+from ottla.client.runtime.type_variables import ReadT, SentT
 from ottla.records.record import Headers
 
 Serializer = Callable[[SentT], bytes | bytearray | memoryview | str | None]

@@ -1,6 +1,6 @@
-"""Released import path of `ottla.client.metadata`."""
+"""Released import path of `ottla.client.network.metadata`."""
 
-from ottla.client.metadata import (
+from ottla.client.network.metadata import (
     DEFAULT_PORT,
     BrokerAddress,
     PartitionInfo,

@@ -12,7 +12,7 @@ from typing import Any
 
 import asyncpg
 
-from ottla.client.threads import ip_addresses_of
+from ottla.client.runtime.threads import ip_addresses_of
 
 
 async def connect(url: str, *, lookup_seconds: float, connect_seconds: float) -> asyncpg.Connection:

@@ -21,7 +21,7 @@ from urllib.parse import parse_qsl, unquote
 from obstore.exceptions import AlreadyExistsError, BaseError
 from obstore.store import LocalStore, S3Store
 
-from ottla.client.threads import THREAD_PER_CALL
+from ottla.client.runtime.threads import THREAD_PER_CALL
 from ottla.cluster.errors import ClusterError, CorruptData, MissingObject, StoreError, StoreRefused, StoreSilent
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.transfers import Lane, Patience

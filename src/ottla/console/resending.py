@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from ottla.client.admin.admin import Admin
 from ottla.client.errors import RefusedWithBatch
-from ottla.client.metadata import TopicInfo
+from ottla.client.network.metadata import TopicInfo
 from ottla.client.producer.delivery import Delivery
 from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.console.problems import EXPECTED, PageProblem, Rejected, explain

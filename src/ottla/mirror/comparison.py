@@ -13,8 +13,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from ottla.client.chunks import chunks
-from ottla.client.results import all_or_raise
+from ottla.client.requests.chunks import chunks
+from ottla.client.requests.results import all_or_raise
 from ottla.errors import KafkaError
 from ottla.mirror.model import T, by_reason, some
 from ottla.mirror.resume import (

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from ottla.client.chunks import chunks
+from ottla.client.requests.chunks import chunks
 from ottla.config.mirror_mark import COPYING, MirrorMark
 from ottla.errors import (
     ClusterAuthorizationFailed,

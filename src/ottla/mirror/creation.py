@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from ottla.client.admin.admin import NewTopic
-from ottla.client.metadata import TopicInfo
+from ottla.client.network.metadata import TopicInfo
 from ottla.config.mirror_mark import MirrorMark
 from ottla.config.topic_settings import MIRROR
 from ottla.errors import InvalidConfig, InvalidReplicationFactor, KafkaError, TopicAlreadyExists

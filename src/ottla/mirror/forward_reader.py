@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import AsyncIterator
 
-from ottla.client.fetch import aborted_of, records_of
-from ottla.client.results import or_raise
+from ottla.client.consumer.single_fetch import aborted_of, records_of
+from ottla.client.requests.results import or_raise
 from ottla.errors import CorruptMessage, OffsetOutOfRange
 from ottla.mirror.side import Side
 from ottla.model import EARLIEST_TIMESTAMP, IsolationLevel, TopicId, TopicPartition

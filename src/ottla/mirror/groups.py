@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from ottla.client.admin.groups import DEAD, SHARE, GroupListing
-from ottla.client.chunks import chunks
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import OffsetAndMetadata, commit_offsets, fetch_committed
-from ottla.client.results import or_raise
+from ottla.client.requests.chunks import chunks
+from ottla.client.requests.results import or_raise
 from ottla.errors import GroupAuthorizationFailed, GroupIdNotFound, KafkaError, UnknownMemberId
 from ottla.mirror.model import GROUPS, Messages, Selection, some
 from ottla.mirror.side import NO_RETRIES, Side

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
-from ottla.client.chunks import chunks
+from ottla.client.requests.chunks import chunks
 from ottla.config.log_config import LogConfig
 from ottla.config.replication import OFFSETS_FACTOR, replication_problems
 from ottla.config.values import INT64_MAX

@@ -13,8 +13,8 @@ import asyncio
 from collections.abc import AsyncIterator, Set
 from typing import Final
 
-from ottla.client.chunks import chunks
-from ottla.client.results import or_raise
+from ottla.client.requests.chunks import chunks
+from ottla.client.requests.results import or_raise
 from ottla.errors import KafkaError
 from ottla.mirror.forward_reader import ForwardReader, is_abort
 from ottla.mirror.model import Selection

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import NamedTuple
 
-from ottla.client.chunks import chunks
+from ottla.client.requests.chunks import chunks
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled, UnsupportedVersion
 from ottla.mirror.access import PERMISSIONS, read_acls, read_quotas
 from ottla.mirror.comparison import UP_TO_DATE, compare

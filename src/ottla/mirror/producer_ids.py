@@ -6,8 +6,8 @@ as duplicates, and its markers would decide the source's transactions.
 
 from __future__ import annotations
 
-from ottla.client.chunks import chunks
-from ottla.client.results import all_or_raise
+from ottla.client.requests.chunks import chunks
+from ottla.client.requests.results import all_or_raise
 from ottla.mirror.model import Messages, MirrorError, some
 from ottla.mirror.side import PARTITIONS_PER_REQUEST, Side
 from ottla.mirror.survey import read_mirrors

@@ -13,8 +13,8 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
-from ottla.client.chunks import chunks
-from ottla.client.results import all_or_raise
+from ottla.client.requests.chunks import chunks
+from ottla.client.requests.results import all_or_raise
 from ottla.config.mirror_mark import COPYING, PROMOTING
 from ottla.errors import InvalidTxnState, InvalidUpdateVersion, KafkaError, RequestTimedOut
 from ottla.mirror.access import AccessCopier

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
-from ottla.client.chunks import chunks
-from ottla.client.results import or_raise
+from ottla.client.requests.chunks import chunks
+from ottla.client.requests.results import or_raise
 from ottla.errors import KafkaError, OffsetNotAvailable
 from ottla.mirror.model import wall_ms
 from ottla.mirror.side import NO_RETRIES, Side

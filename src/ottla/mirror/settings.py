@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
-from ottla.client.chunks import chunks
+from ottla.client.requests.chunks import chunks
 from ottla.config.topic_settings import KAFKA_TOPIC_SETTINGS, MIRROR
 from ottla.errors import KafkaError
 from ottla.mirror.model import Messages, some

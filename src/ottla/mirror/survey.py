@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from ottla.client.admin.configs import ConfigEntry
-from ottla.client.metadata import TopicInfo
+from ottla.client.network.metadata import TopicInfo
 from ottla.config.mirror_mark import COPYING, MirrorMark
 from ottla.config.topic_settings import FORMAT, JAFKA_FORMAT, MIRROR
 from ottla.config.values import INT64_MAX, ConfigError

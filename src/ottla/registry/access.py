@@ -12,8 +12,8 @@ from typing import Final
 
 from ottla.acls import Operation
 from ottla.client.admin.admin import Admin
-from ottla.client.chunks import chunks
-from ottla.client.cluster import Cluster
+from ottla.client.network.cluster import Cluster
+from ottla.client.requests.chunks import chunks
 from ottla.clock import Clock
 from ottla.errors import SaslAuthenticationFailed, UnsupportedSaslMechanism, UnsupportedVersion
 from ottla.protocol.apis import ApiKey

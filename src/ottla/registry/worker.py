@@ -6,7 +6,7 @@ import socket
 from functools import partial
 
 from ottla.client.admin.admin import Admin
-from ottla.client.properties import ClientProperties
+from ottla.client.config.properties import ClientProperties
 from ottla.registry.app import CLIENT_DEFAULTS, Registry, error_response
 from ottla.registry.errors import ApiError, Code
 from ottla.registry.storage.kafka_topic import KafkaTopic

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from ottla.client.admin.admin import Admin
-from ottla.client.metadata import TopicInfo
+from ottla.client.network.metadata import TopicInfo
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.hashing import partition_for_key

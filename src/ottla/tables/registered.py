@@ -8,9 +8,9 @@ from typing import Any
 
 import pyarrow as pa
 
-from ottla.client.loop_thread import shared_loop
 from ottla.client.registry.client import RegistryClient, load_schema, unless_missing
 from ottla.client.registry.decoder import NO_SCHEMA_ID, named_schema
+from ottla.client.runtime.loop_thread import shared_loop
 from ottla.records.record import Headers
 from ottla.schemas.model import InvalidSchema, SchemaType
 from ottla.tables.errors import Unfit

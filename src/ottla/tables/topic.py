@@ -12,9 +12,9 @@ from typing import Any, Final, Literal, get_args
 
 import pyarrow as pa
 
-from ottla.client.cluster import ClusterSettings
+from ottla.client.arguments.validation import conform, wrong_type
+from ottla.client.network.cluster import ClusterSettings
 from ottla.client.registry.client import RegistryClient
-from ottla.client.validation import conform, wrong_type
 from ottla.schemas.numerals import DECIMAL_MARKS
 from ottla.search.fetching import Ranges
 from ottla.system.whole_files import replacing

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ottla.client.validation import unknown
+from ottla.client.arguments.validation import unknown
 from ottla.dialects.kafka.entries import PARTITION_ARRAYS, TOPIC_ARRAYS
 from ottla.dialects.kafka.served_apis import SERVED_APIS
 from ottla.protocol.apis import API, ApiKey

@@ -8,8 +8,8 @@ from enum import Enum
 from functools import partial
 from typing import Annotated, Any, Final, TypeAlias
 
-from ottla.client.arguments import HeadersLike, as_headers
-from ottla.client.validation import conform, unknown
+from ottla.client.arguments.forms import HeadersLike, as_headers
+from ottla.client.arguments.validation import conform, unknown
 from ottla.config.values import ConfigError
 from ottla.errors import ERRORS, KafkaError
 

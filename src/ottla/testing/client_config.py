@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Final, TypeAlias
 
-from ottla.client.validation import unknown
+from ottla.client.arguments.validation import unknown
 from ottla.testing.options import Location
 
 _WITH_KEYWORDS: Final = ("aiokafka", "kafka-python")
@@ -26,7 +26,7 @@ def client_config(library: LibraryName, location: Location) -> dict[str, Any]:
     if library in _WITH_KEYWORDS:
         return {"bootstrap_servers": address, **({} if login is None else _login_keywords(login.librdkafka))}
     if library == "ottla":
-        from ottla.client.properties import ClientProperties
+        from ottla.client.config.properties import ClientProperties
 
         properties = client_config("java", location)
         if login is not None:  # the test's file system may be a fake one

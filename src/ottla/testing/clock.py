@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from ottla.client.validation import conform
+from ottla.client.arguments.validation import conform
 from ottla.clock import SystemClock
 
 __all__ = ["START_WALL_MS", "ManualClock"]

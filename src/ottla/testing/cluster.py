@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
 
 from ottla.broker.broker import Broker
-from ottla.client.validation import conform
+from ottla.client.arguments.validation import conform
 from ottla.clock import Clock
 from ottla.server import Server
 from ottla.storage.fs.files import LocalFileSystem

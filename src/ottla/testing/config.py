@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from ottla.client.validation import nearest, unknown
+from ottla.client.arguments.validation import nearest, unknown
 from ottla.config.broker_config import BrokerConfig, is_known_setting
 from ottla.config.broker_settings import BROKER_SETTINGS
 from ottla.config.values import ConfigError

@@ -15,7 +15,7 @@ from ottla.broker.runtime.share_state import ShareKey, ShareState
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise
 from ottla.broker.share.window import FINISHED
-from ottla.client.validation import unknown
+from ottla.client.arguments.validation import unknown
 from ottla.errors import ConcurrentTransactions, GroupIdNotFound, TransactionalIdNotFound, UnknownMemberId
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.testing.topics import get_partitions, read_partition, user_topics

@@ -9,9 +9,9 @@ from os import urandom
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, Self, cast
 
-from ottla.client.arguments import HeadersLike
+from ottla.client.arguments.forms import HeadersLike
+from ottla.client.arguments.validation import checked_arguments
 from ottla.client.consumer.records import ConsumerRecord
-from ottla.client.validation import checked_arguments
 from ottla.clock import real_monotonic
 from ottla.config.values import ConfigError
 from ottla.model import TopicPartition

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from ottla.client.validation import unknown
+from ottla.client.arguments.validation import unknown
 from ottla.testing.embedded import EmbeddedBroker
 
 _PLACEHOLDER: Final = r"\{(\w+)\}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, cast
 
-from ottla.client.validation import checked_arguments, conform
+from ottla.client.arguments.validation import checked_arguments, conform
 from ottla.errors import ERRORS
 from ottla.testing.arguments import MAX_DELAY_SECONDS, DelaySeconds, ErrorLike, NonNegativeInt, PositiveInt
 from ottla.testing.faults.fault import Effect, Fault, RequestFilter

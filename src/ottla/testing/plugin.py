@@ -189,7 +189,7 @@ def _new_broker(config: pytest.Config, markers: list[pytest.Mark]) -> EmbeddedBr
 
 
 def _check_ini_names(config: pytest.Config) -> None:
-    from ottla.client.validation import unknown
+    from ottla.client.arguments.validation import unknown
 
     for name in _UNKNOWN_INI_OPTIONS.get(config, []):
         if name.startswith("ottla"):
@@ -237,7 +237,7 @@ def _read_ini(config: pytest.Config) -> tuple[dict[str, object], dict[str, Any]]
 
 
 def _check_marker(marker: pytest.Mark) -> None:
-    from ottla.client.validation import unknown
+    from ottla.client.arguments.validation import unknown
 
     expected = f'expected {_MARKER}, as in ottla({{"num.partitions": 3}})'
     for name in marker.kwargs:

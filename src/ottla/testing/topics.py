@@ -13,8 +13,8 @@ from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import wait_for
 from ottla.broker.topics import Topic
+from ottla.client.arguments.validation import unknown
 from ottla.client.consumer.records import ConsumerRecord
-from ottla.client.validation import unknown
 from ottla.config.topic_settings import TOPIC_SETTINGS
 from ottla.config.values import ConfigError
 from ottla.errors import KafkaError, UnknownTopicOrPartition

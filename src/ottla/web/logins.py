@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
-from ottla.client.cluster import ClusterSettings
-from ottla.client.metadata import format_address
+from ottla.client.network.cluster import ClusterSettings
+from ottla.client.network.metadata import format_address
 from ottla.client.security.sasl import SaslOAuthBearer, SaslPlain, SaslScram
 from ottla.errors import KafkaError, SaslAuthenticationFailed
 

@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from ssl import SSLContext
 
-from ottla.client.cluster import ClusterSettings
-from ottla.client.metadata import format_address
+from ottla.client.network.cluster import ClusterSettings
+from ottla.client.network.metadata import format_address
 from ottla.web.link import ListenerTarget
 from ottla.web.logins import MECHANISMS, LoginListener
 

@@ -403,9 +403,9 @@ def test_until_end_stops_when_only_transaction_markers_remain(tmp_path: Path, is
     ("words", "heavy"),
     [
         (["--help"], {"asyncio", "rich", "uvloop", "ottla.client", "ottla.server"}),
-        (["consume", "--help"], {"asyncio", "rich", "uvloop", "ottla.client.cluster", "ottla.server"}),
-        (["perf", "produce", "--help"], {"asyncio", "rich", "uvloop", "ottla.client.cluster", "ottla.server"}),
-        (["commitlog", "import", "--help"], {"rich", "uvloop", "ottla.client.cluster", "ottla.server"}),
+        (["consume", "--help"], {"asyncio", "rich", "uvloop", "ottla.client.network.cluster", "ottla.server"}),
+        (["perf", "produce", "--help"], {"asyncio", "rich", "uvloop", "ottla.client.network.cluster", "ottla.server"}),
+        (["commitlog", "import", "--help"], {"rich", "uvloop", "ottla.client.network.cluster", "ottla.server"}),
         (["topics", "--help"], {"rich", "uvloop", "ottla.client.consumer", "ottla.client.producer", "ottla.server"}),
     ],
     ids=["ottla", "consume", "perf", "commitlog", "topics"],

@@ -5,9 +5,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from ottla.client.metadata import parse_bootstrap
-from ottla.client.profiles import profile_path
-from ottla.client.properties import ClientProperties
+from ottla.client.config.profiles import profile_path
+from ottla.client.config.properties import ClientProperties
+from ottla.client.network.metadata import parse_bootstrap
 from tests.cli.harness import DEAD
 from tests.support.process import command, refused
 

@@ -111,7 +111,7 @@ def test_retries_are_bounded_by_time_and_the_consumer_stays_usable() -> None:
 
 def test_an_unexpected_exception_while_a_fetch_is_planned_is_raised_by_the_poll(monkeypatch) -> None:
     cluster = filled(brokers=1)
-    monkeypatch.setattr("ottla.client.cluster.Cluster.leader_epoch_of", lambda *_: 1 // 0)
+    monkeypatch.setattr("ottla.client.network.cluster.Cluster.leader_epoch_of", lambda *_: 1 // 0)
 
     async def work() -> None:
         async with a_consumer("earliest") as consumer:

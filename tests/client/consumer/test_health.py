@@ -7,8 +7,9 @@ from unittest.mock import patch
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
-from ottla.client import Consumer, ConsumerCollector, FetchSettings, Retry, metrics, sync
+from ottla.client import Consumer, ConsumerCollector, FetchSettings, Retry, sync
 from ottla.client.consumer import commits
+from ottla.client.sync import metrics
 from ottla.errors import GroupAuthorizationFailed
 from ottla.protocol.apis import ApiKey
 from tests.client.consumer.processing import FOREVER, PROTOCOLS, T0, Handler, distinct, fill, member, processing

@@ -14,7 +14,7 @@ import pytest
 from ottla.client import Consumer, FetchSettings, GroupSettings, ProducerSettings, TopicPartition, sync
 from ottla.client.consumer import consumer as async_consumer
 from ottla.client.consumer import loan
-from ottla.client.loop_thread import LoopThread
+from ottla.client.runtime.loop_thread import LoopThread
 from ottla.testing.cluster import broker_in_thread
 from tests.client.scripted import BOOTSTRAP, T0, ScriptedCluster
 from tests.support.polling import wait_until

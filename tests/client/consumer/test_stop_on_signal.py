@@ -11,8 +11,9 @@ from contextlib import nullcontext
 
 import pytest
 
-from ottla.client import Consumer, DeadLetters, TopicPartition, sync, wait_notice
+from ottla.client import Consumer, DeadLetters, TopicPartition, sync
 from ottla.client.consumer.signals import stop_signals
+from ottla.client.network import wait_notice
 from ottla.testing.cluster import broker_in_thread
 from tests.support.polling import until, wait_until
 

@@ -10,7 +10,7 @@ from ottla.cli.commands.consume.standalone import ReadRange, StandaloneReader
 from ottla.client import Consumer, FetchSettings, OffsetAndMetadata
 from ottla.client.consumer.epochs import EpochEnd, EpochHistory
 from ottla.client.errors import LogTruncated
-from ottla.client.positions import END, START
+from ottla.client.requests.positions import END, START
 from ottla.protocol.apis import ApiKey
 from ottla.records.batch import stamp
 from tests.client.scripted import BOOTSTRAP, T0, settings, silence

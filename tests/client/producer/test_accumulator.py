@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from ottla.client.loop_guard import LoopGuard
 from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
 from ottla.client.producer.batching import PartitionQueue, restamped
 from ottla.client.producer.delivery import Delivery
+from ottla.client.runtime.loop_guard import LoopGuard
 from ottla.errors import InvalidProducerEpoch, MessageTooLarge, NotLeaderOrFollower
 from ottla.model import TopicPartition
 from ottla.records.batch import RecordBatch

@@ -10,8 +10,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from ottla.client import ClusterSettings, Delivery, ProducerSettings, loop_thread, sync
+from ottla.client import ClusterSettings, Delivery, ProducerSettings, sync
 from ottla.client.errors import BufferFull, ClientClosed, DeliveryExpired, TransactionAborted
+from ottla.client.runtime import loop_thread
 from ottla.client.serializers import serialize_json
 from ottla.errors import InvalidTopicException, MessageTooLarge, UnknownTopicOrPartition
 from tests.support.polling import wait_until

@@ -109,7 +109,8 @@ def test_an_interrupted_command_explains_its_wait_and_reports_its_loss_before_th
 
 LOAD = """
 import signal, sys
-from ottla.client import sync, wait_notice
+from ottla.client import sync
+from ottla.client.network import wait_notice
 from ottla.client.producer import producer as module
 wait_notice.NOTICE_SECONDS, module.CLEANUP_SECONDS = 0.1, 1000
 signal.signal(signal.SIGINT, signal.default_int_handler)

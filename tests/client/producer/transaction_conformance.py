@@ -28,7 +28,7 @@ def lose_responses(monkeypatch, should_lose):
     def trace_request(address, api_key, version, correlation_id, buffers, receive):
         return lambda result: receive(ConnectionLost(address, "response dropped") if should_lose(api_key) else result)
 
-    monkeypatch.setattr("ottla.client.connection.trace_request", trace_request)
+    monkeypatch.setattr("ottla.client.network.connection.trace_request", trace_request)
 
 
 class TransactionConformance:
@@ -118,7 +118,7 @@ class TransactionConformance:
         producer.send(name, "once")
         with monkeypatch.context() as patch:
             lose_responses(patch, lambda key: key == ApiKey.END_TXN)
-            patch.setattr("ottla.client.time_limits.TimeLimits.deadline", lambda _: 0)
+            patch.setattr("ottla.client.network.time_limits.TimeLimits.deadline", lambda _: 0)
             with pytest.raises(CommitOutcomeUnknown):
                 producer.commit_transaction()
         for call in (producer.abort_transaction, producer.begin_transaction):

@@ -201,7 +201,7 @@ def test_a_silent_registry_is_a_problem_once_an_attempt_has_timed_out(ottla_brok
             assert "registry" not in consumer.status().problems
         await running
 
-    monkeypatch.setattr("ottla.client.outage.LASTING_SECONDS", 0.4)
+    monkeypatch.setattr("ottla.client.runtime.outage.LASTING_SECONDS", 0.4)
     ottla_broker.produce("t", number(1, 1))
     handled = []
     with scripted_registry(NUMBERS) as server:

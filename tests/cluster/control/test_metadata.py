@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from ottla.acls import ANONYMOUS, Acl, Operation, Permission, Resource
-from ottla.client.dialer import open_connection
 from ottla.client.errors import ConnectionLost
+from ottla.client.network.dialer import open_connection
 from ottla.client.security.sasl import SaslScram
 from ottla.errors import (
     InvalidConfig,

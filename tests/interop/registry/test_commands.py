@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from ottla.acls import Acl, Operation, Resource
-from ottla.client.properties import ClientProperties
+from ottla.client.config.properties import ClientProperties
 from ottla.client.sync import Admin
 from ottla.security.development import create_setup
 from ottla.security.tls.certificates import LOCAL_HOSTS, create_authority, issue_certificate

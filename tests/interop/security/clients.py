@@ -15,7 +15,7 @@ import kafka
 from aiokafka.abc import AbstractTokenProvider as AsyncTokenProvider
 from kafka.net.sasl.oauth import AbstractTokenProvider
 
-from ottla.client.properties import ClientProperties
+from ottla.client.config.properties import ClientProperties
 from ottla.client.sync import Producer
 from ottla.config.java_classes import SECURITY_PACKAGE
 from ottla.config.properties import format_properties

@@ -11,7 +11,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from ottla.client.properties import ClientProperties
+from ottla.client.config.properties import ClientProperties
 from ottla.client.sync import Admin
 from ottla.config.java_classes import SECURITY_PACKAGE
 from ottla.config.properties import format_properties

@@ -100,7 +100,7 @@ class Stage:
             stack.enter_context(patch("ottla.client.consumer.poller.YIELD_SECONDS", math.inf))  # it uses real time
             stack.enter_context(patch("ottla.client.consumer.backlog.CHECK_MS", 2000))  # idle checks cost CPU time
             stack.enter_context(patch.object(loop, "create_connection", self.network.create_connection))
-            stack.enter_context(patch("ottla.client.dialer.ip_addresses_of", self.network.ip_addresses_of))
+            stack.enter_context(patch("ottla.client.network.dialer.ip_addresses_of", self.network.ip_addresses_of))
             stack.enter_context(patch.object(logging.getLogger("ottla.client"), "handlers", [_ClientLog()]))
             stack.callback(random.setstate, random.getstate())
             random.seed(self.world.random.random())

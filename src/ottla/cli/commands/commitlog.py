@@ -43,7 +43,7 @@ from ottla.cli.common.output import (
     say_stopped,
 )
 from ottla.cli.common.process import drop_output
-from ottla.client.chunks import chunks
+from ottla.client.requests.chunks import chunks
 from ottla.commitlog import DEFAULT_MAX_VALUE_BYTES, CommitLog, LogRecord, TornTail, check_log, read_log
 from ottla.errors import UnknownTopicOrPartition
 from ottla.inputs.doubts import doubt

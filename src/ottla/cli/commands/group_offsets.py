@@ -29,7 +29,7 @@ from ottla.client.admin.offset_reset import (
     apply_reset,
     plan_reset,
 )
-from ottla.client.positions import RESET
+from ottla.client.requests.positions import RESET
 from ottla.errors import GroupSubscribedToTopic, KafkaError, NonEmptyGroup
 from ottla.inputs.doubts import doubt
 from ottla.model import TopicPartition

@@ -21,12 +21,12 @@ from ottla.cli.common.options import (
     json_option,
 )
 from ottla.cli.common.output import DONE, FAILED, UNREACHABLE, count_text, print_json, print_line, run, say_error
-from ottla.client.connection_settings import ConnectionSettings
-from ottla.client.dialer import open_connection
 from ottla.client.errors import ConnectionLost
-from ottla.client.metadata import format_address, parse_bootstrap
-from ottla.client.negotiation import ExpectedBroker
-from ottla.client.pool import USE_BOOTSTRAP_ADVICE
+from ottla.client.network.connection_settings import ConnectionSettings
+from ottla.client.network.dialer import open_connection
+from ottla.client.network.metadata import format_address, parse_bootstrap
+from ottla.client.network.negotiation import ExpectedBroker
+from ottla.client.network.pool import USE_BOOTSTRAP_ADVICE
 from ottla.errors import KafkaError
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse

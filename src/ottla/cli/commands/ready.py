@@ -20,8 +20,8 @@ from ottla.cli.common.output import DONE, UNREACHABLE, code_of, describe_error, 
 from ottla.cli.supervisor import READY, read_health_socket
 from ottla.client.admin.admin import Admin, NewTopic
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ResourceType
-from ottla.client.connection import Connection
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
+from ottla.client.network.connection import Connection
 from ottla.config.replication import OFFSETS_FACTOR, REPLICATION_FACTORS, replication_problems
 from ottla.errors import (
     BrokerNotAvailable,

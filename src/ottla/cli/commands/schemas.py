@@ -28,11 +28,11 @@ from ottla.cli.common.output import (
 from ottla.cli.common.safety import force_option, unless_forced
 from ottla.cli.common.schema_registry import read_schema, registry_client, resolve_references, using
 from ottla.client.admin.rules import UnsafeChange
-from ottla.client.chunks import chunks
 from ottla.client.registry.client import LATEST, RegistryClient, unless_missing
 from ottla.client.registry.diff import diff_lines, readable_text
 from ottla.client.registry.errors import INVALID_SCHEMA, RegistryError
 from ottla.client.registry.model import RegisteredSchema, Schema, Verdict
+from ottla.client.requests.chunks import chunks
 from ottla.config.values import INT32_MAX
 from ottla.schemas.compatibility import Level
 from ottla.schemas.model import InvalidSchema

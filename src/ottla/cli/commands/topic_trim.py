@@ -19,8 +19,8 @@ from ottla.cli.common.options import (
 from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, run, say
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.rules import trim_refusal
-from ottla.client.metadata import TopicInfo
-from ottla.client.positions import TRIM, Anchor, check_one_offset, resolve
+from ottla.client.network.metadata import TopicInfo
+from ottla.client.requests.positions import TRIM, Anchor, check_one_offset, resolve
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.protocol.apis import ApiKey

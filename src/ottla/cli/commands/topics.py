@@ -37,9 +37,9 @@ from ottla.client.admin.admin import BROKER_DEFAULT, Admin, CreatedTopic, NewTop
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.rules import check_new_topic, check_not_internal, check_retention, check_topic_settings
 from ottla.client.admin.sizes import topic_sizes
-from ottla.client.list_offsets import available_offsets
-from ottla.client.metadata import TopicInfo
-from ottla.client.positions import Anchor, Use
+from ottla.client.network.metadata import TopicInfo
+from ottla.client.requests.list_offsets import available_offsets
+from ottla.client.requests.positions import Anchor, Use
 from ottla.errors import KafkaError, TopicAlreadyExists, UnsupportedVersion
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition, format_uuid
 

@@ -17,15 +17,15 @@ from click.core import ParameterSource
 
 from ottla.cli.common.log_format import StandardErrorLog
 from ottla.cli.common.output import describe_os_error, warn
-from ottla.client.metadata import parse_bootstrap
-from ottla.client.profiles import read_profile
-from ottla.client.properties import ClientProperties, canonical_name, similar_property
+from ottla.client.config.profiles import read_profile
+from ottla.client.config.properties import ClientProperties, canonical_name, similar_property
+from ottla.client.network.metadata import parse_bootstrap
 from ottla.config.properties import read_properties, syntax_warnings
 from ottla.config.values import ConfigError
 from ottla.inputs.doubts import doubt
 
 _SOURCES: Final = "ottla.property_sources"
-_REPORTED_BY_COMMANDS: Final = (ClientProperties.__module__, "ottla.client.producer.router")
+_REPORTED_BY_COMMANDS: Final = ("ottla.client.properties", "ottla.client.producer.router")
 """Loggers whose warnings the commands word themselves: unused properties, and timestamps in seconds."""
 _COMMON_FLAGS: Final = {
     "bootstrap": "bootstrap.servers",

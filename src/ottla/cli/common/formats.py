@@ -17,7 +17,7 @@ from typing import Final
 
 from ottla.cli.common.escaping import escape, escape_bytes, escape_json
 from ottla.cli.common.options import format_time
-from ottla.client.json_lines import Explained, json_line
+from ottla.inputs.json_lines import Explained, json_line
 from ottla.model import TopicPartition
 from ottla.records.record import Headers, Record
 

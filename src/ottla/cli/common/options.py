@@ -18,9 +18,9 @@ from ottla.inputs import times
 from ottla.inputs.doubts import Doubt, Doubts, doubt
 
 if TYPE_CHECKING:
-    from ottla.client.cluster import ClusterSettings
-    from ottla.client.positions import Position, Use
+    from ottla.client.network.cluster import ClusterSettings
     from ottla.client.producer.producer import ProducerSettings
+    from ottla.client.requests.positions import Position, Use
 
 DEFAULT_BOOTSTRAP: Final = "localhost:9092"
 DEFAULT_REGISTRY: Final = "http://localhost:8081"
@@ -369,7 +369,7 @@ _PRODUCER_OPTIONS: Final = (
 
 
 def _check_bootstrap(ctx: click.Context, parameter: click.Parameter, value: str) -> str:
-    from ottla.client.metadata import parse_bootstrap
+    from ottla.client.network.metadata import parse_bootstrap
 
     try:
         parse_bootstrap(value)
@@ -381,8 +381,8 @@ def _check_bootstrap(ctx: click.Context, parameter: click.Parameter, value: str)
 def cluster_settings(*, allow_auto_create_topics: bool = False, patience_ms: int | None = None) -> ClusterSettings:
     """Return the running command's cluster settings. The default timeout is short because a user is waiting."""
     from ottla.cli.common.client_config import client_properties
-    from ottla.client.cluster_settings import TOOL_CALL_TIMEOUT_MS, ClusterSettings
-    from ottla.client.connection_settings import ConnectionSettings
+    from ottla.client.network.cluster_settings import TOOL_CALL_TIMEOUT_MS, ClusterSettings
+    from ottla.client.network.connection_settings import ConnectionSettings
 
     properties = client_properties()
     has_timeout = patience_ms is not None or properties.get("default.api.timeout.ms") is not None
@@ -437,7 +437,7 @@ def position_of(text: str, use: Use, option: str) -> Position:
 
     A command calls it itself, because an option's callback would run before --strict decides what a doubt does.
     """
-    from ottla.client.positions import InvalidPosition, parse_position
+    from ottla.client.requests.positions import InvalidPosition, parse_position
 
     try:
         return parse_position(text, use, SystemClock().wall_ms())

@@ -23,7 +23,7 @@ from ottla.cli.common.options import (
     with_options,
 )
 from ottla.cli.common.output import Refused, Unreachable, no_topic
-from ottla.client.positions import READ_FROM, READ_UNTIL
+from ottla.client.requests.positions import READ_FROM, READ_UNTIL
 from ottla.errors import UnknownTopicOrPartition
 from ottla.schemas.numerals import DECIMAL_MARKS
 

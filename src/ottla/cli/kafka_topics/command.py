@@ -26,12 +26,12 @@ from ottla.cli.kafka_topics.arguments import USAGE, Arguments, InvalidCommandLin
 from ottla.cli.kafka_topics.describe import print_topics
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin, NewTopic
 from ottla.client.admin.controller import ask_controller, only
-from ottla.client.cluster import ClusterSettings
-from ottla.client.connection_settings import ConnectionSettings
+from ottla.client.config.profiles import read_profile
+from ottla.client.config.properties import ClientProperties
 from ottla.client.errors import ClusterUnreachable, ConnectionLost, raise_error
-from ottla.client.metadata import TopicInfo
-from ottla.client.profiles import read_profile
-from ottla.client.properties import ClientProperties
+from ottla.client.network.cluster import ClusterSettings
+from ottla.client.network.connection_settings import ConnectionSettings
+from ottla.client.network.metadata import TopicInfo
 from ottla.config.properties import read_properties
 from ottla.config.topic_settings import validate_topic_configs
 from ottla.errors import KafkaError, TopicAlreadyExists

@@ -11,7 +11,7 @@ from ottla.cli.kafka_topics.arguments import PARTITION_FILTERS, Arguments
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
 from ottla.client.admin.replicas import Reassignment
-from ottla.client.metadata import PartitionInfo, TopicInfo
+from ottla.client.network.metadata import PartitionInfo, TopicInfo
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, UnsupportedVersion
 from ottla.model import TopicPartition, format_uuid
 from ottla.records.hashing import java_string_hash

@@ -7,10 +7,10 @@ from typing import Final, TypeVar
 
 from ottla.acls import Acl, AclFilter
 from ottla.client.admin.controller import ask_controller
-from ottla.client.chunks import chunks
-from ottla.client.cluster import Cluster
+from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error
-from ottla.client.validation import checked_arguments
+from ottla.client.network.cluster import Cluster
+from ottla.client.requests.chunks import chunks
 from ottla.errors import KafkaError, error_for_code
 from ottla.inputs.doubts import doubt
 from ottla.protocol.apis import ApiKey

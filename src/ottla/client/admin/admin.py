@@ -23,14 +23,14 @@ from ottla.client.admin.configs import (
     describe_rows,
 )
 from ottla.client.admin.controller import ask_controller, known_node, named_error, only
-from ottla.client.arguments import warn_of_doubtful_time
-from ottla.client.cluster import Cluster, ClusterSettings
-from ottla.client.connection import Connection
+from ottla.client.arguments.forms import warn_of_doubtful_time
+from ottla.client.arguments.validation import check_fields, checked_arguments
 from ottla.client.errors import raise_error
-from ottla.client.leaders import call_leaders
-from ottla.client.list_offsets import OffsetAndTimestamp, list_offsets
-from ottla.client.metadata import BrokerAddress, TopicInfo, topic_info
-from ottla.client.validation import check_fields, checked_arguments
+from ottla.client.network.cluster import Cluster, ClusterSettings
+from ottla.client.network.connection import Connection
+from ottla.client.network.metadata import BrokerAddress, TopicInfo, topic_info
+from ottla.client.requests.leaders import call_leaders
+from ottla.client.requests.list_offsets import OffsetAndTimestamp, list_offsets
 from ottla.errors import KafkaError, error_for_code
 from ottla.model import IsolationLevel, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey

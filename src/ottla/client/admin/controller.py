@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Mapping
 from typing import TypeVar
 
-from ottla.client.cluster import Cluster
 from ottla.client.errors import ConnectionLost, raise_error
-from ottla.client.results import or_raise
+from ottla.client.network.cluster import Cluster
+from ottla.client.requests.results import or_raise
 from ottla.errors import KafkaError, LeaderNotAvailable, NotController, UnknownTopicOrPartition, error_for_code
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message

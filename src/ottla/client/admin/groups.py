@@ -11,8 +11,7 @@ from typing import Final, NamedTuple, TypeVar
 from ottla.client.admin.controller import call_all_brokers
 from ottla.client.admin.lag import GroupLag, PartitionLag, measure_group, measure_groups
 from ottla.client.admin.streams_tasks import TaskInputs, task_ids
-from ottla.client.chunks import chunks
-from ottla.client.cluster import Cluster
+from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import (
@@ -23,7 +22,8 @@ from ottla.client.group.offsets import (
     with_metadata,
     without_lists,
 )
-from ottla.client.validation import checked_arguments
+from ottla.client.network.cluster import Cluster
+from ottla.client.requests.chunks import chunks
 from ottla.errors import (
     GroupIdNotFound,
     KafkaError,

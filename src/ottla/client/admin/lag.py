@@ -10,13 +10,13 @@ from typing import Final, NamedTuple
 
 from ottla.client.admin.controller import call_all_brokers
 from ottla.client.admin.share_groups import ShareGroups
-from ottla.client.chunks import chunks
-from ottla.client.cluster import Cluster
 from ottla.client.errors import ConnectionLost
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import BATCHED_GROUPS_FROM, TOPIC_IDS_FROM, fetch_committed
-from ottla.client.list_offsets import available_offsets
-from ottla.client.time_limits import Progress
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.time_limits import Progress
+from ottla.client.requests.chunks import chunks
+from ottla.client.requests.list_offsets import available_offsets
 from ottla.errors import GroupIdNotFound, KafkaError, UnknownTopicOrPartition, UnsupportedVersion
 from ottla.health.lag import partition_lag, sum_lags
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition

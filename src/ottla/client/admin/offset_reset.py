@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, GroupDescription, PartitionLag
 from ottla.client.group.offsets import OffsetAndMetadata
-from ottla.client.positions import RESET, Anchor, Position, check_one_offset, resolve
+from ottla.client.requests.positions import RESET, Anchor, Position, check_one_offset, resolve
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.inputs.doubts import doubt
 from ottla.model import TopicPartition

@@ -8,9 +8,9 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from ottla.client.admin.controller import ask_controller
-from ottla.client.cluster import Cluster
+from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error
-from ottla.client.validation import checked_arguments
+from ottla.client.network.cluster import Cluster
 from ottla.errors import KafkaError, UnknownServerError, error_for_code
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.describe_quorum import (

@@ -9,12 +9,12 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from ottla.client.admin.controller import ask_controller, known_node, named_error
-from ottla.client.cluster import Cluster
-from ottla.client.connection import Connection
+from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error
-from ottla.client.leaders import call_leaders
-from ottla.client.metadata import by_topic
-from ottla.client.validation import checked_arguments
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.connection import Connection
+from ottla.client.network.metadata import by_topic
+from ottla.client.requests.leaders import call_leaders
 from ottla.errors import KafkaError, error_for_code
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey

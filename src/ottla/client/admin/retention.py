@@ -14,8 +14,8 @@ from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
 from ottla.client.admin.sizes import leader_sizes, partitions_of
 from ottla.client.admin.topic_settings import source_in, topic_settings
-from ottla.client.list_offsets import available_offsets
-from ottla.client.metadata import TopicInfo
+from ottla.client.network.metadata import TopicInfo
+from ottla.client.requests.list_offsets import available_offsets
 from ottla.config.topic_settings import MIRROR
 from ottla.errors import KafkaError
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition

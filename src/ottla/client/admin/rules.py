@@ -15,7 +15,7 @@ from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.controller import only
 from ottla.client.admin.topic_settings import source_in, topic_settings
-from ottla.client.metadata import TopicInfo
+from ottla.client.network.metadata import TopicInfo
 from ottla.config.topic_settings import MIRROR
 from ottla.errors import InvalidTopicException, InvalidTxnState, KafkaError, PolicyViolation
 from ottla.inputs.doubts import doubt

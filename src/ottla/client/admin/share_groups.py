@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from ottla.client.cluster import Cluster
+from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
-from ottla.client.metadata import by_topic
-from ottla.client.validation import checked_arguments
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.metadata import by_topic
 from ottla.errors import KafkaError, error_for_code
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey

@@ -7,9 +7,9 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 from ottla.client.admin.admin import Admin
-from ottla.client.chunks import chunks
-from ottla.client.list_offsets import PARTITIONS_PER_REQUEST
-from ottla.client.metadata import TopicInfo
+from ottla.client.network.metadata import TopicInfo
+from ottla.client.requests.chunks import chunks
+from ottla.client.requests.list_offsets import PARTITIONS_PER_REQUEST
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
 

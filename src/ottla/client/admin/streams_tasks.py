@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from ottla.client.cluster import Cluster
+from ottla.client.network.cluster import Cluster
 from ottla.model import TopicPartition
 from ottla.protocol.messages.streams_group_describe import TaskIds, Topology
 

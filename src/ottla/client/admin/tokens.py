@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from ottla.client.admin.controller import ask_controller
-from ottla.client.cluster import Cluster
+from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error
-from ottla.client.validation import checked_arguments
+from ottla.client.network.cluster import Cluster
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.create_delegation_token import (
     CreatableRenewers,

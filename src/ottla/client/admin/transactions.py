@@ -9,12 +9,12 @@ from typing import Final, NamedTuple
 from ottla.client.admin.configs import ConfigResource, describe_rows
 from ottla.client.admin.controller import call_all_brokers, named_error, only
 from ottla.client.admin.replicas import Replicas
-from ottla.client.cluster import Cluster
-from ottla.client.connection import Connection
+from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error, reworded
 from ottla.client.group.coordinator import TRANSACTION, CoordinatorLink
-from ottla.client.leaders import call_leaders
-from ottla.client.validation import checked_arguments
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.connection import Connection
+from ottla.client.requests.leaders import call_leaders
 from ottla.errors import InvalidRequest, InvalidTxnState, KafkaError, TransactionalIdNotFound, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey

@@ -8,10 +8,10 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from ottla.client.admin.controller import ask_controller, named_error, only
-from ottla.client.cluster import Cluster
+from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error
-from ottla.client.threads import in_thread
-from ottla.client.validation import checked_arguments
+from ottla.client.network.cluster import Cluster
+from ottla.client.runtime.threads import in_thread
 from ottla.errors import KafkaError, error_for_code
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.alter_client_quotas import (

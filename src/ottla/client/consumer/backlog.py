@@ -12,14 +12,14 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple, Protocol, TypeVar
 
-from ottla.client.arguments import Partitions
-from ottla.client.cluster import Cluster
+from ottla.client.arguments.forms import Partitions
 from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetcher import STALLED_FETCHES, describe_stall
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.group.offsets import topic_id_of
-from ottla.client.list_offsets import OffsetAndTimestamp
+from ottla.client.network.cluster import Cluster
+from ottla.client.requests.list_offsets import OffsetAndTimestamp
 from ottla.errors import RequestTimedOut
 from ottla.model import TopicId, TopicPartition
 

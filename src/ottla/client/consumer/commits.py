@@ -33,8 +33,8 @@ from ottla.client.group.offsets import (
     commit_offsets,
     topic_id_of,
 )
-from ottla.client.logs import client_logger
-from ottla.client.outage import Outage, outage_from
+from ottla.client.runtime.logs import client_logger
+from ottla.client.runtime.outage import Outage, outage_from
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import (
     IllegalGeneration,

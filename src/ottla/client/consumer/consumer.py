@@ -19,7 +19,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, overload
 
-from ottla.client.arguments import (
+from ottla.client.arguments.forms import (
     Partitions,
     Topics,
     flatten_partitions,
@@ -27,8 +27,9 @@ from ottla.client.arguments import (
     subscribed_topics,
     warn_of_doubtful_time,
 )
-from ottla.client.cluster import Cluster, ClusterSettings
+from ottla.client.arguments.validation import checked_arguments, conform, hot_path
 from ottla.client.consumer.dead_letters import DeadLetters, ReplayResult
+from ottla.client.consumer.deserializing import Preparations, plain_deserializers
 from ottla.client.consumer.failures import FailedRecord
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.fetch_collector import FetchCollector
@@ -40,18 +41,17 @@ from ottla.client.consumer.poller import Poller, check_position
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
 from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
 from ottla.client.consumer.subscription import NO_FINISHED_LIST, PartitionState, Subscription
-from ottla.client.deserializing import Preparations, plain_deserializers
 from ottla.client.errors import ClientClosed
-from ottla.client.generics import Generic
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, topic_id_of, with_metadata
-from ottla.client.list_offsets import OffsetAndTimestamp, require_offsets
+from ottla.client.network.cluster import Cluster, ClusterSettings
+from ottla.client.network.wait_notice import WaitNotice
 from ottla.client.producer.new_record import Outputs
 from ottla.client.producer.producer import Producer, ProducerSettings
+from ottla.client.requests.list_offsets import OffsetAndTimestamp, require_offsets
+from ottla.client.runtime.generics import Generic
+from ottla.client.runtime.type_variables import NewKeyT, NewValueT, ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer, PreparedDeserializer
-from ottla.client.type_variables import NewKeyT, NewValueT, ReadKeyT, ReadValueT
-from ottla.client.validation import checked_arguments, conform, hot_path
-from ottla.client.wait_notice import WaitNotice
 from ottla.clock import Clock, SystemClock
 from ottla.config.offset_reset import NO_RESET, OffsetReset
 from ottla.errors import KafkaError, OffsetOutOfRange

@@ -20,9 +20,9 @@ from ottla.client.consumer.outside_failures import causes, is_bug, is_outside_fa
 from ottla.client.consumer.records import ConsumerRecord, is_undecoded
 from ottla.client.errors import ClientClosed
 from ottla.client.group.membership import race
-from ottla.client.logs import client_logger
+from ottla.client.network.retry import Backoff
 from ottla.client.producer.producer import Producer, ProducerSettings
-from ottla.client.retry import Backoff
+from ottla.client.runtime.logs import client_logger
 from ottla.config.values import INT32_MAX
 from ottla.errors import KafkaError, MessageTooLarge, RecordListTooLarge, UnknownTopicOrPartition
 from ottla.records.record import Headers

@@ -9,8 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, NamedTuple
 
-from ottla.client.arguments import subscribed_topics
-from ottla.client.validation import check_fields, wrong_type
+from ottla.client.arguments.forms import subscribed_topics
+from ottla.client.arguments.validation import check_fields, wrong_type
 
 ErrorTypes = type[Exception] | tuple[type[Exception], ...]
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from ottla.client.arguments.validation import NON_NEGATIVE_INT32, check_settings
 from ottla.client.consumer.records import ConsumerRecord
-from ottla.client.validation import NON_NEGATIVE_INT32, check_settings
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,12 +10,12 @@ from bisect import bisect_left
 from collections.abc import Callable
 from typing import Final
 
+from ottla.client.consumer.deserializing import Deserializers, Preparations
 from ottla.client.consumer.fetch_buffer import FetchBuffer, FetchedPartition
 from ottla.client.consumer.loan import Loan
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord, deserialized, new_tuple
 from ottla.client.consumer.subscription import PartitionState
 from ottla.client.consumer.unfinished import WatchedRecords
-from ottla.client.deserializing import Deserializers, Preparations
 from ottla.client.serializers import Deserializer
 from ottla.clock import real_monotonic
 from ottla.model import TopicPartition

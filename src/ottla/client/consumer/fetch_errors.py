@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from ottla.client.cluster import Cluster
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.subscription import PartitionState
 from ottla.client.errors import silent_seconds_before
-from ottla.client.logs import client_logger
-from ottla.client.outage import outage_from
-from ottla.client.retry import Reaction, reaction_to
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.retry import Reaction, reaction_to
+from ottla.client.runtime.logs import client_logger
+from ottla.client.runtime.outage import outage_from
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import CorruptMessage, KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, NO_OFFSET, TopicId

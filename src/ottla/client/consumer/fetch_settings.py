@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from ottla.client.validation import NON_NEGATIVE_INT32, POSITIVE, check_settings
+from ottla.client.arguments.validation import NON_NEGATIVE_INT32, POSITIVE, check_settings
 from ottla.model import IsolationLevel
 
 

@@ -19,8 +19,6 @@ from functools import partial
 from itertools import count
 from typing import Any, Final
 
-from ottla.client.cluster import Cluster
-from ottla.client.connection import Connection
 from ottla.client.consumer.fetch_buffer import FetchBuffer, FetchedPartition
 from ottla.client.consumer.fetch_errors import FetchErrors
 from ottla.client.consumer.fetch_session import (
@@ -34,11 +32,13 @@ from ottla.client.consumer.fetch_session import (
 from ottla.client.consumer.fetch_settings import FetchSettings
 from ottla.client.consumer.offset_fetcher import OffsetFetcher
 from ottla.client.consumer.subscription import PartitionState, Subscription
-from ottla.client.list_offsets import OffsetAndTimestamp
-from ottla.client.logs import client_logger
-from ottla.client.metadata import BrokerAddress
-from ottla.client.outage import outage_from
-from ottla.client.time_limits import Countdown
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.connection import Connection
+from ottla.client.network.metadata import BrokerAddress
+from ottla.client.network.time_limits import Countdown
+from ottla.client.requests.list_offsets import OffsetAndTimestamp
+from ottla.client.runtime.logs import client_logger
+from ottla.client.runtime.outage import outage_from
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import (
     FetchSessionIdNotFound,

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from ottla.client.consumer.letter_tally import LONG_RUN, LetterTally
 from ottla.client.consumer.subscription import PartitionState, Subscription
-from ottla.client.outage import Outage
+from ottla.client.runtime.outage import Outage
 from ottla.model import TopicPartition
 
 if TYPE_CHECKING:

@@ -18,8 +18,8 @@ from contextlib import suppress
 from typing import Final
 from weakref import WeakSet
 
+from ottla.client.consumer.deserializing import Deserializers
 from ottla.client.consumer.records import ConsumerRecord
-from ottla.client.deserializing import Deserializers
 from ottla.records.record import Record
 
 LOAN_SECONDS: Final = 0.02

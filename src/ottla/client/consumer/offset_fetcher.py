@@ -13,16 +13,16 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from ottla.client.cluster import Cluster
-from ottla.client.connection import Connection
 from ottla.client.consumer.epochs import EpochEnd
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.fetch_errors import FetchErrors
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.errors import LogTruncated
-from ottla.client.leaders import call_leaders, no_leader_error
-from ottla.client.list_offsets import OffsetAndTimestamp, list_offsets
-from ottla.client.logs import client_logger
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.connection import Connection
+from ottla.client.requests.leaders import call_leaders, no_leader_error
+from ottla.client.requests.list_offsets import OffsetAndTimestamp, list_offsets
+from ottla.client.runtime.logs import client_logger
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import KafkaError, LeaderNotAvailable, UnsupportedVersion, error_for_code
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition

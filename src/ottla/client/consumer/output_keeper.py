@@ -16,11 +16,11 @@ from ottla.client.consumer.outside_failures import causes, is_outside_failure
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.consumer.transaction_failures import Remedy, remedy_for
 from ottla.client.consumer.workers import current_job
-from ottla.client.logs import client_logger
-from ottla.client.outage import Outage
 from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.outputs import OutputWriter
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
+from ottla.client.runtime.logs import client_logger
+from ottla.client.runtime.outage import Outage
 from ottla.errors import KafkaError
 from ottla.records.record import Headers
 

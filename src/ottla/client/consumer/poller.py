@@ -7,9 +7,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from ottla.client.arguments import batch_limit, poll_timeout_ms
-from ottla.client.cluster import Cluster
+from ottla.client.arguments.forms import batch_limit, poll_timeout_ms
+from ottla.client.arguments.validation import conform
 from ottla.client.consumer.backlog import Backlog, BacklogReader
+from ottla.client.consumer.deserializing import Deserializers, Preparations
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetcher import Fetcher
@@ -17,9 +18,8 @@ from ottla.client.consumer.loan import Loan
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.consumer.unfinished import has_task_finished, warn_of_repeat
-from ottla.client.deserializing import Deserializers, Preparations
 from ottla.client.errors import ClientClosed, NotAssigned
-from ottla.client.validation import conform
+from ottla.client.network.cluster import Cluster
 from ottla.clock import real_monotonic
 from ottla.errors import OffsetOutOfRange
 from ottla.model import TopicPartition

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from ottla.client.consumer import finished_list
 from ottla.client.consumer.backlog import Backlog, BacklogReader
 from ottla.client.consumer.dead_letters import DeadLetters
+from ottla.client.consumer.deserializing import Deserializers
 from ottla.client.consumer.failures import FailedRecord
 from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetcher import Fetcher
@@ -29,12 +30,11 @@ from ottla.client.consumer.records import ConsumerRecord, new_tuple
 from ottla.client.consumer.schedule import ORDERS, Intake, Job, JobWindow, Schedule
 from ottla.client.consumer.subscription import NO_FINISHED_LIST, PartitionState, Subscription
 from ottla.client.consumer.workers import TaskWorkers, ThreadWorkers, describe
-from ottla.client.deserializing import Deserializers
 from ottla.client.errors import ClientClosed
 from ottla.client.group.offsets import HANDLER_GROUP
-from ottla.client.logs import client_logger
-from ottla.client.outage import Outage
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
+from ottla.client.runtime.logs import client_logger
+from ottla.client.runtime.outage import Outage
 from ottla.errors import CorruptMessage, KafkaError
 from ottla.model import NO_OFFSET, TopicPartition
 

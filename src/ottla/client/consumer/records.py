@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Generic, NamedTuple
 
-from ottla.client.generics import generic_tuple
+from ottla.client.runtime.generics import generic_tuple
+from ottla.client.runtime.type_variables import ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer
-from ottla.client.type_variables import ReadKeyT, ReadValueT
 from ottla.model import TopicPartition
 from ottla.records.record import Headers, Record
 

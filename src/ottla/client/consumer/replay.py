@@ -27,10 +27,10 @@ from ottla.client.consumer.processing import Processing, ProcessOptions
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
 from ottla.client.consumer.workers import is_undone
 from ottla.client.errors import ClientClosed
-from ottla.client.logs import client_logger
 from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.outputs import check_transactional
 from ottla.client.producer.producer import Producer, ProducerSettings
+from ottla.client.runtime.logs import client_logger
 from ottla.errors import KafkaError, RequestTimedOut, UnknownTopicOrPartition
 from ottla.model import IsolationLevel, TopicPartition
 

@@ -21,11 +21,11 @@ from itertools import groupby, islice
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from ottla.client.consumer.deserializing import Deserializers
 from ottla.client.consumer.finished_list import FinishedRun, Inheritance
 from ottla.client.consumer.records import ConsumerRecord
-from ottla.client.deserializing import Deserializers
-from ottla.client.outage import Outage
 from ottla.client.producer.router import OutgoingRecord
+from ottla.client.runtime.outage import Outage
 from ottla.model import TopicPartition
 from ottla.records.record import Headers
 

@@ -26,10 +26,10 @@ from ottla.client.consumer.schedule import Job, JobWindow, Schedule
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.consumer.transaction_failures import Remedy, remedy_for
 from ottla.client.group.membership import wait_for_event
-from ottla.client.logs import client_logger
-from ottla.client.outage import Outage, outage_from
+from ottla.client.network.retry import Backoff
 from ottla.client.producer.outputs import OutputWriter
-from ottla.client.retry import Backoff
+from ottla.client.runtime.logs import client_logger
+from ottla.client.runtime.outage import Outage, outage_from
 from ottla.errors import KafkaError, RebalanceInProgress, UnknownTopicOrPartition
 from ottla.model import NO_OFFSET
 

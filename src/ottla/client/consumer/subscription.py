@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from ottla.client.arguments import Partitions, flatten_partitions
+from ottla.client.arguments.forms import Partitions, flatten_partitions
 from ottla.client.consumer.epochs import EpochHistory
 from ottla.client.errors import NotAssigned
-from ottla.client.logs import client_logger
-from ottla.client.outage import Outage
+from ottla.client.runtime.logs import client_logger
+from ottla.client.runtime.outage import Outage
 from ottla.health.lag import partition_lag
 from ottla.model import NO_LEADER_EPOCH, NO_OFFSET, ZERO_TOPIC_ID, TopicId, TopicPartition
 

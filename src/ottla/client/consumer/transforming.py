@@ -18,8 +18,8 @@ from ottla.client.consumer.schedule import Job, JobWindow
 from ottla.client.consumer.stage import Stage
 from ottla.client.consumer.subscription import NO_FINISHED_LIST, PartitionState
 from ottla.client.consumer.workers import describe
-from ottla.client.logs import client_logger
 from ottla.client.producer.outputs import OutputWriter
+from ottla.client.runtime.logs import client_logger
 from ottla.errors import KafkaError
 
 _log = client_logger(__name__)

@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from operator import length_hint
 from types import FrameType
 
-from ottla.client.logs import client_logger
+from ottla.client.runtime.logs import client_logger
 from ottla.model import TopicPartition
 from ottla.records.record import Record
 

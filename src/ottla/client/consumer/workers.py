@@ -21,9 +21,9 @@ from ottla.client.consumer.failures import FailedRecord, Retry, Skip
 from ottla.client.consumer.letter_tally import LetterTally
 from ottla.client.consumer.records import ConsumerRecord, deserialized, is_undecoded
 from ottla.client.consumer.schedule import Job, Schedule
-from ottla.client.logs import client_logger
-from ottla.client.outage import Outage
 from ottla.client.producer.new_record import NewRecord
+from ottla.client.runtime.logs import client_logger
+from ottla.client.runtime.outage import Outage
 from ottla.clock import real_monotonic
 
 _log = client_logger(__name__)

@@ -12,14 +12,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
 
-from ottla.client.connection import Connection
 from ottla.client.errors import raise_error
 from ottla.client.group.assignors import ASSIGNORS, SubscribedMember, is_cooperative
 from ottla.client.group.coordinator import GROUP_CHANNEL, CoordinatorLink
 from ottla.client.group.gate import PollGate
 from ottla.client.group.membership import Assigner, GroupMembership, GroupSettings, race
 from ottla.client.group.offsets import MemberIdentity, topic_id_of
-from ottla.client.metadata import by_topic
+from ottla.client.network.connection import Connection
+from ottla.client.network.metadata import by_topic
 from ottla.config.values import INT32_MAX
 from ottla.errors import (
     GroupMaxSizeReached,

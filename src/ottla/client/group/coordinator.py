@@ -8,12 +8,12 @@ from contextlib import suppress
 from operator import attrgetter
 from typing import Final, TypeVar
 
-from ottla.client.cluster import Cluster
-from ottla.client.connection import Connection
 from ottla.client.errors import raise_error
-from ottla.client.logs import client_logger
-from ottla.client.outage import Outage, outage_from
-from ottla.client.retry import Reaction, reaction_to
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.connection import Connection
+from ottla.client.network.retry import Reaction, reaction_to
+from ottla.client.runtime.logs import client_logger
+from ottla.client.runtime.outage import Outage, outage_from
 from ottla.errors import (
     ConcurrentTransactions,
     CoordinatorLoadInProgress,

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
+from ottla.client.arguments.validation import NON_NEGATIVE, POSITIVE_INT32, check_settings
 from ottla.client.errors import silent_seconds_before
 from ottla.client.group.assignors import ASSIGNORS
 from ottla.client.group.coordinator import CoordinatorLink
@@ -23,8 +24,7 @@ from ottla.client.group.lease import MemberLease
 from ottla.client.group.new_partitions import NewPartitions
 from ottla.client.group.offsets import MemberIdentity, OffsetAndMetadata, fetch_committed
 from ottla.client.group.unmatched import matches
-from ottla.client.logs import client_logger
-from ottla.client.validation import NON_NEGATIVE, POSITIVE_INT32, check_settings
+from ottla.client.runtime.logs import client_logger
 from ottla.errors import (
     FencedInstanceId,
     FencedMemberEpoch,

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from ottla.client.cluster import Cluster
 from ottla.client.group.unmatched import log_missing_topic, log_unmatched_pattern
+from ottla.client.network.cluster import Cluster
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicId, TopicPartition
 

@@ -9,8 +9,8 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import Final
 
-from ottla.client.cluster import Cluster
-from ottla.client.logs import client_logger
+from ottla.client.network.cluster import Cluster
+from ottla.client.runtime.logs import client_logger
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 
 PATTERN_MEMORY_BYTES: Final = 1 << 20

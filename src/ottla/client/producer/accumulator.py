@@ -11,9 +11,9 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from ottla.client.loop_guard import LoopGuard
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch, max_record_bytes
 from ottla.client.producer.delivery import Written
+from ottla.client.runtime.loop_guard import LoopGuard
 from ottla.errors import KafkaError, MessageTooLarge
 from ottla.model import TopicPartition
 from ottla.records.batch import HEADER_BYTES

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
-from ottla.client.cluster import Cluster
 from ottla.client.errors import DeliveryExpired, RefusedWithBatch, about_partition
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.retry import Reaction, reaction_to
 from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.idempotence import Sequencing
 from ottla.client.producer.verdict import Cause, FailureVerdict, cause_of
-from ottla.client.retry import Reaction, reaction_to
 from ottla.errors import InvalidRecord, KafkaError, OutOfOrderSequenceNumber
 from ottla.model import NO_OFFSET
 from ottla.protocol.messages.produce import BatchIndexAndErrorMessage

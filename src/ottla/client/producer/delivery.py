@@ -11,8 +11,8 @@ from collections import deque
 from collections.abc import Callable, Generator
 from typing import Any, NamedTuple
 
+from ottla.client.arguments.validation import check_callback
 from ottla.client.producer.batching import ProducerBatch
-from ottla.client.validation import check_callback
 from ottla.model import NO_OFFSET
 
 

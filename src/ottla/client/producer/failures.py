@@ -11,8 +11,8 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
-from ottla.client.logs import client_logger, records_text
 from ottla.client.producer.batching import ProducerBatch
+from ottla.client.runtime.logs import client_logger, records_text
 from ottla.errors import KafkaError
 
 MAX_FAILED_BATCHES: Final = 1024

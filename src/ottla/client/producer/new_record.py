@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Generic, NamedTuple
 
-from ottla.client.arguments import HeadersLike
-from ottla.client.generics import generic_tuple
-from ottla.client.type_variables import NewKeyT, NewValueT
+from ottla.client.arguments.forms import HeadersLike
+from ottla.client.runtime.generics import generic_tuple
+from ottla.client.runtime.type_variables import NewKeyT, NewValueT
 
 
 @generic_tuple

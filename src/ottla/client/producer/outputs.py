@@ -10,12 +10,12 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
+from ottla.client.arguments.validation import wrong_type
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
 from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.producer import Producer
 from ottla.client.producer.router import OutgoingRecord
 from ottla.client.producer.transactions import TransactionManager, TransactionPhase
-from ottla.client.validation import wrong_type
 from ottla.errors import UnknownTopicOrPartition
 from ottla.model import TopicPartition
 

@@ -18,13 +18,21 @@ from dataclasses import dataclass
 from types import MappingProxyType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, cast
 
-from ottla.client.arguments import HeadersLike
-from ottla.client.at_exit import OpenProducer, exit_flush
-from ottla.client.cluster import Cluster, ClusterSettings
+from ottla.client.arguments.forms import HeadersLike
+from ottla.client.arguments.validation import (
+    NON_NEGATIVE,
+    POSITIVE,
+    POSITIVE_INT32,
+    check_settings,
+    checked_arguments,
+    conform,
+    hot_path,
+)
 from ottla.client.errors import BufferFull, ClientClosed
-from ottla.client.generics import Generic
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
-from ottla.client.logs import client_logger, records_text
+from ottla.client.network.cluster import Cluster, ClusterSettings
+from ottla.client.network.time_limits import CLEANUP_SECONDS
+from ottla.client.network.wait_notice import WaitNotice
 from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS, Partitioner
 from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
 from ottla.client.producer.batching import ProducerBatch
@@ -34,19 +42,11 @@ from ottla.client.producer.idempotence import Sequencing
 from ottla.client.producer.router import LAST_TIMESTAMP_MS, OutgoingRecord, RecordRouter, TopicQueues  # noqa: F401
 from ottla.client.producer.sender import Sender, SenderSettings
 from ottla.client.producer.serializing import TopicSerializers, split
+from ottla.client.runtime.at_exit import OpenProducer, exit_flush
+from ottla.client.runtime.generics import Generic
+from ottla.client.runtime.logs import client_logger, records_text
+from ottla.client.runtime.type_variables import SentKeyT, SentValueT
 from ottla.client.serializers import AnySerializer, checked
-from ottla.client.time_limits import CLEANUP_SECONDS
-from ottla.client.type_variables import SentKeyT, SentValueT
-from ottla.client.validation import (
-    NON_NEGATIVE,
-    POSITIVE,
-    POSITIVE_INT32,
-    check_settings,
-    checked_arguments,
-    conform,
-    hot_path,
-)
-from ottla.client.wait_notice import WaitNotice
 from ottla.clock import Clock, SystemClock
 from ottla.errors import KafkaError, RequestTimedOut, RetriableError
 from ottla.model import TopicPartition

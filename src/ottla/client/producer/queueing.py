@@ -15,7 +15,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from ottla.client.arguments import HeadersLike
+from ottla.client.arguments.forms import HeadersLike
 from ottla.client.errors import ClientClosed, DeliveryExpired, TransactionAborted
 from ottla.client.producer.batching import ProducerBatch
 from ottla.client.producer.delivery import Delivery, RecordMetadata

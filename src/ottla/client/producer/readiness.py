@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from ottla.client.cluster import Cluster
-from ottla.client.connection import Connection
 from ottla.client.errors import raise_error
-from ottla.client.logs import client_logger
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.connection import Connection
+from ottla.client.network.retry import REFUSED_LOGIN, Reaction, reaction_to
 from ottla.client.producer.idempotence import Sequencing
-from ottla.client.retry import REFUSED_LOGIN, Reaction, reaction_to
+from ottla.client.runtime.logs import client_logger
 from ottla.errors import KafkaError, UnknownServerError
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey

@@ -10,16 +10,16 @@ import random
 from collections.abc import Callable
 from typing import Any, Final
 
-from ottla.client.arguments import as_headers
-from ottla.client.logs import client_logger
-from ottla.client.loop_guard import LoopGuard
-from ottla.client.metadata import TopicInfo
+from ottla.client.arguments.forms import as_headers
+from ottla.client.arguments.validation import conform
+from ottla.client.network.metadata import TopicInfo
 from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS, StickyChoice
 from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.delivery import Delivery
+from ottla.client.runtime.logs import client_logger
+from ottla.client.runtime.loop_guard import LoopGuard
 from ottla.client.serializers import as_bytes
-from ottla.client.validation import conform
 from ottla.errors import UnknownTopicOrPartition
 from ottla.inputs.times import is_plausible
 from ottla.model import TopicPartition

@@ -16,15 +16,15 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from ottla.client.cluster import Cluster
-from ottla.client.connection import Connection
-from ottla.client.metadata import BrokerAddress
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.connection import Connection
+from ottla.client.network.metadata import BrokerAddress
+from ottla.client.network.retry import REFUSED_LOGIN
 from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.completion import BatchCompletion, errors_of_records, refused_with
 from ottla.client.producer.idempotence import Sequencing
 from ottla.client.producer.readiness import Readiness
-from ottla.client.retry import REFUSED_LOGIN
 from ottla.errors import (
     DuplicateSequenceNumber,
     KafkaError,

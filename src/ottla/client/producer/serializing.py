@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from ottla.client.arguments.validation import conform
 from ottla.client.serializers import CheckedSerializer, PreparedSerializer, Serializer, checked
-from ottla.client.validation import conform
 
 
 class Serialized(bytes):

@@ -13,8 +13,6 @@ from contextlib import asynccontextmanager
 from enum import Enum
 from typing import Final
 
-from ottla.client.cluster import Cluster
-from ottla.client.connection import Connection
 from ottla.client.errors import ClientClosed, CommitOutcomeUnknown, ConnectionLost, TransactionAborted, raise_error
 from ottla.client.group.coordinator import TRANSACTION, CoordinatorLink
 from ottla.client.group.offsets import (
@@ -25,9 +23,11 @@ from ottla.client.group.offsets import (
     OffsetAndMetadata,
     with_metadata,
 )
-from ottla.client.metadata import by_topic
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.connection import Connection
+from ottla.client.network.metadata import by_topic
+from ottla.client.network.retry import REFUSED_LOGIN
 from ottla.client.producer.idempotence import Sequencing
-from ottla.client.retry import REFUSED_LOGIN
 from ottla.errors import (
     ClusterAuthorizationFailed,
     InvalidProducerEpoch,

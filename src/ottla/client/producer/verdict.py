@@ -11,7 +11,7 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from ottla.client.retry import Reaction, reaction_to
+from ottla.client.network.retry import Reaction, reaction_to
 from ottla.errors import InvalidProducerEpoch, KafkaError, OutOfOrderSequenceNumber, UnknownProducerId
 
 MAX_FENCED_ATTEMPTS: Final = 3

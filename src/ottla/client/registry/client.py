@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 from urllib.parse import quote, urlsplit
 from weakref import WeakSet
 
+from ottla.client.arguments.validation import checked_arguments, conform
 from ottla.client.registry.cache import Cache
 from ottla.client.registry.errors import RegistryError
 from ottla.client.registry.model import RegisteredSchema, Schema, SubjectVersion, Verdict
 from ottla.client.registry.settings import RegistrySettings, parse_urls
-from ottla.client.threads import in_thread
-from ottla.client.validation import checked_arguments, conform
+from ottla.client.runtime.threads import in_thread
 from ottla.schemas.extra import require_extra
 from ottla.schemas.limits import MAX_REFERENCE_DEPTH, MAX_REFERENCES
 from ottla.schemas.model import InvalidSchema, ParsedSchema, Source

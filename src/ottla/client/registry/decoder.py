@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterable
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
-from ottla.client.json_lines import Explained, json_field
+from ottla.client.arguments.validation import checked_arguments, hot_path
 from ottla.client.registry.cache import Cache
 from ottla.client.registry.client import ReadySchema, RegistryClient, cached_schema, context_prefix, load_schema
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
-from ottla.client.validation import checked_arguments, hot_path
 from ottla.clock import Clock, SystemClock
 from ottla.config.values import INT32_MAX
+from ottla.inputs.json_lines import Explained, json_field
 from ottla.records.record import Headers, Record
 from ottla.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, SchemaType
 from ottla.schemas.wire import unframe

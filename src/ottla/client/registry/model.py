@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any, NamedTuple, Self
 
-from ottla.client.validation import check_fields, conform
+from ottla.client.arguments.validation import check_fields, conform
 from ottla.schemas.model import Reference, SchemaType
 
 

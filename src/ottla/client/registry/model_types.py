@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import NoneType, UnionType
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar, Union, get_args, get_origin
 
-from ottla.client.validation import wrong_type
+from ottla.client.arguments.validation import wrong_type
 
 
 def models_of(annotation: Any) -> list[Any]:

@@ -11,17 +11,17 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol, ca
 
 from typing_extensions import TypeVar
 
-from ottla.client.outage import Outage
+from ottla.client.arguments.validation import checked_arguments, hot_path, wrong_type
 from ottla.client.registry.cache import Cache
 from ottla.client.registry.client import RegistryClient, context_of, context_prefix, load_schema, load_shape
 from ottla.client.registry.decoder import NO_SCHEMA_ID, named_schema
 from ottla.client.registry.errors import RegistryError
 from ottla.client.registry.model import Schema
 from ottla.client.registry.model_types import ModelType, models_of
+from ottla.client.runtime.outage import Outage
+from ottla.client.runtime.threads import in_thread
+from ottla.client.runtime.type_variables import ReadT
 from ottla.client.serializers import Deserializer, PreparedDeserializer, PreparedSerializer
-from ottla.client.threads import in_thread
-from ottla.client.type_variables import ReadT
-from ottla.client.validation import checked_arguments, hot_path, wrong_type
 from ottla.clock import Clock, SystemClock
 from ottla.records.record import Headers
 from ottla.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, Reference, SchemaType, Source

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
-from ottla.client.validation import NON_NEGATIVE_INT32, POSITIVE_INT32, check_settings
+from ottla.client.arguments.validation import NON_NEGATIVE_INT32, POSITIVE_INT32, check_settings
 from ottla.config.values import ConfigError
 
 

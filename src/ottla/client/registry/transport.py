@@ -19,13 +19,13 @@ from urllib.parse import urlsplit
 import httpcore
 import httpx
 
-from ottla.client.logs import client_logger
-from ottla.client.outage import Outage
+from ottla.client.network.renewal import load_current_context
+from ottla.client.network.retry import Backoff
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.registry.settings import RegistryEndpoint, RegistrySettings, is_header_text
-from ottla.client.retry import Backoff
-from ottla.client.security.renewal import load_current_context
-from ottla.client.threads import in_thread, ip_addresses_of
+from ottla.client.runtime.logs import client_logger
+from ottla.client.runtime.outage import Outage
+from ottla.client.runtime.threads import in_thread, ip_addresses_of
 from ottla.clock import real_monotonic
 
 for _name in ("httpx", "httpcore.connection", "httpcore.http11", "httpcore.proxy"):

@@ -16,7 +16,7 @@ from urllib.parse import quote_plus, urlencode, urlsplit
 from urllib.request import Request, url2pathname, urlopen
 
 from ottla._version import __version__
-from ottla.client.security.renewal import current_context, renewable_context
+from ottla.client.network.renewal import current_context, renewable_context
 from ottla.client.security.tokens import TokenCache, expiry_of
 from ottla.config.files import read_text
 from ottla.config.values import ConfigError

@@ -8,11 +8,11 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from ottla.client.connection import Connection
+from ottla.client.arguments.validation import check_fields
 from ottla.client.errors import ConnectionLost, raise_error
+from ottla.client.network.connection import Connection
+from ottla.client.runtime.threads import in_thread
 from ottla.client.security.tokens import HeldToken, expiry_of
-from ottla.client.threads import in_thread
-from ottla.client.validation import check_fields
 from ottla.errors import IllegalSaslState, KafkaError, SaslAuthenticationFailed, UnsupportedSaslMechanism
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse

@@ -11,7 +11,7 @@ from base64 import urlsafe_b64decode
 from collections.abc import Callable
 from typing import Final
 
-from ottla.client.logs import client_logger
+from ottla.client.runtime.logs import client_logger
 
 RETRY_SECONDS: Final = 10.0
 """The longest pause after a failed refresh."""

@@ -17,17 +17,17 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final, Self
 
-from ottla.client.arguments import Topics, poll_timeout_ms, subscribed_topics
-from ottla.client.cluster import Cluster, ClusterSettings
-from ottla.client.deserializing import Deserializers, Preparations, plain_deserializers
+from ottla.client.arguments.forms import Topics, poll_timeout_ms, subscribed_topics
+from ottla.client.arguments.validation import checked_arguments, conform, hot_path, wrong_type
+from ottla.client.consumer.deserializing import Deserializers, Preparations, plain_deserializers
 from ottla.client.errors import ClientClosed, LockLost, NotAssigned
-from ottla.client.generics import Generic
-from ottla.client.logs import client_logger
+from ottla.client.network.cluster import Cluster, ClusterSettings
+from ottla.client.runtime.generics import Generic
+from ottla.client.runtime.logs import client_logger
+from ottla.client.runtime.type_variables import ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.share.member import ShareGroupMember
 from ottla.client.share.records import ShareRecord, deserialize_all
-from ottla.client.type_variables import ReadKeyT, ReadValueT
-from ottla.client.validation import checked_arguments, conform, hot_path, wrong_type
 from ottla.clock import real_monotonic
 from ottla.model import AcknowledgeType
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from ottla.client.logs import client_logger
+from ottla.client.runtime.logs import client_logger
 from ottla.client.share.membership import PartitionId
 from ottla.client.share.records import ShareRecord
 from ottla.clock import real_monotonic

@@ -8,10 +8,10 @@ from collections.abc import Coroutine, Iterable
 from contextlib import suppress
 from typing import Any, Final
 
-from ottla.client.cluster import Cluster
 from ottla.client.errors import ConnectionLost
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.unmatched import log_missing_topics
+from ottla.client.network.cluster import Cluster
 from ottla.client.share.locks import Locks, RecordLock
 from ottla.client.share.membership import PartitionId, ShareMembership
 from ottla.client.share.session import PendingAcknowledgement, ShareSessionHandler

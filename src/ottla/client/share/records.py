@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Generic, NamedTuple, cast
 
-from ottla.client.deserializing import Deserializers
-from ottla.client.generics import generic_tuple
+from ottla.client.consumer.deserializing import Deserializers
+from ottla.client.runtime.generics import generic_tuple
+from ottla.client.runtime.type_variables import ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer
-from ottla.client.type_variables import ReadKeyT, ReadValueT
 from ottla.errors import KafkaError
 from ottla.protocol.messages.share_fetch import PartitionData
 from ottla.records.reading import RecordReader, split_readable

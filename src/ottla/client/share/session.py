@@ -14,10 +14,10 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from ottla.client.cluster import Cluster
-from ottla.client.connection import Connection
 from ottla.client.errors import ClientClosed, about_partition, raise_error
-from ottla.client.logs import client_logger
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.connection import Connection
+from ottla.client.runtime.logs import client_logger
 from ottla.client.share.locks import Locks, RecordLock
 from ottla.client.share.membership import PartitionId
 from ottla.client.share.records import read_acquired

@@ -17,8 +17,8 @@ use `enqueue` instead of `send` for throughput.
 
 from typing import TYPE_CHECKING
 
-from ottla.client import at_exit
-from ottla.client.loop_thread import LoopThread, shared_loop
+from ottla.client.runtime import at_exit
+from ottla.client.runtime.loop_thread import LoopThread, shared_loop
 from ottla.client.sync.consumer import Consumer
 from ottla.client.sync.lazy import LazyProducer
 from ottla.client.sync.producer import BlockingDelivery, Producer

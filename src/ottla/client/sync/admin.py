@@ -16,10 +16,10 @@ from ottla.client.admin.share_groups import ShareGroups
 from ottla.client.admin.tokens import Tokens
 from ottla.client.admin.transactions import Transactions
 from ottla.client.admin.users import Users
-from ottla.client.cluster import ClusterSettings
-from ottla.client.loop_thread import LoopThread, shared_loop
+from ottla.client.arguments.validation import checked_arguments
+from ottla.client.network.cluster import ClusterSettings
+from ottla.client.runtime.loop_thread import LoopThread, shared_loop
 from ottla.client.sync.base import Client, Facade, blocking, opened
-from ottla.client.validation import checked_arguments
 from ottla.errors import KafkaError
 
 T = TypeVar("T")

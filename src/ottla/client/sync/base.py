@@ -11,10 +11,10 @@ from functools import partial, wraps
 from types import TracebackType
 from typing import Any, Concatenate, Final, NoReturn, ParamSpec, Self, TypeVar, overload
 
-from ottla.client.generics import Generic
-from ottla.client.logs import client_logger
-from ottla.client.loop_thread import LoopThread
-from ottla.client.validation import hot_path
+from ottla.client.arguments.validation import hot_path
+from ottla.client.runtime.generics import Generic
+from ottla.client.runtime.logs import client_logger
+from ottla.client.runtime.loop_thread import LoopThread
 
 P = ParamSpec("P")
 T = TypeVar("T")

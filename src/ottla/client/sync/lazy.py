@@ -15,15 +15,15 @@ from functools import partial, wraps
 from types import TracebackType
 from typing import Any, Final
 
-from ottla.client.cluster import ClusterSettings
-from ottla.client.loop_thread import shared_loop
+from ottla.client.arguments.validation import checked_arguments
+from ottla.client.network.cluster import ClusterSettings
 from ottla.client.partitioner import Partitioner
 from ottla.client.producer.delivery import Written
 from ottla.client.producer.producer import ProducerSettings
+from ottla.client.runtime.loop_thread import shared_loop
+from ottla.client.runtime.type_variables import SentKeyT, SentValueT
 from ottla.client.serializers import AnySerializer
 from ottla.client.sync.producer import Producer
-from ottla.client.type_variables import SentKeyT, SentValueT
-from ottla.client.validation import checked_arguments
 from ottla.clock import Clock
 from ottla.model import TopicPartition
 

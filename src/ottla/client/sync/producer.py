@@ -11,12 +11,11 @@ from contextlib import contextmanager
 from types import TracebackType
 from typing import Any, Final, TypeVar
 
-from ottla.client.arguments import HeadersLike, as_headers, poll_timeout_ms
-from ottla.client.at_exit import exit_flush
-from ottla.client.cluster import ClusterSettings
+from ottla.client.arguments.forms import HeadersLike, as_headers, poll_timeout_ms
+from ottla.client.arguments.validation import check_callback, checked_arguments, conform, hot_path, wrong_type
 from ottla.client.errors import ClientClosed
-from ottla.client.generics import Generic
-from ottla.client.loop_thread import LoopThread, shared_loop
+from ottla.client.network.cluster import ClusterSettings
+from ottla.client.network.time_limits import CLEANUP_SECONDS
 from ottla.client.partitioner import Partitioner
 from ottla.client.producer import producer as async_producer
 from ottla.client.producer.delivery import Delivery, RecordMetadata, Written, discard_acknowledged
@@ -24,11 +23,12 @@ from ottla.client.producer.producer import ProducerSettings
 from ottla.client.producer.queueing import QueueingProducer
 from ottla.client.producer.router import OutgoingRecord
 from ottla.client.producer.serializing import Serialized
+from ottla.client.runtime.at_exit import exit_flush
+from ottla.client.runtime.generics import Generic
+from ottla.client.runtime.loop_thread import LoopThread, shared_loop
+from ottla.client.runtime.type_variables import SentKeyT, SentValueT
 from ottla.client.serializers import AnySerializer, CheckedSerializer, PreparedSerializer, Serializer, as_bytes, checked
 from ottla.client.sync.base import Client, blocking, opened, within
-from ottla.client.time_limits import CLEANUP_SECONDS
-from ottla.client.type_variables import SentKeyT, SentValueT
-from ottla.client.validation import check_callback, checked_arguments, conform, hot_path, wrong_type
 from ottla.clock import Clock
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from ottla.client.loop_thread import LoopThread, shared_loop
+from ottla.client.arguments.validation import checked_arguments
 from ottla.client.registry import client as async_client
 from ottla.client.registry.settings import RegistrySettings
+from ottla.client.runtime.loop_thread import LoopThread, shared_loop
 from ottla.client.sync.base import Client, blocking
-from ottla.client.validation import checked_arguments
 
 
 @checked_arguments

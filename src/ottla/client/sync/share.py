@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
-from ottla.client.cluster import ClusterSettings
-from ottla.client.deserializing import Deserializers
+from ottla.client.arguments.validation import checked_arguments, hot_path
+from ottla.client.consumer.deserializing import Deserializers
 from ottla.client.errors import ClientClosed
-from ottla.client.loop_thread import shared_loop
+from ottla.client.network.cluster import ClusterSettings
+from ottla.client.runtime.loop_thread import shared_loop
+from ottla.client.runtime.type_variables import ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.share import consumer as async_share
 from ottla.client.share.records import ShareRecord, deserialize_all
 from ottla.client.sync.base import Client, blocking, opened, within
-from ottla.client.type_variables import ReadKeyT, ReadValueT
-from ottla.client.validation import checked_arguments, hot_path
 
 
 @checked_arguments

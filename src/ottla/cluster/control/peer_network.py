@@ -14,12 +14,12 @@ from uuid import UUID
 from ottla.broker.metadata.image import BrokerImage, MetadataView
 from ottla.broker.runtime.lease import Lease
 from ottla.broker.runtime.peers import PEER_TIMEOUT_MS
-from ottla.client.connection import Connection
-from ottla.client.connection_settings import ConnectionSettings
-from ottla.client.dialer import open_connection
 from ottla.client.errors import ConnectionLost
+from ottla.client.network.connection import Connection
+from ottla.client.network.connection_settings import ConnectionSettings
+from ottla.client.network.dialer import open_connection
+from ottla.client.runtime.threads import ip_addresses_of
 from ottla.client.security.sasl import SaslScram
-from ottla.client.threads import ip_addresses_of
 from ottla.cluster.control.leases import LeaseKeeper
 from ottla.cluster.control.peer_identity import MECHANISM, PeerIdentity, PeerSecrets
 from ottla.cluster.limits import Limits

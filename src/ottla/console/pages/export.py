@@ -16,13 +16,13 @@ from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from ottla.client.json_lines import json_line
 from ottla.client.registry.decoder import RecordDecoder
 from ottla.client.registry.decoder import explain as explain_record
 from ottla.console.pages import selection
 from ottla.console.problems import EXPECTED, Rejected, explain
 from ottla.console.queries.browsing import Search, examine_all
 from ottla.console.visit import Visit
+from ottla.inputs.json_lines import json_line
 from ottla.inputs.times import format_time
 from ottla.model import TopicPartition
 from ottla.records.record import Record

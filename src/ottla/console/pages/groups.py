@@ -10,8 +10,8 @@ from ottla.client.admin.controller import only
 from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.lag import count_uncommitted, total_lag
 from ottla.client.admin.offset_reset import PlannedOffset, ResetRefused, apply_reset, plan_reset
-from ottla.client.positions import RESET, parse_position
-from ottla.client.results import all_or_raise
+from ottla.client.requests.positions import RESET, parse_position
+from ottla.client.requests.results import all_or_raise
 from ottla.console.forms import Form, FormField, run_form
 from ottla.console.problems import Rejected, explain
 from ottla.console.queries.lag import list_groups, time_lags

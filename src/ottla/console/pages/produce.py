@@ -10,7 +10,7 @@ from typing import Final
 from starlette.responses import Response
 
 from ottla.client.admin.rules import check_written_by_hand
-from ottla.client.metadata import TopicInfo
+from ottla.client.network.metadata import TopicInfo
 from ottla.client.producer.producer import Producer
 from ottla.client.registry.errors import RegistryError
 from ottla.console.editing import ENCODINGS, parse_bytes

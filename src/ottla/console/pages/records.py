@@ -11,8 +11,7 @@ from typing import Final
 
 from starlette.responses import Response
 
-from ottla.client.json_lines import json_line
-from ottla.client.metadata import TopicInfo
+from ottla.client.network.metadata import TopicInfo
 from ottla.console.cursors import CursorExpired
 from ottla.console.formats import TEXT_BYTES, VIEWS, content
 from ottla.console.pages import selection
@@ -24,6 +23,7 @@ from ottla.console.queries.writing import stored_schema
 from ottla.console.tables import PAGE_ROWS
 from ottla.console.visit import Visit, url
 from ottla.errors import CorruptMessage, InvalidRecord, TopicAuthorizationFailed
+from ottla.inputs.json_lines import json_line
 from ottla.inputs.times import InvalidTime
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Headers, Record

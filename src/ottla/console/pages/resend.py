@@ -8,7 +8,7 @@ from typing import Final
 from starlette.responses import Response
 
 from ottla.client.admin.rules import check_not_internal
-from ottla.client.metadata import TopicInfo
+from ottla.client.network.metadata import TopicInfo
 from ottla.console.editing import Editor, HeaderEditor, editor_for
 from ottla.console.forms import Form, FormField, InvalidFields, encode_fields, run_form
 from ottla.console.pages import produce, selection

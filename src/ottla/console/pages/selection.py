@@ -8,9 +8,9 @@ from functools import partial
 from typing import Final
 
 from ottla.client.admin.sizes import partitions_of
-from ottla.client.metadata import TopicInfo
-from ottla.client.positions import READ_FROM, START, Anchor, Position, missed_starts, parse_position, resolve
+from ottla.client.network.metadata import TopicInfo
 from ottla.client.registry.client import RegistryClient
+from ottla.client.requests.positions import READ_FROM, START, Anchor, Position, missed_starts, parse_position, resolve
 from ottla.console.problems import Rejected
 from ottla.console.queries.browsing import Search
 from ottla.console.queries.partitions import Offsets

@@ -25,7 +25,7 @@ from ottla.client.admin.rules import (
 )
 from ottla.client.admin.sizes import partitions_of, total
 from ottla.client.admin.topic_settings import mirror_source, source_in, topic_settings
-from ottla.client.metadata import TopicInfo
+from ottla.client.network.metadata import TopicInfo
 from ottla.config.documentation import has_effect, sentence
 from ottla.config.setting import Scope
 from ottla.config.topic_settings import MIRROR

@@ -17,7 +17,7 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from ottla.client.cluster import Cluster
+from ottla.client.network.cluster import Cluster
 from ottla.console.formats import PREVIEW_BYTES, ShownContent, preview_cell, preview_part
 from ottla.console.queries.outcomes import Write
 from ottla.errors import RequestTimedOut

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import PartitionLag
 from ottla.client.admin.lag import count_uncommitted
-from ottla.client.list_offsets import available_offsets
+from ottla.client.requests.list_offsets import available_offsets
 from ottla.errors import KafkaError
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
 from ottla.search.fetching import Ranges, read_ranges

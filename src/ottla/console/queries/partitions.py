@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.sizes import leader_sizes, partitions_of
-from ottla.client.list_offsets import available_offsets
-from ottla.client.metadata import PartitionInfo, TopicInfo
+from ottla.client.network.metadata import PartitionInfo, TopicInfo
+from ottla.client.requests.list_offsets import available_offsets
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 
 Offsets = dict[TopicPartition, int]

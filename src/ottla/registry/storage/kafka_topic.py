@@ -7,13 +7,13 @@ from typing import Final, TypeVar
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
-from ottla.client.connection import Connection
 from ottla.client.consumer.fetch_session import FetchPosition
+from ottla.client.consumer.single_fetch import aborted_of, records_of, send_fetch, without_session
 from ottla.client.errors import raise_error
-from ottla.client.fetch import aborted_of, records_of, send_fetch, without_session
-from ottla.client.leaders import call_leaders
-from ottla.client.list_offsets import list_offsets
-from ottla.client.results import or_raise
+from ottla.client.network.connection import Connection
+from ottla.client.requests.leaders import call_leaders
+from ottla.client.requests.list_offsets import list_offsets
+from ottla.client.requests.results import or_raise
 from ottla.clock import SystemClock
 from ottla.errors import KafkaError, LeaderNotAvailable, OffsetOutOfRange, RequestTimedOut, UnknownTopicOrPartition
 from ottla.model import EARLIEST_TIMESTAMP, IsolationLevel, TopicPartition

@@ -20,7 +20,7 @@ from ottla.cli.common.options import (
     registry_option,
 )
 from ottla.cli.common.output import run, warn
-from ottla.client.positions import END, READ_FROM, START, Anchor, Position, Use, check_order
+from ottla.client.requests.positions import END, READ_FROM, START, Anchor, Position, Use, check_order
 from ottla.clock import SystemClock
 from ottla.inputs.doubts import doubt
 from ottla.model import IsolationLevel

@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from ottla.cli.common.output import warn
-from ottla.client.json_lines import Explained, json_field
 from ottla.client.registry.decoder import NO_SCHEMA_ID, RecordDecoder, explain
+from ottla.inputs.json_lines import Explained, json_field
 from ottla.model import TopicPartition
 from ottla.records.record import Headers, Record
 from ottla.schemas.model import InvalidValue, SchemaType

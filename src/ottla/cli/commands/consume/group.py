@@ -20,7 +20,7 @@ from ottla.client.consumer.consumer import Consumer, poller_of
 from ottla.client.consumer.fetch_settings import FetchSettings
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.group.membership import GroupSettings, RebalanceListener
-from ottla.client.positions import Anchor
+from ottla.client.requests.positions import Anchor
 from ottla.clock import real_monotonic
 from ottla.errors import (
     FencedMemberEpoch,

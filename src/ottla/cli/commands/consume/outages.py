@@ -12,10 +12,10 @@ from typing import Final, TypeVar
 from ottla.cli.common.client_config import client_properties
 from ottla.cli.common.options import cluster_settings
 from ottla.cli.common.output import describe_error, say, warn
-from ottla.client.cluster import ClusterSettings
 from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.consumer import Consumer
 from ottla.client.consumer.records import ConsumerBatch
+from ottla.client.network.cluster import ClusterSettings
 from ottla.errors import CorruptMessage, KafkaError
 
 T = TypeVar("T")

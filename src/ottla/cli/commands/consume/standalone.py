@@ -19,7 +19,7 @@ from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.consumer import Consumer, partitions_of_topics, poller_of
 from ottla.client.consumer.fetch_settings import FetchSettings
 from ottla.client.consumer.records import ConsumerBatch
-from ottla.client.positions import END, Anchor, Position, check_order, missed_starts, resolve
+from ottla.client.requests.positions import END, Anchor, Position, check_order, missed_starts, resolve
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 

@@ -15,8 +15,8 @@ from collections.abc import Callable, Mapping
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from ottla.client.logs import client_logger
-from ottla.client.threads import in_thread
+from ottla.client.runtime.logs import client_logger
+from ottla.client.runtime.threads import in_thread
 from ottla.config.values import ConfigError
 
 _CERTIFICATE_FILES: Final = ("ssl.keystore.location", "ssl.certificate.location", "ssl.key.location")
@@ -26,7 +26,7 @@ _OPTIONS: Final = ("check_hostname", "verify_mode", "verify_flags", "options", "
 
 Build = Callable[[Mapping[str, str]], ssl.SSLContext]
 
-_log = client_logger(__name__)
+_log = client_logger("ottla.client.security.renewal")
 
 
 class _Renewal:

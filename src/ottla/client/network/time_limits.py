@@ -21,12 +21,12 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
-from ottla.client.cluster_settings import DEFAULT_API_TIMEOUT_MS, ClusterSettings
-from ottla.client.connection import Connection
 from ottla.client.errors import ConnectionLost
-from ottla.client.lifetime import Lifetime
-from ottla.client.pool import ConnectionPool
-from ottla.client.retry import Backoff
+from ottla.client.network.cluster_settings import DEFAULT_API_TIMEOUT_MS, ClusterSettings
+from ottla.client.network.connection import Connection
+from ottla.client.network.lifetime import Lifetime
+from ottla.client.network.pool import ConnectionPool
+from ottla.client.network.retry import Backoff
 from ottla.errors import KafkaError
 
 GRACE_SECONDS: Final = 1.0

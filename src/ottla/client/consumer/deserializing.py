@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import NamedTuple
 
-from ottla.client.outage import Outage
+from ottla.client.runtime.outage import Outage
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.records.record import Headers
 

@@ -9,15 +9,15 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final, TypeVar
 
-from ottla.client.logs import client_logger
-from ottla.client.time_limits import Countdown
+from ottla.client.network.time_limits import Countdown
+from ottla.client.runtime.logs import client_logger
 
 T = TypeVar("T")
 
 NOTICE_SECONDS: Final = 3.0
 """A shorter wait passes without a notice."""
 
-_log = client_logger(__name__)
+_log = client_logger("ottla.client.wait_notice")
 
 
 def is_interruption(error: BaseException | None) -> bool:

@@ -11,7 +11,7 @@ from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
 
 if TYPE_CHECKING:
-    from ottla.client.connection import Connection
+    from ottla.client.network.connection import Connection
 
 SOFTWARE_NAME: Final = "ottla-python"
 API_VERSIONS_AT_MOST: Final = 4

@@ -7,15 +7,15 @@ import re
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, TypeAlias
 
-from ottla.client.logs import client_logger
+from ottla.client.arguments.validation import conform, wrong_type
+from ottla.client.runtime.logs import client_logger
 from ottla.client.serializers import as_bytes
-from ottla.client.validation import conform, wrong_type
 from ottla.config.values import INT32_MAX
 from ottla.inputs.times import MAX_TIMESTAMP_MS, ExactTime, doubt_about
 from ottla.model import TopicPartition
 from ottla.records.record import Headers
 
-_log = client_logger(__name__)
+_log = client_logger("ottla.client.arguments")
 
 Topics: TypeAlias = str | Collection[str]
 Partitions: TypeAlias = TopicPartition | Collection[TopicPartition]

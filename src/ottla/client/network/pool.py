@@ -16,16 +16,16 @@ import random
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from ottla.client.cluster_settings import ClusterSettings
-from ottla.client.connection import Connection
-from ottla.client.connection_settings import ConnectionSettings
-from ottla.client.dialer import Dialer
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
-from ottla.client.lifetime import Lifetime, mark_seen
-from ottla.client.logs import client_logger
-from ottla.client.metadata import BrokerAddress, format_address, parse_bootstrap
-from ottla.client.negotiation import ExpectedBroker
-from ottla.client.retry import REFUSED_LOGIN, Backoff
+from ottla.client.network.cluster_settings import ClusterSettings
+from ottla.client.network.connection import Connection
+from ottla.client.network.connection_settings import ConnectionSettings
+from ottla.client.network.dialer import Dialer
+from ottla.client.network.lifetime import Lifetime, mark_seen
+from ottla.client.network.metadata import BrokerAddress, format_address, parse_bootstrap
+from ottla.client.network.negotiation import ExpectedBroker
+from ottla.client.network.retry import REFUSED_LOGIN, Backoff
+from ottla.client.runtime.logs import client_logger
 from ottla.config.values import ConfigError
 from ottla.errors import KafkaError, LeaderNotAvailable
 

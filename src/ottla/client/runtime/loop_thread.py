@@ -20,8 +20,8 @@ from concurrent.futures import CancelledError, Future
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar, cast
 
-from ottla.client.logs import client_logger, holds_logging_lock, relay_logs, without_logging_lock
-from ottla.client.threads import THREAD_PER_CALL, start_thread
+from ottla.client.runtime.logs import client_logger, holds_logging_lock, relay_logs, without_logging_lock
+from ottla.client.runtime.threads import THREAD_PER_CALL, start_thread
 from ottla.clock import real_monotonic
 from ottla.system.system import mark_process, new_selector
 
@@ -31,7 +31,7 @@ RECHECK_SECONDS: Final = 0.5
 """Limits the delay of a signal that does not interrupt the wait, such as one delivered to another thread."""
 SELECT_SECONDS: Final = 0.001
 
-_log = client_logger(__name__)
+_log = client_logger("ottla.client.loop_thread")
 
 
 class _ThreadSelector:

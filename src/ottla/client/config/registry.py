@@ -6,10 +6,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
-from ottla.client.connection_settings import ConnectionSettings
-from ottla.client.property_rules import REGISTRY_PREFIX
+from ottla.client.config.property_rules import REGISTRY_PREFIX
+from ottla.client.config.security import apply_security
+from ottla.client.network.connection_settings import ConnectionSettings
 from ottla.client.registry.settings import RegistrySettings
-from ottla.client.security.configuration import apply_security
 from ottla.client.security.sasl import SaslOAuthBearer, SaslPlain, SaslScram
 from ottla.config.values import ConfigError
 

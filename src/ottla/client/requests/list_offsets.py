@@ -7,10 +7,10 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Final, NamedTuple
 
-from ottla.client.chunks import chunks
-from ottla.client.cluster import Cluster
-from ottla.client.connection import Connection
-from ottla.client.leaders import call_leaders
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.connection import Connection
+from ottla.client.requests.chunks import chunks
+from ottla.client.requests.leaders import call_leaders
 from ottla.errors import KafkaError, error_for_code
 from ottla.model import NO_LEADER_EPOCH, IsolationLevel, TopicPartition
 from ottla.protocol.apis import ApiKey

@@ -23,8 +23,8 @@ from functools import cache
 from typing import Final
 from weakref import WeakSet
 
-from ottla.client.logs import client_logger, records_text
-from ottla.client.loop_thread import shared_loop
+from ottla.client.runtime.logs import client_logger, records_text
+from ottla.client.runtime.loop_thread import shared_loop
 from ottla.errors import KafkaError
 from ottla.system.system import ProcessMarker, mark_process
 

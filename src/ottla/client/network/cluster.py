@@ -13,12 +13,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
 
-from ottla.client.cluster_settings import ClusterSettings as ClusterSettings  # noqa: PLC0414  (a released import path)
-from ottla.client.connection import Connection
 from ottla.client.errors import ClusterUnreachable
-from ottla.client.lifetime import Lifetime, mark_seen
-from ottla.client.logs import client_logger
-from ottla.client.metadata import (
+from ottla.client.network.cluster_settings import ClusterSettings as ClusterSettings  # noqa: PLC0414  (a released import path)
+from ottla.client.network.connection import Connection
+from ottla.client.network.lifetime import Lifetime, mark_seen
+from ottla.client.network.metadata import (
     BrokerAddress,
     PartitionInfo,
     TopicInfo,
@@ -26,9 +25,10 @@ from ottla.client.metadata import (
     newest_epochs,
     topic_info,
 )
-from ottla.client.pool import ConnectionPool
-from ottla.client.retry import Reaction, reaction_to
-from ottla.client.time_limits import Progress, TimeLimits
+from ottla.client.network.pool import ConnectionPool
+from ottla.client.network.retry import Reaction, reaction_to
+from ottla.client.network.time_limits import Progress, TimeLimits
+from ottla.client.runtime.logs import client_logger
 from ottla.errors import (
     KafkaError,
     NetworkException,
@@ -59,7 +59,7 @@ USUAL_REPEATS: Final = 3
 RELIABLE_EPOCHS_FROM: Final = 9
 """Brokers with an older version of Metadata may report stale leader epochs, so the Java client discards them too."""
 
-_log = client_logger(__name__)
+_log = client_logger("ottla.client.cluster")
 
 
 class Cluster:

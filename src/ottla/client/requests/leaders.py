@@ -7,9 +7,9 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Final, TypeVar
 
-from ottla.client.cluster import Cluster
-from ottla.client.connection import Connection
-from ottla.client.time_limits import GRACE_SECONDS
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.connection import Connection
+from ottla.client.network.time_limits import GRACE_SECONDS
 from ottla.errors import KafkaError, LeaderNotAvailable, UnknownServerError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 

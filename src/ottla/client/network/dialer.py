@@ -15,13 +15,13 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
 
-from ottla.client.connection import Connection, describe_socket_error
-from ottla.client.connection_settings import ConnectionSettings
 from ottla.client.errors import ConnectionLost
-from ottla.client.metadata import format_address
-from ottla.client.negotiation import ExpectedBroker
-from ottla.client.retry import Backoff
-from ottla.client.threads import ip_addresses_of
+from ottla.client.network.connection import Connection, describe_socket_error
+from ottla.client.network.connection_settings import ConnectionSettings
+from ottla.client.network.metadata import format_address
+from ottla.client.network.negotiation import ExpectedBroker
+from ottla.client.network.retry import Backoff
+from ottla.client.runtime.threads import ip_addresses_of
 from ottla.errors import KafkaError
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
@@ -85,7 +85,7 @@ async def open_connection(
 async def _tls_context(settings: ConnectionSettings) -> tls.SSLContext | None:
     if settings.ssl is None:
         return None
-    from ottla.client.security.renewal import load_current_context  # imported lazily, to keep startup fast
+    from ottla.client.network.renewal import load_current_context  # imported lazily, to keep startup fast
 
     return await load_current_context(settings.ssl)
 

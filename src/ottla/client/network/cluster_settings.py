@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
-from ottla.client.connection_settings import ConnectionSettings
-from ottla.client.validation import NON_NEGATIVE, check_settings
+from ottla.client.arguments.validation import NON_NEGATIVE, check_settings
+from ottla.client.network.connection_settings import ConnectionSettings
 
 DEFAULT_API_TIMEOUT_MS: Final = 60_000
 MIN_CALL_TIMEOUT_MS: Final = 5_000

@@ -21,20 +21,19 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
-from ottla.client.coroutines import as_coroutine
 from ottla.client.errors import ConnectionLost
-from ottla.client.logs import client_logger
-from ottla.client.negotiation import IDENTITY_FROM, ExpectedBroker, negotiate_versions
-from ottla.client.trace import trace_request
+from ottla.client.network.negotiation import IDENTITY_FROM, ExpectedBroker, negotiate_versions
+from ottla.client.network.trace import trace_request
+from ottla.client.runtime.coroutines import as_coroutine
+from ottla.client.runtime.logs import client_logger
 from ottla.errors import UnsupportedVersion
-from ottla.lazy_exports import lazy_exports
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import DecodeError, Message
 from ottla.protocol.connection import ClientConnection, InvalidFrame, ReceivedResponse
 from ottla.protocol.messages.api_versions import ApiVersionsResponse
 
 if TYPE_CHECKING:
-    from ottla.client.connection_settings import ConnectionSettings
+    from ottla.client.network.connection_settings import ConnectionSettings
 
 MUTING_FROM: Final = 2
 """From this ApiVersions version on, brokers respond at once and expect the client to apply the throttle time."""
@@ -56,13 +55,7 @@ _KEEPALIVE_SECONDS: Final = 60
 _LONG_THROTTLE_SECONDS: Final = 120
 """No time limit ends a call while it is throttled, so a longer throttle would look like a hang unless it is logged."""
 
-_log = client_logger(__name__)
-
-# Programs may import these from here. The first two modules import this one.
-__getattr__ = lazy_exports(
-    __name__,
-    {"ConnectionSettings": ".connection_settings", "open_connection": ".dialer", "format_address": ".metadata"},
-)
+_log = client_logger("ottla.client.connection")
 
 M = TypeVar("M", bound=Message)
 

@@ -19,12 +19,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
 
-from ottla.client.cluster_settings import MIN_CALL_TIMEOUT_MS, ClusterSettings
-from ottla.client.metadata import parse_bootstrap
+from ottla.client.arguments.validation import conform
+from ottla.client.config.profiles import read_profile
+from ottla.client.config.property_rules import REGISTRY_PREFIX, superseded_by, why_unused
+from ottla.client.network.cluster_settings import MIN_CALL_TIMEOUT_MS, ClusterSettings
+from ottla.client.network.metadata import parse_bootstrap
 from ottla.client.partitioner import KEY_PLACEMENTS
-from ottla.client.profiles import read_profile
-from ottla.client.property_rules import REGISTRY_PREFIX, superseded_by, why_unused
-from ottla.client.validation import conform
 from ottla.config.java_classes import reject_custom_class
 from ottla.config.properties import read_properties
 from ottla.config.redaction import STRAY_LINE, may_be_secret, placeholder_warnings
@@ -266,7 +266,7 @@ PROPERTIES: Final[Mapping[str, Property]] = {
 
 _ALIASES: Final = {alias: name for name, row in PROPERTIES.items() for alias in row.aliases}
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ottla.client.properties")
 
 
 def canonical_name(name: str) -> str:
@@ -385,7 +385,7 @@ class ClientProperties:
         defaults = defaults or ClusterSettings()
         connection = replace(defaults.connection, **self._fields("connection"))
         if self.get("security.protocol") in _SECURE_PROTOCOLS:
-            from ottla.client.security.configuration import apply_security
+            from ottla.client.config.security import apply_security
 
             security = {name: text for name, text in self._values.items() if PROPERTIES[name].section == "security"}
             connection = apply_security(connection, security)
@@ -424,7 +424,7 @@ class ClientProperties:
 
     def registry_settings(self, defaults: RegistrySettings | None = None) -> RegistrySettings:
         """Return a `RegistryClient`'s `settings`, from Confluent's properties. Raises `ConfigError`."""
-        from ottla.client.registry.configuration import apply_access
+        from ottla.client.config.registry import apply_access
         from ottla.client.registry.settings import RegistrySettings
 
         settings = replace(defaults or RegistrySettings(), **self._fields("registry"))

@@ -6,8 +6,8 @@ import ssl as tls  # gevent warns of names that were imported from `ssl` before 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from ottla.client.connection import Connection
-from ottla.client.validation import NON_NEGATIVE, POSITIVE, POSITIVE_INT32, check_settings
+from ottla.client.arguments.validation import NON_NEGATIVE, POSITIVE, POSITIVE_INT32, check_settings
+from ottla.client.network.connection import Connection
 
 
 @dataclass(frozen=True, slots=True)

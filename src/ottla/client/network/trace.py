@@ -6,13 +6,13 @@ import logging
 import time
 from collections.abc import Callable, Iterator, Sequence
 
-from ottla.client.logs import client_logger
+from ottla.client.runtime.logs import client_logger
 from ottla.errors import error_for_code
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import Message
 from ottla.protocol.schema import Struct
 
-_log = client_logger(__name__)
+_log = client_logger("ottla.client.trace")
 
 
 def trace_request(

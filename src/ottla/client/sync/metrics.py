@@ -10,10 +10,10 @@ from typing import Any, Final
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from ottla.client.arguments.validation import wrong_type
 from ottla.client.consumer.consumer import Consumer, loop_of
 from ottla.client.consumer.status import PROBLEM_KINDS, ConsumerStatus
 from ottla.client.sync.consumer import Consumer as BlockingConsumer
-from ottla.client.validation import wrong_type
 
 AnyConsumer = Consumer[Any, Any] | BlockingConsumer[Any, Any]
 

@@ -16,7 +16,7 @@ from ottla.inputs.times import ExactTime, format_time, is_plausible, parse_time
 from ottla.model import TopicPartition
 
 if TYPE_CHECKING:
-    from ottla.client.list_offsets import OffsetAndTimestamp
+    from ottla.client.requests.list_offsets import OffsetAndTimestamp
 
     TimeLookup = Callable[
         [Mapping[TopicPartition, int]], Awaitable[Mapping[TopicPartition, OffsetAndTimestamp | KafkaError | None]]

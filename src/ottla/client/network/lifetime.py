@@ -6,7 +6,7 @@ import asyncio
 from typing import Any, TypeVar
 
 from ottla.client.errors import ClientClosed
-from ottla.client.loop_guard import LoopGuard
+from ottla.client.runtime.loop_guard import LoopGuard
 from ottla.errors import NetworkException
 
 T = TypeVar("T")

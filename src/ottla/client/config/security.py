@@ -6,8 +6,8 @@ import ssl
 from collections.abc import Mapping
 from dataclasses import replace
 
-from ottla.client.connection_settings import ConnectionSettings
-from ottla.client.security.renewal import renewable_context
+from ottla.client.network.connection_settings import ConnectionSettings
+from ottla.client.network.renewal import renewable_context
 from ottla.client.security.sasl import SaslOAuthBearer, SaslPlain, SaslScram
 from ottla.config.values import ConfigError
 from ottla.security.sasl import jaas

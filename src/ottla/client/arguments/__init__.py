@@ -1,0 +1,1 @@
+"""Checks the arguments of public calls, and converts their accepted forms."""

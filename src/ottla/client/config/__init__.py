@@ -1,0 +1,1 @@
+"""Client settings from properties files and profiles."""
