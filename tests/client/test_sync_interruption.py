@@ -16,11 +16,11 @@ from ottla.client import (
     ProducerSettings,
     RebalanceListener,
     TopicPartition,
-    loop_thread,
     sync,
 )
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.consumer import loan
+from ottla.client.runtime import loop_thread
 from ottla.client.runtime.loop_thread import CallbackQueue, shared_loop
 from ottla.config.resource_type import ResourceType
 from ottla.testing.cluster import broker_in_thread
