@@ -16,10 +16,10 @@ import math
 import socket
 import ssl as tls  # gevent warns of names that were imported from `ssl` before it patches that
 from collections import deque
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import Any, Final, Protocol, TypeVar, cast
 
 from ottla.client.errors import ConnectionLost
 from ottla.client.network.negotiation import IDENTITY_FROM, ExpectedBroker, negotiate_versions
@@ -31,9 +31,6 @@ from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import DecodeError, Message
 from ottla.protocol.connection import ClientConnection, InvalidFrame, ReceivedResponse
 from ottla.protocol.messages.api_versions import ApiVersionsResponse
-
-if TYPE_CHECKING:
-    from ottla.client.network.connection_settings import ConnectionSettings
 
 MUTING_FROM: Final = 2
 """From this ApiVersions version on, brokers respond at once and expect the client to apply the throttle time."""
@@ -64,6 +61,31 @@ Receiver = Callable[[Message | Exception], None]
 """Takes the response to a request, or the reason why none will come. It is called once, and must not raise."""
 
 
+class Settings(Protocol):
+    """What a connection reads of `ConnectionSettings`. That class names `Connection`, so its module imports this."""
+
+    @property
+    def client_id(self) -> str | None: ...
+
+    @property
+    def request_timeout_ms(self) -> int: ...
+
+    @property
+    def connect_timeout_ms(self) -> int: ...
+
+    @property
+    def connections_max_idle_ms(self) -> int: ...
+
+    @property
+    def socket_keepalive_enable(self) -> bool: ...
+
+    @property
+    def ssl(self) -> tls.SSLContext | None: ...
+
+    @property
+    def authenticate(self) -> Callable[[Connection], Awaitable[None]] | None: ...
+
+
 class _Waiting:
     """A request that awaits its response."""
 
@@ -80,7 +102,7 @@ class _Waiting:
 class Connection(asyncio.BufferedProtocol):
     """An open connection to a broker. Create it with `open_connection`."""
 
-    def __init__(self, address: str, settings: ConnectionSettings) -> None:
+    def __init__(self, address: str, settings: Settings) -> None:
         self.address = address
         self.versions: dict[int, tuple[int, int]] = {}
         self.api_versions = ApiVersionsResponse()

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Awaitable
+from typing import Final, NamedTuple, Protocol
 
 from ottla._version import __version__
 from ottla.client.errors import ConnectionLost, raise_error
 from ottla.errors import RebootstrapRequired, UnsupportedVersion
 from ottla.protocol.apis import ApiKey
+from ottla.protocol.codec import Message
 from ottla.protocol.messages.api_versions import ApiVersionsRequest, ApiVersionsResponse
-
-if TYPE_CHECKING:
-    from ottla.client.network.connection import Connection
 
 SOFTWARE_NAME: Final = "ottla-python"
 API_VERSIONS_AT_MOST: Final = 4
@@ -29,7 +28,17 @@ class ExpectedBroker(NamedTuple):
     """Whether the cluster has `Connection.checks_identity`, which needs no further request and precedes the login."""
 
 
-async def negotiate_versions(connection: Connection, identity: ExpectedBroker | None, timeout_ms: int) -> None:
+class NewConnection(Protocol):
+    """The part of a `Connection` that the negotiation uses and fills in."""
+
+    address: str
+    api_versions: ApiVersionsResponse
+    versions: dict[int, tuple[int, int]]
+
+    def send(self, api_key: ApiKey, request: Message, api_version: int, timeout_ms: int) -> Awaitable[Message]: ...
+
+
+async def negotiate_versions(connection: NewConnection, identity: ExpectedBroker | None, timeout_ms: int) -> None:
     """Negotiate API versions, retrying once if the broker does not support our ApiVersions version."""
     version = API_VERSIONS_AT_MOST if identity is None else IDENTITY_FROM
     response = await _request_versions(connection, version, identity, timeout_ms)
@@ -45,7 +54,7 @@ async def negotiate_versions(connection: Connection, identity: ExpectedBroker | 
 
 
 async def _request_versions(
-    connection: Connection, version: int, identity: ExpectedBroker | None, timeout_ms: int
+    connection: NewConnection, version: int, identity: ExpectedBroker | None, timeout_ms: int
 ) -> ApiVersionsResponse:
     request = ApiVersionsRequest()
     if identity is not None:
