@@ -92,13 +92,6 @@ class _Loop(asyncio.SelectorEventLoop):
 
     time = staticmethod(real_monotonic)
 
-    def _read_from_self(self) -> None:
-        """Take the wake-ups of other threads with one system call. asyncio reads on until a call fails."""
-        try:  # noqa: SIM105  (`suppress` costs three calls)
-            self._ssock.recv(4096)  # type: ignore[attr-defined]
-        except (BlockingIOError, InterruptedError):
-            pass
-
     def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
         return super().run_in_executor(executor or THREAD_PER_CALL, func, *args)
 
