@@ -73,7 +73,7 @@ from ottla.storage.logdir.metadata_progress import MetadataProgress
 from ottla.storage.maintenance import LogMaintenance
 from ottla.storage.partitions.creation import DirectoryCreator
 from ottla.storage.partitions.future_log import FoundFuture
-from ottla.storage.partitions.location import Creation, Ownership, Removal, collect_checkpoints
+from ottla.storage.partitions.location import Creation, Ownership, Removal, collect_checkpoints, note_recovery_points
 from ottla.storage.partitions.moves import LogMoves
 from ottla.storage.partitions.registry import PartitionRegistry
 from ottla.storage.shutdown import prepare_close, shut_down
@@ -284,9 +284,9 @@ class LogManager:
         if directory.loss is not None:
             return []
         with_logs = [directory] if directory in self.directories else []  # not a separate `metadata.log.dir`
-        checkpoints = collect_checkpoints(
-            with_logs, self._registry.by_partition, self.loader.opened, self._moves.destination_of
-        )
+        locations, logs = self._registry.by_partition, self.loader.opened
+        note_recovery_points(directory, locations, logs)
+        checkpoints = collect_checkpoints(with_logs, locations, logs, self._moves.destination_of)
         progress = None if self.metadata_progress is None else self.metadata_progress()
         return checkpoints if progress is None else [*checkpoints, progress.checkpoint(directory)]
 

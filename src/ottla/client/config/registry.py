@@ -43,7 +43,10 @@ def apply_access(
         try:
             fields["ssl"] = apply_security(ConnectionSettings(), {"security.protocol": "SSL", **tls}).ssl
         except ConfigError as error:
-            raise ConfigError(REGISTRY_PREFIX * str(error).startswith("ssl.") + str(error)) from None
+            message = str(error)
+            if message.startswith("ssl."):  # name the property as the user wrote it
+                message = REGISTRY_PREFIX + message
+            raise ConfigError(message) from None
     return replace(settings, headers={**settings.headers, **headers}, **fields)
 
 

@@ -122,6 +122,17 @@ class PartitionLocation:
         return not self.config.is_jafka
 
 
+def note_recovery_points(
+    directory: LocalLogDirectory,
+    locations: Mapping[TopicPartition, PartitionLocation],
+    logs: Mapping[TopicPartition, PartitionLog],
+) -> None:
+    """Record in the locations what the directory's next checkpoint will say, so that a deletion removes that row."""
+    for partition, location in locations.items():
+        if location.directory is directory and partition in logs:
+            location.recovery_point = logs[partition].flushed_offset
+
+
 def collect_checkpoints(
     directories: Sequence[LocalLogDirectory],
     locations: Mapping[TopicPartition, PartitionLocation],
@@ -138,13 +149,11 @@ def collect_checkpoints(
             is_here = location.directory is directory
             if not is_here and destination_of(partition) is not directory:
                 continue
-            log = logs.get(partition)
-            if log is not None:
-                location.recovery_point = log.flushed_offset
             if location.log_start_offset:
                 log_start_offsets[partition] = location.log_start_offset
             if is_here:
-                recovery_points[partition] = location.recovery_point
+                log = logs.get(partition)
+                recovery_points[partition] = location.recovery_point if log is None else log.flushed_offset
                 high_watermarks[partition] = location.recovery_point if log is None else log.high_watermark
         checkpoints += [
             Checkpoint(directory, RECOVERY_POINTS, recovery_points, directory.removals),
