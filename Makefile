@@ -29,7 +29,7 @@ SLOW_TESTS := behaviour bugs codecrafters fuzz released simulation broker/transa
 	cli/commands/test_tables.py cli/common/test_supervision.py client/reference client/test_sync_interruption.py \
 	console/test_commands.py project/test_docs.py security/test_documentation.py server/test_read_only.py server/test_readiness.py \
 	storage/partitions/test_moves_crashes.py storage/test_crashes.py storage/test_real_power_cuts.py storage/test_self_healing.py \
-	storage/test_unsynced_recovery.py tables/test_answers.py test_system.py \
+	storage/test_unsynced_recovery.py tables/test_answers.py system/test_system.py \
 	testing/test_environment.py testing/test_isolation.py testing/test_plugin.py client/test_types.py project/test_tutorial.py
 # These use the dependencies, and need neither uvloop nor a tool that would limit their versions.
 DEPENDENCY_TESTS := records security metrics/test_metrics.py metrics/test_limits.py broker/runtime/test_async_fsync.py \

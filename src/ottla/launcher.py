@@ -2,6 +2,8 @@
 
 A child runs the same code as its parent. It gets the parent's `sys.path`, which launchers such as pex and shiv set
 themselves, and exits if it finds another version there. It also exits when its input ends.
+
+This module cannot move: after an upgrade or a rollback, a parent of one release calls `run` in another.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ def test_dotted_names_in_the_source_and_in_lists_of_unwanted_imports():
     for path in [*PACKAGE.rglob("*.py"), *(ROOT / "benchmarks").rglob("*.py"), *tests]:
         text = path.read_text()
         if '"ottla.' in text:
-            loggers.update(re.findall(r'(?:getLogger\(|LOGGER\w*: Final = )"([\w.]+)"', text))
+            loggers.update(re.findall(r'(?:getLogger\(|client_logger\(|LOGGER\w*: Final = )"([\w.]+)"', text))
             constants = (str(node.value) for node in ast.walk(ast.parse(text)) if isinstance(node, ast.Constant))
             names.update(filter(DOTTED_NAME.fullmatch, constants))
     assert unresolved(names - loggers - set(BROKER_SETTINGS)) == []

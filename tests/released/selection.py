@@ -17,6 +17,7 @@ COMMAND = {"ottla.cli.main", "ottla.cli.main.main"}  # how tests run `ottla` wit
 DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 CODE_IN_PAGE = re.compile(r"(?:<!--[^\n]*-->\s*```|```(?:console|sh|python)\n).*?```", re.DOTALL)
 IMPORT_IN_TEXT = re.compile(r"from (ottla[\w.]*) import ([\w, ]+)")
+MODULE_IN_TEXT = re.compile(r"""(?:^import (?:\w+, )*|sys\.modules\[["'])(ottla[\w.]*)""", re.MULTILINE)
 
 
 @dataclass(eq=False)
@@ -82,7 +83,9 @@ class Statement:
                     found += [f"{module}.{alias.name}" for alias in names]
                 case ast.Call(ast.Attribute(attr="setattr"), [ast.Constant(str(target)), *_]):
                     found.append(target)
-        for module, names in IMPORT_IN_TEXT.findall("\n".join(self.texts)):
+        text = "\n".join(self.texts)
+        found += MODULE_IN_TEXT.findall(text)
+        for module, names in IMPORT_IN_TEXT.findall(text):
             found += [f"{module}.{name.split()[0]}" for name in names.split(",") if name.strip()]
         return found
 

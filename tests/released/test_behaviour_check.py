@@ -25,6 +25,8 @@ MIXED = """
     def test_private_attribute(): TopicPartition._fields
     def test_patch(monkeypatch): monkeypatch.setattr("ottla.model.gone", TopicPartition)
     def test_script(): print(TopicPartition, "from ottla.storage import Log")
+    def test_script_imports_a_module(): print(TopicPartition, "import sys, ottla.gone")
+    def test_script_looks_up_a_module(): print(TopicPartition, "sys.modules['ottla.gone']")
     def test_repository(): ...
 """
 HELPERS = """

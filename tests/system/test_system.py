@@ -32,7 +32,7 @@ from ottla.testing.cluster import broker_in_thread
 )
 def test_storage_and_server_work_on_macos(paths):
     command = [sys.executable, "-m", "pytest", "-q", "-p", "tests.support.macos", "-p", "no:cacheprovider", *paths]
-    result = subprocess.run(command, cwd=Path(__file__).parents[1], capture_output=True, text=True, check=False)
+    result = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
 
 
