@@ -1,4 +1,7 @@
-"""Group administration (`Admin.groups`) for all group types: members, offsets and lag."""
+"""Group administration (`Admin.groups`) for all group types: members, offsets and lag.
+
+A consumer's own membership is in `client/group/`.
+"""
 
 from __future__ import annotations
 
