@@ -20,7 +20,7 @@ PERSONAL = b"ann@example.com"
 @pytest.mark.timeout(300)
 def test_the_procedure_erases_a_key_wherever_it_was_written(tmp_path):
     test = "tests/interop/test_erasure.py::test_the_procedure_erases_a_key_wherever_it_was_written"
-    find, send, wait, search = (block.text for block in left_to(ROOT / "docs/security/README.md", test))
+    find, send, wait, search = (block.text for block in left_to(ROOT / "docs/security/erasure.md", test))
     data = tmp_path / "ottla-data"
 
     def run(*blocks):

@@ -160,7 +160,7 @@ async def test_failed_logins_and_certificate_expiry(tmp_path):
 
 
 def test_every_metric_is_documented():
-    page = (ROOT / "docs/operations/monitoring.md").read_text()
+    page = (ROOT / "docs/reference/metrics.md").read_text()
     source = "".join(path.read_text() for path in (ROOT / "src/ottla/metrics").glob("*.py"))
     assert set(re.findall(r'Family\(\s*"(\w+)"', source)) == set(re.findall(r"^\| `(\w+_\w+)` \|", page, re.MULTILINE))
 
