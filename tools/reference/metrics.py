@@ -10,17 +10,21 @@ from ottla.metrics.scrape import Family
 HEAD = """\
 # Metrics
 
-This page is generated from `src/ottla/metrics/` by `make docs`. [Monitoring](../operations/monitoring.md) shows how to scrape them.
+This page is generated from `src/ottla/metrics/` by `make docs`. [Monitoring](../operations/monitoring.md) shows how to
+scrape them.
 
-* A name that ends in `_total` is a counter. Those that end in `_duration_seconds`, and `ottla_event_loop_lag_seconds`, are histograms.
-* Metrics that start with `kafka_` have the names and labels of [kafka_exporter](https://github.com/danielqsj/kafka_exporter). Its replica metrics are
-  omitted, because brokers do not replicate to each other.
+* A name that ends in `_total` is a counter. Those that end in `_duration_seconds`, and `ottla_event_loop_lag_seconds`,
+  are histograms.
+* Metrics that start with `kafka_` have the names and labels of
+  [kafka_exporter](https://github.com/danielqsj/kafka_exporter). Its replica metrics are omitted, because brokers do not
+  replicate to each other.
 * Request metrics cover the Kafka protocol, and their latency includes the wait for a flush or a long poll.
 * Series disappear with their topic or group. Groups and transactions are missing from a scrape while they are loading.
-* `ottla_consumergroup_lag_seconds` skips markers and aborted records. It is absent if the record has no timestamp, is still being downloaded, or was not
-  reached within the scrape's three seconds for lookups.
-* A transaction counts as hanging if no coordinator tracks it, or if scrapes have seen it block a partition for `transaction.max.timeout.ms` plus five
-  minutes. A broker of a cluster detects only the second case. Open transactions in a mirror do not count.
+* `ottla_consumergroup_lag_seconds` skips markers and aborted records. It is absent if the record has no timestamp, is
+  still being downloaded, or was not reached within the scrape's three seconds for lookups.
+* A transaction counts as hanging if no coordinator tracks it, or if scrapes have seen it block a partition for
+  `transaction.max.timeout.ms` plus five minutes. A broker of a cluster detects only the second case. Open transactions
+  in a mirror do not count.
 * A stall with the cause `other` is unmeasured work or a busy machine.
 * On Linux, the standard `process_*` metrics are included.
 
