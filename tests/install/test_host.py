@@ -424,7 +424,8 @@ def test_a_production_host_of_0_8_0_keeps_working_and_can_lose_its_drop_in(tmp_p
         host.run("contrib/install --rollback")
         check("0.8.0.dev0")
         host.run("contrib/install")
-        host.run(*commands("../upgrading.md", "test_a_production_host_of_0_8_0_keeps_working_and_can_lose_its_drop_in"))
+        test = "test_a_production_host_of_0_8_0_keeps_working_and_can_lose_its_drop_in"
+        host.run(*commands("../../CHANGELOG.md", test))
         check(__version__)
 
 

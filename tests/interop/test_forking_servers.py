@@ -25,7 +25,7 @@ ORDERS = [str(number) for number in range(40)]
 @pytest.fixture
 def site(tmp_path):
     """Yield a broker's address, and the options that start a program in the application's directory."""
-    page = (ROOT / "docs/client/concurrency.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/client/web-apps.md").read_text(encoding="utf-8")
     events = re.search(r"`events\.py`.*?```python\n(.*?)```", page, re.DOTALL)[1]
     with started(tmp_path / "data") as broker:
         # With this linger time, only the flush at a worker's exit delivers its records.

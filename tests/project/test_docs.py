@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import re
 import shlex
+import sys
 from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
@@ -147,6 +148,23 @@ def test_the_messages_in_the_troubleshooting_guide_are_in_the_source() -> None:
     quoted = {text for text in messages - from_libraries - composed if not text.startswith("ottla ")}
     assert len(quoted) > 15
     assert {text for text in quoted if text not in source} == set()
+
+
+def test_the_readme_installs_what_its_examples_need() -> None:
+    readme = ROOT / "README.md"
+    text = readme.read_text(encoding="utf-8")
+    install = next(block.text for block in blocks(readme) if "pip install" in block.text)
+    extras = {
+        "schemas": "--registry|ottla schemas",
+        "tables": "ottla (sql|export)|read_topic",
+        "cluster": "ottla cluster",
+    }
+    for line in text.splitlines():
+        for extra, use in extras.items():
+            assert not re.search(use, line) or re.search(rf"\.\[[\w,]*{extra}", install + line), line
+    named = " ".join(re.findall(r"pip install ([^`\n]+)", text)).replace("-", "_").split()
+    imported = re.findall(r"^(?:from|import) (\w+)", text, re.MULTILINE)
+    assert set(imported) <= {"ottla", *named, *sys.stdlib_module_names}
 
 
 def test_every_page_is_found_from_the_index() -> None:

@@ -18,7 +18,7 @@ TEST = "tests/interop/clients/test_fastapi_service.py::test_the_manuals_service_
 
 
 def test_the_manuals_service_survives_outages_and_stops_cleanly(ottla_broker, tmp_path):
-    (block,) = left_to(ROOT / "docs/client/process.md", TEST)
+    (block,) = left_to(ROOT / "docs/client/web-apps.md", TEST)
     (tmp_path / "service.py").write_text(block.text.replace(SHOWN_ADDRESS, ottla_broker.address))
     port, log = find_free_port(), tmp_path / "log"
 

@@ -843,6 +843,10 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         A finished letter gets a receipt in the dead-letter topic, and one that is still bad stays for the next replay.
         This neither joins the group nor commits, so the workers may run. Run only one replay of a group at a time.
 
+        A crash between the handler and the receipt repeats the letter. A record that was stored twice before a replay
+        is handled once, but one that fails again afterwards is a new letter. Letters of aborted transactions are left
+        out. Those behind an open transaction wait for the next replay; with `producer`, this one waits for them.
+
         Args:
             handler: As for `process`. Its record has the topic, partition, offset and timestamp of the one that failed.
                 Its calls of `commit` do nothing.

@@ -26,12 +26,25 @@ def _error_types(name: str, value: object) -> ErrorTypes:
 class DeadLetters:
     """An `on_error` for `Consumer.process` that stores bad records in a topic, and retries all other failures.
 
-    A record is bad if a deserializer rejects it, or if the handler raises one of `bad`. It is skipped only after the
-    topic has acknowledged its key, value and headers. The headers `ottla.dead.origin`, `ottla.dead.timestamp`,
-    `ottla.dead.group` and `ottla.dead.error` are added.
+    A record is bad if a deserializer rejects it, or if the handler raises one of `bad` or a group of only those. It is
+    skipped only after the topic has acknowledged its key, value and headers. The headers `ottla.dead.origin`,
+    `ottla.dead.timestamp`, `ottla.dead.group` and `ottla.dead.error` are added.
 
     Any other failure, also one to store the record, is retried for ever. The delay doubles from 0.1 s to 30 s. With
     `until_end`, an error that shows a bug, such as `AttributeError`, is raised after `api_timeout_ms`.
+
+    The errors that show a bug are Python's own `AttributeError`, `TypeError`, `NameError`, `LookupError`, `ValueError`,
+    `ArithmeticError`, `AssertionError`, `ImportError`, `SyntaxError`, `NotImplementedError` and `RecursionError`. A
+    library's error, or one that follows from any other error, may be an outage.
+
+    A deserializer's error is retried if the network, a file or a missing module caused it. So are the errors of
+    confluent-kafka, httpx, requests, aiohttp and urllib, except for an unknown schema and HTTP 400, 404 and 422. For an
+    outage of any other service, raise `ConnectionError`.
+
+    A record above 1 MiB, or one that the topic refuses as too large, is sent with zstd. A letter that fails again may
+    pass down a chain of topics, which its header `ottla.dead.path` lists. It is never stored in the same topic twice,
+    nor does a consumer of its own dead-letter topic store a letter that has a path. Such a letter stays where it is,
+    with a warning.
 
     Attributes:
         topic: The dead-letter topic, which is written with the consumer's addresses and connection settings.

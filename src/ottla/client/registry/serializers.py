@@ -94,6 +94,16 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
     `send` raises `InvalidValue` for a value that does not match, and `RegistryError` if the schema cannot be
     registered or found. Records that were sent before are not affected.
 
+    With a Pydantic model, `send` validates a dict. In an instance it refuses a field of the wrong type (also a default,
+    as in `note: str = None`), a float that is NaN or infinite, and a subclass that adds fields. Beyond that it trusts
+    Pydantic, so a constraint is not checked again after an assignment, unless the model has `validate_assignment`. A
+    `SecretStr` is written as asterisks, and a field of a nested model's subclass is left out.
+
+    A custom serializer needs a return annotation, or the schema allows any value in its place. A model with a `Json`
+    field, or with a computed field and `extra="forbid"` or `"allow"`, is written without its computed fields. Other
+    libraries check constraints by their own rules: confluent-kafka rejects Unicode classes in a pattern, and 19.99 as a
+    float with `multiple_of=0.01`.
+
     Args:
         registry: The registry's client, in either form.
         schema: The schema to write. A Pydantic model, or a union of models, stands for a closed JSON Schema, to which
@@ -322,6 +332,11 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
     While the registry is unreachable or denies access, a poll that needs a new schema raises `RegistryError`, and the
     record remains the next one. A record that does not match, or whose schema does not exist, raises `InvalidValue`
     with the attribute `consumer_record`, like any deserializer's exception.
+
+    `into` finds each field by its alias or its name. Avro and Protobuf records are validated as the Python values that
+    they decode to, so a strict model needs `Field(strict=False)` on an enum, for example. A model is refused if its
+    `serialization_alias` is not also a name that it reads, or if it sets `ser_json_bytes` without the same
+    `val_json_bytes`.
 
     Args:
         registry: The registry's client, in either form.
