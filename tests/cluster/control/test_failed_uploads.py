@@ -9,7 +9,7 @@ import pytest
 from ottla.cluster import store as store_module
 from ottla.cluster.data.uploader import upload
 from ottla.cluster.errors import StoreError, StoreRefused
-from ottla.errors import NotLeaderOrFollower
+from ottla.errors import NotLeaderOrFollower, OutOfOrderSequenceNumber
 from ottla.health.health import ProblemKind
 from tests.cluster.control.harness import LARGE, clustered, until_reported
 from tests.support.batches import batch
@@ -117,8 +117,7 @@ async def test_uploads_that_succeed_at_their_second_attempt_move_nothing(nodes, 
 
 
 @clustered
-async def test_a_batch_that_follows_a_discarded_one_is_refused(nodes, monkeypatch):
-    """The log does not know this producer, so it would accept the batch, and then reject the retry of the first."""
+async def test_a_write_that_arrives_while_its_partition_is_handed_back_is_refused(nodes, monkeypatch):
     nodes.limits |= {"upload_seconds": 0, "round_seconds": 2.5}
     node = await nodes.start(1)
     await node.wire.create("t")
@@ -126,6 +125,25 @@ async def test_a_batch_that_follows_a_discarded_one_is_refused(nodes, monkeypatc
     assert await produce(node.wire, LARGE, producer=(7, 0, 0)) == NotLeaderOrFollower.code
     assert await produce(node.wire, b"second", producer=(7, 0, 1)) == NotLeaderOrFollower.code
     assert await node.wire.peer.is_ended()
+
+
+@pytest.mark.parametrize("first", [0, 17], ids=["new producer", "expired producer"])
+@pytest.mark.parametrize("discards", [1, 2])
+@clustered
+async def test_a_batch_cannot_overtake_a_discarded_one_however_late_it_arrives(nodes, monkeypatch, first, discards):
+    """The log does not know this producer, so it would accept the batch, and then reject the retry of the first."""
+    nodes.limits["upload_seconds"] = 0
+    node = await nodes.start(1)
+    await node.wire.create("t")
+    with monkeypatch.context() as patch:
+        fail_uploads(patch, node, StoreRefused("the object is too large"))
+        for producer_id in range(7, 7 + discards):
+            assert await produce(node.wire, LARGE, producer=(producer_id, 0, first)) == NotLeaderOrFollower.code
+            await until(lambda: node.led("t"))
+    assert await produce(node.wire, b"second", producer=(7, 0, first + 1)) == OutOfOrderSequenceNumber.code
+    for number, value in enumerate([LARGE, b"second"]):
+        assert await produce(node.wire, value, producer=(7, 0, first + number)) == 0
+    assert await node.wire.read_all("t") == [(0, LARGE), (1, b"second")]
 
 
 @clustered

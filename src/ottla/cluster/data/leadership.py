@@ -6,6 +6,7 @@ import logging
 from uuid import UUID
 
 from ottla.cluster.data.committer import Committer
+from ottla.cluster.data.discarded import DiscardedSequences
 from ottla.cluster.data.loader import Loader
 from ottla.cluster.data.maintenance import Maintenance
 from ottla.cluster.data.pager import Pager
@@ -33,6 +34,7 @@ class PartitionLeadership:
         self._listener = listener
         self._draining: dict[TopicPartition, tuple[LedPartition, Ticket]] = {}
         self.serving: dict[TopicPartition, LedPartition] = {}
+        self.discarded = DiscardedSequences()
         self.is_closed = False
         self.tasks = Tasks(self.fail)
         self.writer = LeaseWriter(resources.services, lease)
@@ -70,6 +72,7 @@ class PartitionLeadership:
         await self.writer.wait_for_earlier_commits()  # a seal or compaction may be committing
         if not led.is_closed:
             _, ticket = self._draining.pop(led.log.partition)
+            self.discarded.note_drained(led, self._resources.context.clock.wall_ms())
             self._discard(led, NotLeaderOrFollower())
             ticket.settle()
 

@@ -201,6 +201,9 @@ class ClusterLog:
         transaction_version: int = 0,
     ) -> Ticket:
         led = self.led(partition)
+        assert self._leadership is not None
+        if self._leadership.discarded:
+            self._leadership.discarded.check(led, batch, self._context.clock.wall_ms())
         try:
             ticket = led.log.append(batch, leader_epoch, origin, log_append_time_ms, transaction_version)
         except KafkaStorageError as error:
@@ -215,6 +218,9 @@ class ClusterLog:
     ) -> Sequence[Ticket]:
         led = self._find(partition)
         if led is None:
+            return ()
+        assert self._leadership is not None
+        if (discarded := self._leadership.discarded) and any(discarded.awaits(led, one.producer_id) for one in batches):
             return ()
         size_before = led.log.active.size_bytes
         try:
