@@ -247,7 +247,7 @@ def test_only_ottlas_stalled_sessions_are_ended(database_url):
 
         async def has_ended():
             async with database.session().use() as connection:
-                await stalled_sessions.end_stalled_sessions(connection, stall_seconds=0)
+                await stalled_sessions.end_stalled_sessions(connection, replace(COMMAND_LIMITS, stall_seconds=0))
             return own.is_closed()
 
         await until(has_ended)
@@ -260,7 +260,7 @@ def test_only_ottlas_stalled_sessions_are_ended(database_url):
 
 @pytest.mark.parametrize("is_stated", [True, False], ids=["this release", "0.6.0"])
 def test_a_session_that_cannot_send_its_result_is_ended_once_its_process_has_given_up(
-    postgres, database_url, monkeypatch, is_stated
+    postgres, database_url, is_stated
 ):
     """The proxy hides the loss from the server's kernel, as a pooler does."""
 
@@ -276,6 +276,7 @@ def test_a_session_that_cannot_send_its_result_is_ended_once_its_process_has_giv
 
     async def scenario(database):
         responses = asyncio.Barrier(2)
+        limits = replace(COMMAND_LIMITS, stall_seconds=0, long_query_seconds=60 if is_stated else 0)
         lost, slow = (asyncio.create_task(download(database.session(), one, responses)) for one in (60, 600))
         with closing(Database(database_url)) as other:
             session = other.session()
@@ -286,14 +287,13 @@ def test_a_session_that_cannot_send_its_result_is_ended_once_its_process_has_giv
 
             await until(lambda: has_blocked(2))
             async with session.use() as connection:
-                await stalled_sessions.end_stalled_sessions(connection, stall_seconds=0)
+                await stalled_sessions.end_stalled_sessions(connection, limits)
             await until(lambda: has_blocked(1), seconds=20)
         proxy.restore()
         assert await slow == "SELECT 32"
         with pytest.raises(DatabaseError):
             await lost
 
-    monkeypatch.setattr(stalled_sessions, "UNSTATED_SECONDS", 60 if is_stated else 0)
     with Proxy(postgres.port) as proxy:
         run(proxy.route(database_url), scenario)
 

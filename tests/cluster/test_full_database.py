@@ -117,8 +117,8 @@ async def test_a_full_disk_is_reported_loses_nothing_and_recovers_with_added_spa
 @pytest.mark.parametrize("size_bytes", [SMALL, pytest.param(LARGE, marks=pytest.mark.soak)])
 @pytest.mark.usefixtures("database_store")
 @clustered
-async def test_a_cap_keeps_the_disk_from_filling(nodes, size_bytes, monkeypatch, caplog):
-    monkeypatch.setattr("ottla.cluster.data.collector.SHORT_DELAY_MS", 0)
+async def test_a_cap_keeps_the_disk_from_filling(nodes, size_bytes, caplog):
+    nodes.limits["short_delete_delay_ms"] = 0
     application = await start(nodes, size_bytes, {"ottla.cluster.max.total.bytes": str(DISK_BYTES // 8)})
     await application.write("t", DISK_BYTES >> 20)
     assert "is full" not in caplog.text

@@ -1,11 +1,13 @@
 """Schema migrations run once and atomically, and do not hold up running brokers."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
 from ottla.cluster import migrations
 from ottla.cluster.errors import ClusterError, DatabaseError
+from ottla.cluster.limits import COMMAND_LIMITS
 from ottla.cluster.services import open_services
 
 ADD_COLUMN = "alter table lease add column note text"
@@ -69,12 +71,10 @@ def test_a_migration_gives_way_to_a_backup(urls, monkeypatch):
         async with database.session().transaction(60) as backup:
             await backup.execute("set idle_in_transaction_session_timeout = 0; lock lease in access share mode")
             with pytest.raises(DatabaseError, match="such as a backup"):
-                await open_services(*urls)
+                await open_services(*urls, limits=replace(COMMAND_LIMITS, retry_seconds=0))
         await open_services(*urls)
         database.close()
 
-    for name in ("RETRY_SECONDS", "LOCK_TIMEOUT_MS", "LAST_LOCK_TIMEOUT_MS"):
-        monkeypatch.setattr(migrations, name, 0 if name == "RETRY_SECONDS" else 5)
     asyncio.run(scenario())
 
 

@@ -4,12 +4,13 @@ import asyncio
 import selectors
 import threading
 from contextlib import suppress
+from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
 from ottla.cluster.errors import StoreError, StoreRefused, StoreSilent
-from ottla.cluster.limits import Limits
+from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.store import PART_BYTES, ObjectStore
 from ottla.cluster.transfers import Lane
 from ottla.health.waits import BACKGROUND_SECONDS
@@ -208,7 +209,7 @@ def test_a_cancelled_transfer_gives_up_its_place(turns):
             await asyncio.sleep(0)
 
     async def scenario():
-        lane = Lane()
+        lane = Lane(slow_seconds=5)
         first, cancelled, last = (asyncio.create_task(transfer(lane)) for _ in range(3))
         for _ in range(turns):
             await asyncio.sleep(0)
@@ -233,13 +234,13 @@ class BusyKey(BaseHTTPRequestHandler):
 
 @pytest.mark.parametrize("write", [ObjectStore.replace, ObjectStore.put_if_absent])
 def test_a_write_waits_for_its_turn_at_a_busy_key(monkeypatch, write):
-    monkeypatch.setattr("ottla.cluster.store.KEY_WRITE_SECONDS", 0)
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
         monkeypatch.setenv(name, "test")
     with ThreadingHTTPServer(("127.0.0.1", 0), BusyKey) as server:
         server.refusals = 4  # obstore itself makes three attempts
         threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
-        store = ObjectStore(f"s3://bucket?endpoint=http://127.0.0.1:{server.server_port}")
+        limits = replace(COMMAND_LIMITS, retry_seconds=0)
+        store = ObjectStore(f"s3://bucket?endpoint=http://127.0.0.1:{server.server_port}", limits)
         try:
             asyncio.run(write(store, "claim", b"1"))
         finally:

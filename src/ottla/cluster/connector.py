@@ -202,7 +202,7 @@ def _set_statements(limits: Limits) -> str:
         # Abandoned statements must not pile up behind a commit that waits for a standby.
         "lock_timeout": limits.lock_seconds,
         # Keepalives do not apply while a result is unsent, and its snapshot would stop all vacuuming for 15 minutes.
-        "tcp_user_timeout": limits.unsent_seconds,
+        "tcp_user_timeout": limits.work_seconds,
     }
     values = {name: f"{min(round(seconds * 1000), _MAX_TIMEOUT_MS)}ms" for name, seconds in timeouts.items()}
     return "".join(f"set {name} = '{value}';" for name, value in (_SETTINGS | values).items())

@@ -68,7 +68,7 @@ class DatabaseStore(Store):
     is_in_database = True
 
     def __init__(self, database: Database) -> None:
-        super().__init__("ottla.chunk", DATABASE_STORE)
+        super().__init__("ottla.chunk", DATABASE_STORE, database.limits)
         self._idle = deque((database.session(is_background=True), secrets.randbits(63)) for _ in range(CONNECTIONS))
         """Sessions with the keys of their locks. The last is used first, so that an idle broker opens only one."""
         self._turns = asyncio.Semaphore(CONNECTIONS)

@@ -15,7 +15,29 @@ DEFAULT_LEASE_SECONDS: Final = 10.0
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Limits:
+class Pace:
+    """The timing of routine work. It does not depend on the lease, and is not in the manual."""
+
+    metadata_poll_seconds: float = 0.1
+    maintenance_tick_seconds: float = 0.5
+    collection_seconds: float = 60.0
+    """The time between two collections of garbage."""
+    short_delete_delay_ms: int = 5000
+    """Replaces the default delay before objects in the database are deleted, while the cap is short of space."""
+    max_pause_seconds: float = 2.0
+    """The longest that sealing or packing pauses for commits."""
+    max_refill_seconds: float = 0.003
+    """The longest that a commit waits for the next requests of the producers that were just acknowledged."""
+    slow_commit_seconds: float = 1.0
+    """If commits take this long, records go inline instead of to a store in the same database."""
+    slow_transfer_seconds: float = 5.0
+    """A transfer that takes this long shows the speed of the link."""
+    retry_seconds: float = 1.0
+    """The pause before a migration or a write to a busy key is repeated. Cloudflare R2 takes one write a second."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Limits(Pace):
     """Use `for_lease`."""
 
     stretch: float
@@ -29,11 +51,10 @@ class Limits:
     renewal_seconds: float
     """The time between two renewals, each of which takes a commit."""
     watch_seconds: float
-    """The time between two looks at the other brokers' leases."""
+    """The time between two looks at the other brokers' leases. A broker without a valid lease asks its peers whether it
+    was replaced, or tries to join, as often."""
     counting_seconds: float
     """For this long after its own renewal, a broker counts the silence of others."""
-    ask_peers_seconds: float
-    """How often a broker whose lease has expired asks its peers whether it was replaced."""
 
     # Giving way and returning
     round_seconds: float
@@ -49,11 +70,8 @@ class Limits:
     """How long a broker stays out after its lease has ended, and after each repetition. It starts again with the first
     value once it has kept a lease for as long as the last."""
     entry_probe_seconds: float
-    """Before a broker returns, it must send 1 MiB to the store within this time, and then receive it."""
-    entry_retry_seconds: float
-    """The pause before it tries that again."""
-    join_retry_seconds: float
-    """The pause after a failed attempt to join again."""
+    """Before a broker returns, it must send 1 MiB to the store within this time, and then receive it. Otherwise its
+    absence begins again."""
     claim_seconds: float
     """Within this time a broker makes a claim on the store or stops reporting that it can lead. A store without a new
     claim is then taken for a copy."""
@@ -79,13 +97,12 @@ class Limits:
     scan_seconds: float
     """The same for comparing the store's objects with the tables."""
     work_seconds: float
-    """A statement that the database is still working on counts as progress for this long."""
+    """A statement that the database is still working on counts as progress for this long. The server tries as long to
+    deliver its result."""
     stall_seconds: float
     """A transaction that holds locks while it waits for its broker is rolled back after this long."""
     lock_seconds: float
     """A statement fails after waiting this long for a lock. Two slow commits fit in this."""
-    unsent_seconds: float
-    """The server ends a connection on which it cannot deliver a result for this long."""
     change_seconds: float
     """A request that changes the metadata times out, although the change may still take effect."""
 
@@ -100,10 +117,14 @@ class Limits:
     producers get a retriable error."""
 
     # Peers and clients
-    peer_connect_seconds: float
-    """For connecting to another broker, and then for its first response. It is then tried again."""
-    peer_probe_seconds: float
-    """A peer that misses this limit twice in a row is reported as unreachable."""
+    peer_seconds: float
+    """For connecting to another broker, and for its response to a probe. A peer that misses this limit twice in a row
+    is reported as unreachable."""
+    confirmation_seconds: float
+    """The longest that a paused peer delays the response to a change of ACLs, users, quotas or configs."""
+    produce_seconds: float
+    """A write waits this long for its partition or for buffer space, and twice as long for the lease. The connection's
+    later requests wait too, and must still commit before their producer repeats them."""
     awaited_seconds: int
     """A broker is not ready while a commit or an upload that clients wait for has taken longer."""
     load_seconds: float
@@ -126,15 +147,12 @@ class Limits:
             renewal_seconds=0.2 * lease,
             watch_seconds=min(0.05 * lease, 1.0),
             counting_seconds=0.3 * lease,
-            ask_peers_seconds=0.5,
             round_seconds=one_round,
             report_seconds=4 * one_round,
             probe_seconds=10 * stretch,
             tolerated_seconds=4 * one_round * stretch,
             absences_seconds=tuple(rounds * one_round for rounds in (2, 8, 32, 120)),
             entry_probe_seconds=60 * stretch,
-            entry_retry_seconds=8 * one_round,
-            join_retry_seconds=1.0,
             claim_seconds=20 * stretch,
             lookup_seconds=30 * stretch,
             connect_seconds=5 * stretch,
@@ -148,13 +166,13 @@ class Limits:
             work_seconds=30 * stretch,
             stall_seconds=5 * stretch,
             lock_seconds=20 * stretch,
-            unsent_seconds=30 * stretch,
             change_seconds=15 * stretch,
             request_seconds=20 * stretch,
             transfer_seconds=20 * stretch,
             upload_seconds=30 * stretch,
-            peer_connect_seconds=3 * stretch,
-            peer_probe_seconds=4 * stretch,
+            peer_seconds=4 * stretch,
+            confirmation_seconds=0.5,
+            produce_seconds=10.0,
             awaited_seconds=round(10 * stretch),
             load_seconds=15 * stretch,
             reload_seconds=10.0,

@@ -113,7 +113,6 @@ LOCK_TIMEOUT_MS: Final = 200
 """Running brokers queue behind a statement that waits for a table lock, so it gives up early and tries again."""
 LAST_LOCK_TIMEOUT_MS: Final = 1500
 """Long enough for PostgreSQL to cancel an autovacuum that holds the lock."""
-RETRY_SECONDS: Final = 1.0
 ATTEMPTS: Final = 10
 
 _log = logging.getLogger(__name__)
@@ -133,7 +132,7 @@ async def migrate(session: DatabaseSession) -> None:
         for timeout_ms in [LOCK_TIMEOUT_MS] * (ATTEMPTS - 1) + [LAST_LOCK_TIMEOUT_MS]:
             if await _try_migration(session, name, timeout_ms):
                 break
-            await asyncio.sleep(RETRY_SECONDS)
+            await asyncio.sleep(session.database.limits.retry_seconds)
         else:
             raise DatabaseError(
                 f"cannot apply the schema migration {name}: another session, such as a backup, keeps the cluster's "

@@ -10,8 +10,6 @@ from ottla.cluster.database import Connection
 
 HIDDEN_HOLDERS: Final = "a long transaction, a standby or a replication slot"
 """What may hold a snapshot if `SnapshotHolders` finds no session."""
-HOLDER_SECONDS: Final = 5.0
-"""A younger transaction is not named. While any database has an old one, even a new query's snapshot looks old."""
 
 _PUBLICATIONS: Final = "select distinct pubname from pg_publication_tables where schemaname = 'ottla' order by 1"
 _SNAPSHOTS: Final = """select virtualxid, coalesce(extract(epoch from now() - xact_start)::float, 0) as seconds,
@@ -34,8 +32,11 @@ class SnapshotHolders:
         """The transactions that the latest look found."""
         self._monotonic = monotonic
 
-    async def describe_oldest(self, connection: Connection, *, transactions: int = 1) -> str | None:
-        """Name a session whose snapshot is this many transactions old, once that has lasted `HOLDER_SECONDS`."""
+    async def describe_oldest(self, connection: Connection, min_seconds: float, *, transactions: int = 1) -> str | None:
+        """Name a session whose snapshot is this many transactions old, once that has lasted `min_seconds`.
+
+        While any database has an old transaction, even a new query's snapshot looks old.
+        """
         try:
             rows = await connection.fetch(_SNAPSHOTS, transactions)
         except UNAVAILABLE_FUNCTION:  # the server may hide its sessions
@@ -43,7 +44,7 @@ class SnapshotHolders:
         now = self._monotonic()
         self.first_seen_at = {row["virtualxid"]: self.first_seen_at.get(row["virtualxid"], now) for row in rows}
         for transaction, seconds, process_id, program, host, is_blocked in rows:
-            if max(seconds, now - self.first_seen_at[transaction]) >= HOLDER_SECONDS:
+            if max(seconds, now - self.first_seen_at[transaction]) >= min_seconds:
                 details = (program and ascii(program), host and f"from {host}", is_blocked and "not reading its result")
                 known = ", ".join(filter(None, details))
                 return f"database session {process_id}{f' ({known})' if known else ''}"

@@ -21,10 +21,7 @@ import asyncpg
 from ottla.cluster.connector import LIMIT_MARK, SESSION_MARK
 from ottla.cluster.database import Connection, Database
 from ottla.cluster.errors import ClusterError
-
-POLL_SECONDS: Final = 1.0
-UNSTATED_SECONDS: Final = 60
-"""The limit for the sessions of releases up to 0.6.0, which state none."""
+from ottla.cluster.limits import Limits
 
 # A transaction that has locked or changed a row holds an exclusive lock on its own id. PostgreSQL counts a session as
 # idle in its transaction while it still sends the end of a result. `set_config` silences the warning about a session
@@ -45,10 +42,13 @@ _IS_LOCK_AWAITED: Final = """select true from pg_stat_activity
 _log = logging.getLogger(__name__)
 
 
-async def end_stalled_sessions(connection: Connection, stall_seconds: float) -> None:
-    """Roll back the transactions that have waited for their process too long. Other programs' are left alone."""
+async def end_stalled_sessions(connection: Connection, limits: Limits) -> None:
+    """Roll back the transactions that have waited for their process too long. Other programs' are left alone.
+
+    Releases up to 0.6.0 state no limit, so their sessions get that of a long query.
+    """
     try:
-        for _, process_id, _ in await connection.fetch(_END, stall_seconds, UNSTATED_SECONDS):
+        for _, process_id, _ in await connection.fetch(_END, limits.stall_seconds, limits.long_query_seconds):
             _log.warning("ended database session %d, which waited for a paused or unreachable process", process_id)
     except asyncpg.InsufficientPrivilegeError as error:
         _log.debug("cannot end stalled sessions: %s", error)
@@ -65,13 +65,13 @@ async def ending_stalled_sessions(database: Database) -> AsyncIterator[None]:
     async def watch() -> None:
         with closing(database.session(is_background=True)) as session:
             while True:
-                await asyncio.wait([ended], timeout=POLL_SECONDS)
+                await asyncio.wait([ended], timeout=database.limits.watch_seconds)
                 if ended.done():
                     return
                 with suppress(ClusterError):  # the block reports the outage
                     async with session.use() as connection:
                         if await connection.fetchval(_IS_LOCK_AWAITED):
-                            await end_stalled_sessions(connection, database.limits.stall_seconds)
+                            await end_stalled_sessions(connection, database.limits)
 
     watching = asyncio.create_task(watch())
     try:
@@ -79,5 +79,5 @@ async def ending_stalled_sessions(database: Database) -> AsyncIterator[None]:
     finally:
         ended.set_result(None)
         with suppress(TimeoutError):  # asyncpg may log an error if it is cancelled while it connects
-            async with asyncio.timeout(POLL_SECONDS):
+            async with asyncio.timeout(database.limits.watch_seconds):
                 await watching

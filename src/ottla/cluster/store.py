@@ -34,8 +34,6 @@ PART_BYTES: Final = 8 << 20
 """The part size of multipart uploads."""
 CONCURRENT_PARTS: Final = 2
 FOLDER_THREADS: Final = 16
-KEY_WRITE_SECONDS: Final = 1.0
-"""Cloudflare R2 refuses a write that follows another to the same key within this time."""
 KEY_WRITE_ATTEMPTS: Final = 20
 """Each starting broker writes a claim, so about this many can start at once."""
 
@@ -68,7 +66,7 @@ _REASONS: Final = {
 }
 """Fragments of obstore's messages. These are never shown whole, because S3 echoes keys and tokens in its errors."""
 _NO_TIMEOUT: Final = timedelta(days=1)
-"""obstore has one limit for all requests, whatever their size."""
+"""obstore has one limit for all requests, whatever their size. Its `read_timeout` would also end a slow upload."""
 _BEYOND_END: Final = re.compile(r"status code: 416|InvalidRange|StartTooLarge|NotPartial")
 _TOO_FREQUENT: Final = re.compile(r"status code: 429")
 _REFUSED: Final = re.compile(r"status code: (?:4(?!08|29)\d\d|507)|No space left|[Qq]uota exceeded|File too large")
@@ -91,7 +89,7 @@ class Store(ABC):
     is_in_database = False
     """Whether every copy of the database has its own copy of the store."""
 
-    def __init__(self, name: str, address: str) -> None:
+    def __init__(self, name: str, address: str, limits: Limits) -> None:
         self.name = name
         self.address = address
         """`name` with the host or endpoint that it is relative to."""
@@ -101,9 +99,10 @@ class Store(ABC):
         self.requests: Counter[str] = Counter()
         """The number of operations so far: `put`, `get`, `list` and `delete`."""
         self.failure_count = 0
-        self.downloads = Lane()
-        self._awaited_uploads = Lane()
-        self._other_uploads = Lane()
+        self.downloads = Lane(limits.slow_transfer_seconds)
+        self._limits = limits
+        self._awaited_uploads = Lane(limits.slow_transfer_seconds)
+        self._other_uploads = Lane(limits.slow_transfer_seconds)
         self.waits = Waits()
         """A broker replaces this with its own."""
         self._limits_if_silent: dict[asyncio.Timeout, float] = {}
@@ -181,7 +180,7 @@ class ObjectStore(Store):
         self._store: LocalStore | S3Store
         self._request_seconds: float | None = limits.request_seconds
         if url.startswith("file:///"):
-            super().__init__(url, f"{url} on {socket.gethostname()}")
+            super().__init__(url, f"{url} on {socket.gethostname()}", limits)
             self._folder = Path(unquote(url.removeprefix("file://")))
             if not self._folder.is_dir():  # not created here: a share that is not mounted must be noticed
                 raise ClusterError(f"ottla.cluster.store: the folder {str(self._folder)!r} does not exist")
@@ -189,7 +188,7 @@ class ObjectStore(Store):
             self._request_seconds = None  # a call that hangs would keep its thread, and a retry would take another
         elif match := re.fullmatch(_S3_URL, url):
             options = dict(parse_qsl(match["query"] or ""))
-            super().__init__(match["name"], f"{match['name']} at {_endpoint(options) or 'AWS'}")
+            super().__init__(match["name"], f"{match['name']} at {_endpoint(options) or 'AWS'}", limits)
             self._store = _open_bucket(match["bucket"], match["prefix"] or "", options, limits)
             if options.get("endpoint", _endpoint(options)).rstrip("/") != _endpoint(options).rstrip("/"):
                 self.ambiguity = f"{_OVERRIDING_VARIABLE} overrides the URL's endpoint; remove one of the two"
@@ -199,7 +198,7 @@ class ObjectStore(Store):
                 "credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
             )
         limit_seconds = limits.transfer_seconds if self._folder is None else None
-        self._patience = {lane: Patience(limit_seconds) for lane in self._lanes}
+        self._patience = {lane: Patience(limit_seconds, limits.slow_transfer_seconds) for lane in self._lanes}
         self._timed_out_keys: set[str] = set()
         self._folder_threads = asyncio.Semaphore(FOLDER_THREADS)
 
@@ -290,7 +289,7 @@ class ObjectStore(Store):
         for _ in range(KEY_WRITE_ATTEMPTS - 1):
             with suppress(_TooFrequent):
                 return await self.within(attempt(), self._request_seconds)
-            await asyncio.sleep(KEY_WRITE_SECONDS * (1 + random.random()))
+            await asyncio.sleep(self._limits.retry_seconds * (1 + random.random()))
         await self.within(attempt(), self._request_seconds)
 
     async def _write(self, key: str, data: bytes, mode: Literal["create", "overwrite"] = "overwrite") -> None:

@@ -19,7 +19,6 @@ SMALL_BYTES: Final = 64 << 10
 FIRST_WINDOW_BYTES: Final = 1 << 20
 WINDOW_SECONDS: Final = 10.0
 """No transfer starts while the link needs this long for those that are running."""
-SLOW_SECONDS: Final = 5.0
 LIMIT_FACTOR: Final = 4
 """A transfer gets this many times as long as the latest slow one took for its size."""
 _LATENCY_BYTES: Final = 1 << 20
@@ -32,8 +31,9 @@ class Lane:
     One always runs. So transfers that must not wait for each other use separate lanes.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, slow_seconds: float) -> None:
         self.window_bytes: float = FIRST_WINDOW_BYTES
+        self._slow_seconds = slow_seconds
         self._advanced_at = 0.0
         self._running_bytes = 0
         self._delivered_bytes = 0
@@ -42,7 +42,7 @@ class Lane:
     @property
     def is_slow(self) -> bool:
         """Whether transfers are running, and none has completed for a while."""
-        return self._running_bytes > 0 and asyncio.get_running_loop().time() - self._advanced_at >= SLOW_SECONDS
+        return self._running_bytes > 0 and asyncio.get_running_loop().time() - self._advanced_at >= self._slow_seconds
 
     @asynccontextmanager
     async def turn(self, size_bytes: int) -> AsyncIterator[None]:
@@ -67,7 +67,7 @@ class Lane:
     def _measure(self, delivered_bytes: int, seconds: float) -> None:
         """A quick transfer shows only the least that the link can carry, since it may have left the link idle."""
         window_bytes = delivered_bytes * WINDOW_SECONDS / max(seconds, 0.001)
-        self.window_bytes = window_bytes if seconds >= SLOW_SECONDS else max(self.window_bytes, window_bytes)
+        self.window_bytes = window_bytes if seconds >= self._slow_seconds else max(self.window_bytes, window_bytes)
 
     async def _wait_for_room(self, size_bytes: int) -> None:
         admitted = asyncio.get_running_loop().create_future()
@@ -106,9 +106,10 @@ class Patience:
     gets the time that it needs, while a dead connection on a fast link is replaced after `min_seconds`.
     """
 
-    def __init__(self, min_seconds: float | None) -> None:
+    def __init__(self, min_seconds: float | None, slow_seconds: float) -> None:
         self.min_seconds = min_seconds
         """None for no limit."""
+        self._slow_seconds = slow_seconds
         self._slow: _SlowTransfer | None = None
         self._extended: dict[asyncio.Timeout, float] = {}
         """The running transfers, with the times at which they would end without an extension."""
@@ -156,7 +157,7 @@ class Patience:
         return min(LIMIT_FACTOR * self._slow.seconds * size_bytes / self._slow.size_bytes, MAX_TRANSFER_SECONDS)
 
     def _note(self, size_bytes: int, seconds: float) -> None:
-        if seconds >= SLOW_SECONDS:
+        if seconds >= self._slow_seconds:
             self._slow = _SlowTransfer(size_bytes, seconds)
         elif self._slow is not None and 2 * size_bytes >= self._slow.size_bytes:
             self._slow = None

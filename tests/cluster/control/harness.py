@@ -40,6 +40,9 @@ class Node:
         self.lease = self.control.leadership.lease
         self.id = self.broker.node_id
 
+    def change_produce_wait(self, seconds):
+        self.control.leadership.limits = replace(self.control.leadership.limits, produce_seconds=seconds)
+
     def led(self, topic):
         return [one.topic_partition.partition for one in self.broker.partitions_of(topic) if one.is_led]
 

@@ -58,9 +58,8 @@ def only_poll(patch):
 
 @control(only_poll, AssertionError, "stale")
 @clustered
-async def test_an_acknowledged_change_is_in_force_on_every_broker(nodes, monkeypatch):
-    monkeypatch.setattr("ottla.cluster.control.controller.POLL_SECONDS", 600)
-    monkeypatch.setattr("ottla.cluster.control.announcements.CONFIRMATION_SECONDS", 600)
+async def test_an_acknowledged_change_is_in_force_on_every_broker(nodes):
+    nodes.limits |= {"metadata_poll_seconds": 600, "confirmation_seconds": 600}
     both = await nodes.start_all(2, AUTHORIZING)
     await both[0].wire.create("t", partitions=2)
     admin = await nodes.admin(both[0])

@@ -84,12 +84,12 @@ def physical_copy(nodes):
 @pytest.mark.parametrize("back_up", [dump, pytest.param(physical_copy, marks=pytest.mark.soak)])
 @pytest.mark.usefixtures("database_store")
 @clustered
-async def test_a_backup_under_load_is_complete_after_all_its_objects_were_deleted(nodes, monkeypatch, back_up):
+async def test_a_backup_under_load_is_complete_after_all_its_objects_were_deleted(nodes, back_up):
     async def has_deleted_all():
         assert not writing.done(), writing.result()
         return not dumped & set((await nodes.sql("select distinct object_key from ottla.chunk")).split())
 
-    monkeypatch.setattr("ottla.cluster.data.maintenance.COLLECT_INTERVAL_MS", 0)
+    nodes.limits["collection_seconds"] = 0
     first, _ = await nodes.start_all(2, EAGER)
     configs = {"cleanup.policy": "compact", "segment.bytes": str(1 << 20), "min.cleanable.dirty.ratio": "0"}
     await first.wire.create("table", partitions=PARTITIONS, configs=configs)

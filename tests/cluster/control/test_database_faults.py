@@ -113,9 +113,8 @@ async def test_health_names_an_unreachable_peer_port(nodes):
     await until(lambda: not reporter.broker.health.problems())
 
 
-async def pause_in_a_metadata_change(nodes, database, monkeypatch, table="cluster"):
-    database.limits = replace(database.limits, stall_seconds=0.2)
-    monkeypatch.setattr("ottla.cluster.stalled_sessions.POLL_SECONDS", 0.1)
+async def pause_in_a_metadata_change(nodes, database, table="cluster"):
+    database.limits = replace(database.limits, stall_seconds=0.2, watch_seconds=0.1)
     paused = await Database(nodes.services["ottla.cluster.database"]).connect()
     nodes.cleanup.callback(paused.terminate)
     await paused.execute(f"begin; select from {table} for update")
@@ -123,9 +122,9 @@ async def pause_in_a_metadata_change(nodes, database, monkeypatch, table="cluste
 
 
 @clustered
-async def test_a_paused_broker_cannot_block_a_command(nodes, monkeypatch):
+async def test_a_paused_broker_cannot_block_a_command(nodes):
     async def fence(services):
-        await pause_in_a_metadata_change(nodes, services.database, monkeypatch)
+        await pause_in_a_metadata_change(nodes, services.database)
         return await fence_stopped_brokers(services.database.session(), "an export")
 
     await nodes.stop(await nodes.start(1))
@@ -134,11 +133,11 @@ async def test_a_paused_broker_cannot_block_a_command(nodes, monkeypatch):
 
 @pytest.mark.parametrize("table", ["lease", "cluster"])
 @clustered
-async def test_a_paused_broker_cannot_keep_another_from_changing_its_lease(nodes, monkeypatch, table):
+async def test_a_paused_broker_cannot_keep_another_from_changing_its_lease(nodes, table):
     """The keeper's loop is stopped. It could not help, because the statement that waits has its session."""
     node = await nodes.start(1)
     node.control._tasks.cancel_running()
-    await pause_in_a_metadata_change(nodes, node.control._services.database, monkeypatch, table)
+    await pause_in_a_metadata_change(nodes, node.control._services.database, table)
     keeper, lease_id = node.control._keeper, uuid4()
     await keeper.release()
     await keeper.acquire(lease_id, node.control._peer)
@@ -147,10 +146,10 @@ async def test_a_paused_broker_cannot_keep_another_from_changing_its_lease(nodes
 
 
 @clustered
-async def test_a_paused_broker_cannot_prevent_a_halt(nodes, monkeypatch):
+async def test_a_paused_broker_cannot_prevent_a_halt(nodes):
     node = await nodes.start(1)
     node.control._tasks.cancel_running()
-    await pause_in_a_metadata_change(nodes, node.control._services.database, monkeypatch)
+    await pause_in_a_metadata_change(nodes, node.control._services.database)
     node.control.on_regression("commits are lost")
     await until(lambda: node.control._tasks.is_idle)
     assert await nodes.sql("select state from ottla.cluster") == "halted"

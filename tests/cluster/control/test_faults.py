@@ -239,8 +239,8 @@ def no_catch_up(patch):
 
 @control(no_catch_up, AssertionError, r"\(3, ")
 @clustered
-async def test_a_broker_knows_what_another_has_acknowledged(nodes, monkeypatch):
-    monkeypatch.setattr("ottla.cluster.control.controller.POLL_SECONDS", 60)
+async def test_a_broker_knows_what_another_has_acknowledged(nodes):
+    nodes.limits["metadata_poll_seconds"] = 60
     first, second = await nodes.start_all(2)
     refreshed = asyncio.Future()
     second.control.metadata.refresh(refreshed.set_result)

@@ -41,12 +41,12 @@ async def test_a_fenced_broker_appends_no_metadata(nodes, unaware):
 
 
 @clustered
-async def test_a_broker_whose_lease_has_run_out_serves_nothing(nodes, unaware, monkeypatch):
+async def test_a_broker_whose_lease_has_run_out_serves_nothing(nodes, unaware):
     node = await nodes.start(1)
     await node.wire.create("t")
     await node.wire.append("t", b"v")
     node.lease.expires_at = 0
-    monkeypatch.setattr("ottla.dialects.kafka.cluster_gate.MAX_PRODUCE_WAIT_SECONDS", 0)
+    node.change_produce_wait(0)
     with pytest.raises(NotLeaderOrFollower):
         node.broker.partition("t", 0).check_leader()
     socket = await node.wire.connect()

@@ -120,7 +120,7 @@ async def test_a_node_id_is_refused_while_its_broker_runs_and_reused_after_a_cra
 
 @pytest.mark.parametrize("partitions", [1, 2], ids=["fast path", "general path"])
 @clustered
-async def test_a_database_outage_gives_retriable_errors_and_fences_nobody(nodes, partitions, monkeypatch):
+async def test_a_database_outage_gives_retriable_errors_and_fences_nobody(nodes, partitions):
     first, _ = both = await nodes.start_all(2, SHORT_LEASE)
     await first.wire.create("t", partitions=4)
     await spread(nodes, 2, 2)
@@ -137,9 +137,9 @@ async def test_a_database_outage_gives_retriable_errors_and_fences_nobody(nodes,
     socket = await first.wire.connect()
     assert await produce(socket) == {RequestTimedOut.code}
     assert "cannot renew the lease" in first.server.readiness_problems()[0]
-    with monkeypatch.context() as patch:
-        patch.setattr("ottla.dialects.kafka.cluster_gate.MAX_PRODUCE_WAIT_SECONDS", 0)
-        assert await produce(socket) == {NotLeaderOrFollower.code}
+    first.change_produce_wait(0)
+    assert await produce(socket) == {NotLeaderOrFollower.code}
+    first.change_produce_wait(10)
     assert await socket.is_ended()
     for node in both:
         node.proxy.restore()

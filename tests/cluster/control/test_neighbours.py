@@ -8,7 +8,7 @@ import pytest
 
 from ottla.cli.commands.ready import why_not_ready
 from ottla.client.admin.configs import ConfigResource
-from ottla.cluster.neighbours import HOLDER_SECONDS, SnapshotHolders
+from ottla.cluster.neighbours import SnapshotHolders
 from ottla.cluster.tools.health import read_health
 from ottla.engines.base import StartError
 from tests.cluster.control.harness import SHORT_LEASE, clustered
@@ -64,13 +64,13 @@ async def test_an_ordinary_role_names_only_a_transaction_that_it_has_seen_last(n
     neighbour = await asyncpg.connect(database_url)
     for connection in (own, neighbour):
         nodes.cleanup.callback(connection.terminate)
-    looked_at = iter([0, HOLDER_SECONDS, 2 * HOLDER_SECONDS])
+    looked_at = iter([0, 5, 10])
     holders = SnapshotHolders(lambda: next(looked_at))
     for ending in ("commit", "select"):
         await neighbour.execute("begin isolation level repeatable read; select 1")
-        assert await holders.describe_oldest(own, transactions=0) is None
+        assert await holders.describe_oldest(own, 5, transactions=0) is None
         await neighbour.execute(ending)
-    assert await holders.describe_oldest(own, transactions=0) == f"database session {neighbour.get_server_pid()}"
+    assert await holders.describe_oldest(own, 5, transactions=0) == f"database session {neighbour.get_server_pid()}"
 
 
 @clustered

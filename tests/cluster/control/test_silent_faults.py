@@ -197,6 +197,7 @@ async def test_reports_keep_their_connection_while_large_packets_are_lost(
 
 @clustered
 async def test_a_broker_that_loses_large_packets_of_the_store_yields(nodes, seaweedfs, frequent_checks):
+    nodes.limits["slow_transfer_seconds"] = 0.5
     proxy = nodes.cleanup.enter_context(Proxy(seaweedfs.port))
     faulty, healthy = await asyncio.gather(nodes.start(1, {STORE: proxy.route(nodes.services[STORE])}), nodes.start(2))
     await healthy.wire.create("t", partitions=2)
@@ -205,7 +206,6 @@ async def test_a_broker_that_loses_large_packets_of_the_store_yields(nodes, seaw
     store, limits = faulty.control._services.store, nodes.cleanup.enter_context(pytest.MonkeyPatch.context())
     probe = store.probe
     limits.setattr(store, "probe", lambda key, size, _: probe(key, size, 0.5))
-    limits.setattr("ottla.cluster.transfers.SLOW_SECONDS", 0)
     writing = asyncio.create_task(faulty.wire.append("t", LARGE, partition=partition))
     await stays_out_until_repaired(nodes, faulty, healthy, proxy, "did not respond", limits)
     await asyncio.gather(writing, return_exceptions=True)
@@ -256,13 +256,13 @@ async def test_a_link_that_loses_large_packets_makes_a_peer_unreachable(nodes, d
     await until(is_reachable)
     proxy.lose_large_packets(proxy.requests)
     network = sender.control.network
-    network._limits = replace(network._limits, peer_probe_seconds=0.2)
+    network._limits = replace(network._limits, peer_seconds=0.2)
     assert await sender.control.find_unreachable_peers() == [f"broker 2 at 127.0.0.1:{proxy.port}"]
 
 
 @clustered
 async def test_a_slow_lookup_does_not_make_a_peer_unreachable(nodes, database_store, slow_lookups):
-    nodes.limits |= {"round_seconds": 60, "peer_connect_seconds": 2.5, "peer_probe_seconds": 2.5}
+    nodes.limits |= {"round_seconds": 60, "peer_seconds": 2.5}
     sender, receiver = await nodes.start_all(2)
     watched = await until(lambda: sender.control._keeper.watched.get(receiver.control.metadata.lease_id))
     watched.peer, slow_lookups.seconds = watched.peer._replace(host=slow_lookups.name), 2.6
@@ -282,9 +282,9 @@ async def test_a_peer_with_an_invalid_host_name_is_only_unreachable(nodes, datab
 
 @clustered
 async def test_a_longer_lease_lengthens_the_handshake_with_a_peer(nodes, database_store):
-    nodes.limits["peer_connect_seconds"] = Limits.for_lease(30_000).peer_connect_seconds
+    nodes.limits["peer_seconds"] = Limits.for_lease(30_000).peer_seconds
     control = (await nodes.start(1)).control
-    assert control.network._settings(control._peer, bytes(16)).connect_timeout_ms == 9000
+    assert control.network._settings(control._peer, bytes(16)).connect_timeout_ms == 12_000
 
 
 @clustered

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.usefixtures("database_store")
 
 @pytest.fixture(autouse=True)
 def frequent_questions(nodes):
-    nodes.limits["ask_peers_seconds"] = 0.05
+    nodes.limits["watch_seconds"] = 0.1
 
 
 def patient_request():
@@ -65,7 +65,7 @@ async def test_a_broker_without_the_database_learns_from_a_peer_that_it_was_repl
     leader, _, _ = await stall_with_a_pending_write(nodes, monkeypatch)
     await nodes.expire(leader)
     assert await leader.wire.peer.is_ended()
-    monkeypatch.setattr("ottla.dialects.kafka.cluster_gate.MAX_PRODUCE_WAIT_SECONDS", 600)
+    leader.change_produce_wait(600)
     response = await (await leader.wire.connect()).request(patient_request(), 12)
     assert response.responses[0].partition_responses[0].error_code == NotLeaderOrFollower.code
     leader.proxy.restore()

@@ -11,6 +11,7 @@ from ottla.broker.runtime.loop import LoopOffload
 from ottla.cluster.data import history, manifest, pager
 from ottla.cluster.data.cache_directory import CacheDirectory
 from ottla.cluster.data.log import ClusterLog
+from ottla.cluster.limits import COMMAND_LIMITS
 from ottla.cluster.ownership import Assignment, assign_partitions
 from ottla.cluster.services import open_services
 from ottla.config.broker_config import BrokerConfig
@@ -171,6 +172,8 @@ class Cluster:
         self.offload = LoopOffload(runner.get_loop())
         self.clock, self.config, self.epoch = ManualClock(START_WALL_MS), LogConfig(), -1
         self.nodes = []
+        self.limits = {}
+        """The fields of `Limits` that differ for the nodes that start from now on."""
         self.services = None
 
     async def start(self, *partitions, database_url=None, store_url=None, settings=None):
@@ -178,7 +181,8 @@ class Cluster:
         if self.services is None:
             self.services = await open_services(self.database_url, self.store_url)
             self.session = self.services.database.session()
-        services = await open_services(database_url or self.database_url, store_url or self.store_url)
+        limits = replace(COMMAND_LIMITS, **self.limits)
+        services = await open_services(database_url or self.database_url, store_url or self.store_url, limits=limits)
         node = Node(self, services, settings or {})
         self.nodes.append(node)
         await self.sql("insert into lease (id, node_id) values ($1, $2)", node.lease, len(self.nodes))

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.cluster.data import maintenance, packer, sealer
+from ottla.cluster.data import packer, sealer
 from ottla.cluster.data.log import ClusterStateStore
 from ottla.cluster.errors import StoreError
 from ottla.cluster.ownership import delete_topics
@@ -117,7 +117,7 @@ async def test_the_largest_tails_are_sealed_first(cluster, monkeypatch):
 @on_loop
 async def test_producers_wait_while_sealing_is_behind(cluster, monkeypatch):
     monkeypatch.setattr(sealer, "MAX_BACKLOG_BYTES", 10)
-    monkeypatch.setattr(maintenance, "TICK_SECONDS", 0.01)
+    cluster.limits["maintenance_tick_seconds"] = 0.01
     node = await cluster.start(TP)
     await node.write(b"value")
     node.log.log(TP).roll()
@@ -273,13 +273,12 @@ async def test_compaction_drops_old_values_aborted_records_and_later_tombstones(
 
 
 @on_loop
-async def test_an_archived_object_keeps_only_its_own_partition_from_being_compacted(cluster, monkeypatch):
+async def test_an_archived_object_keeps_only_its_own_partition_from_being_compacted(cluster):
     async def refuse(key, *arguments):
         if key == archived:
             raise StoreError("InvalidObjectState")
         return await get_range(key, *arguments)
 
-    monkeypatch.setattr("ottla.cluster.data.segments.RETRY_SECONDS", 0)
     cluster.config = COMPACTED
     node = await cluster.start(TP, OTHER)
     for partition in (TP, OTHER):
@@ -370,7 +369,7 @@ async def test_a_deleted_topic_is_collected_after_the_delay(cluster):
 @on_loop
 async def test_all_jobs_race_with_appends_handovers_and_crashes(cluster, monkeypatch, caplog, seed):
     """Keys are unique, so compaction must keep every record."""
-    monkeypatch.setattr(maintenance, "TICK_SECONDS", 0.01)
+    cluster.limits["maintenance_tick_seconds"] = 0.01
     use_small_pages(monkeypatch)
     policy = frozenset({"compact", "delete"} if seed % 2 else {"delete"})
     cluster.config = COMPACTED._replace(cleanup_policy=policy, segment_bytes=400_000, retention_ms=-1)

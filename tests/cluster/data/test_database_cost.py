@@ -240,7 +240,7 @@ async def test_a_busy_partition_is_sealed_early_and_its_rows_are_deleted_at_once
 @on_loop
 async def test_sealing_and_packing_pause_for_commits_unless_they_are_far_behind(cluster, monkeypatch, job, situation):
     monkeypatch.setattr(writer, "PAUSE_FACTOR", 1e9)
-    monkeypatch.setattr(writer, "MAX_PAUSE_SECONDS", 3600)
+    cluster.limits["max_pause_seconds"] = 3600
     monkeypatch.setattr(packer, "DATABASE_PACK_BYTES", 1)
     monkeypatch.setattr(packer, "LARGE_INLINE_RUN_BYTES", 1000)
     if situation == "backlog":
@@ -278,7 +278,7 @@ async def test_deleting_sealed_rows_pauses_for_commits_until_the_regular_collect
         has_deleted.set()
 
     monkeypatch.setattr(writer, "PAUSE_FACTOR", 1e9)
-    monkeypatch.setattr(writer, "MAX_PAUSE_SECONDS", 3600)
+    cluster.limits["max_pause_seconds"] = 3600
     monkeypatch.setattr(wal, "PAGE_INLINE_BYTES", 200_000)
     monkeypatch.setattr(collector, "delete_rows", delete_beside_a_commit)
     node, has_deleted = await cluster.start(TP), asyncio.Event()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.cluster.data import block_cache, compactor, maintenance, pager, retention
+from ottla.cluster.data import block_cache, compactor, pager, retention
 from ottla.config.log_config import LogConfig
 from ottla.engine import ReadLimit
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower
@@ -153,12 +153,12 @@ async def test_a_failed_compaction_is_reported_and_retried(cluster):
 
 
 @on_loop
-async def test_a_database_outage_fails_old_reads_and_is_reported_while_it_lasts(cluster, postgres, monkeypatch):
+async def test_a_database_outage_fails_old_reads_and_is_reported_while_it_lasts(cluster, postgres):
     def subjects():
         cluster.clock.advance(10)
         return [problem.subject for problem in node.log.problems()]
 
-    monkeypatch.setattr(maintenance, "TICK_SECONDS", 0.01)
+    cluster.limits["maintenance_tick_seconds"] = 0.01
     await cluster.fence(await write_hourly(cluster))
     with Proxy(postgres.port) as proxy:
         node = await cluster.start(TP, database_url=proxy.route(cluster.database_url))

@@ -165,8 +165,8 @@ async def test_a_broker_that_joins_a_capped_cluster_accepts_records_only_after_i
 
 
 @on_loop
-async def test_a_dump_makes_producers_wait_until_it_ends(cluster, monkeypatch):
-    monkeypatch.setattr("ottla.cluster.neighbours.HOLDER_SECONDS", 0)
+async def test_a_dump_makes_producers_wait_until_it_ends(cluster):
+    cluster.limits["stall_seconds"] = 0
     node = await cluster.start(TP, settings=cap_of(5))
     async with cluster.services.database.session().transaction(600, is_snapshot=True) as dump:
         await dump.execute("set idle_in_transaction_session_timeout = 0; select from wal")

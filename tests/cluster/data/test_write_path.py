@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ottla.cluster.data import committer, inline_budget, writer
+from ottla.cluster.data import inline_budget, writer
 from ottla.cluster.data.inline_budget import InlineBudget
 from ottla.config.broker_config import BrokerConfig
 from ottla.testing.clock import ManualClock
@@ -82,8 +82,8 @@ async def test_markers_keep_an_inline_budget_that_records_cannot_use(cluster):
 
 
 @on_loop
-async def test_requests_in_flight_do_not_stay_split_over_two_commits(cluster, monkeypatch):
-    monkeypatch.setattr(committer, "MAX_REFILL_SECONDS", 60)
+async def test_requests_in_flight_do_not_stay_split_over_two_commits(cluster):
+    cluster.limits["max_refill_seconds"] = 60
     node = await cluster.start(TP)
     async with node.log.leadership.writer._lock:
         first = node.append(b"0")

@@ -159,7 +159,7 @@ class Broker:
                 world.fence(old)
             if (yield from self.is_fit()):
                 while (yield from self.query()) or (yield from self.request("store", self.limits.request_seconds)):
-                    yield self.limits.join_retry_seconds
+                    yield self.limits.watch_seconds
                 self.join()
 
     def is_fit(self):

@@ -26,8 +26,7 @@ LIMITS = {
     "watch_seconds": 0.16,
     "round_seconds": 0.4,
     "absences_seconds": (0.1,),
-    "entry_retry_seconds": 0.1,
-    "join_retry_seconds": 0.1,
+    "slow_commit_seconds": 600,  # or a busy machine would send inline what an operation means to upload
     "stall_seconds": STALL_SECONDS,
 }
 SETTINGS = {

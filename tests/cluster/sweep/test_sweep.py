@@ -24,8 +24,6 @@ DATA_LOSS = "records were lost|the log is corrupt|acknowledged twice"
 @pytest.fixture
 def sweep(tmp_path, postgres, database_url, monkeypatch, caplog):
     monkeypatch.setattr(Maintenance, "start", lambda *_: None)  # the periodic jobs are left to the test
-    # Or a busy machine would send inline the records that an operation means to upload.
-    monkeypatch.setattr("ottla.cluster.data.committer.SLOW_COMMIT_SECONDS", 600)
     yield Sweep(tmp_path, postgres, database_url)
     logged = [record.exc_info[1] for record in caplog.get_records("call") if record.exc_info]
     # asyncpg leaves a ConnectionError unretrieved if it is cancelled while it connects.

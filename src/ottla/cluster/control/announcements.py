@@ -15,9 +15,6 @@ from typing import Final
 from ottla.broker.metadata import records
 from ottla.cluster.database import Connection
 
-CONFIRMATION_SECONDS: Final = 0.5
-"""The longest that a paused broker, or one of an earlier release, delays a response. Several polls fit in it."""
-
 _CHANNEL: Final = "ottla_metadata"
 _CHANGED: Final = "changed"
 _ANNOUNCED: Final = (
@@ -47,10 +44,11 @@ async def announce(connection: Connection) -> None:
 class Announcements:
     """One broker's end of the channel. `on_change` should lead to a catch-up and then to `confirm`."""
 
-    def __init__(self, node_id: int, on_change: Callable[[], None]) -> None:
+    def __init__(self, node_id: int, confirmation_seconds: float, on_change: Callable[[], None]) -> None:
         self.received_count = 0
         self.confirmed_count = 0
         self._node_id = node_id
+        self._confirmation_seconds = confirmation_seconds
         self._on_change = on_change
         self._listening: Connection | None = None
         self._offsets: dict[int, int] = {}
@@ -69,7 +67,7 @@ class Announcements:
     async def wait_for(self, node_ids: Iterable[int], end_offset: int) -> None:
         """Wait briefly until these brokers have replayed the log up to an offset."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(CONFIRMATION_SECONDS):
+            async with asyncio.timeout(self._confirmation_seconds):
                 for node_id in node_ids:
                     while node_id != self._node_id and self._offsets.get(node_id, 0) < end_offset:
                         self._was_confirmed.clear()

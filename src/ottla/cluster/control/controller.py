@@ -32,8 +32,6 @@ from ottla.errors import InvalidConfig, RequestTimedOut
 from ottla.model import TopicId
 from ottla.system.random_ids import random_uuid
 
-POLL_SECONDS: Final = 0.1
-
 _POLL: Final = """select state, metadata_end,
     (select attempt_id from metadata where base_offset < $1 order by base_offset desc limit 1) as last_attempt
     from cluster"""
@@ -59,12 +57,13 @@ class SharedController(MetadataController):
         self.lease_id: UUID | None = None
         self.end_offset = 0
         self._session = session
+        self._limits = session.database.limits
         self._on_replayed = on_replayed
         self._last_attempt: UUID | None = None
         self._changes: dict[asyncio.Future[Any], Decide[Any]] = {}
         self._refreshes: list[Callable[[bool], None]] = []
         self._has_work = asyncio.Event()
-        self._announcements = Announcements(identity.node_id, self._has_work.set)
+        self._announcements = Announcements(identity.node_id, self._limits.confirmation_seconds, self._has_work.set)
         self._announced_end = 0
         self._is_stopped = False
         self._snapshot_bytes = config.integer("metadata.log.max.record.bytes.between.snapshots")
@@ -118,7 +117,7 @@ class SharedController(MetadataController):
 
     def _submit(self, decide: Decide[ResultT], *, needs_space: bool) -> Steps[Committed[ResultT]]:
         future = asyncio.create_task(self._await_peers(self.propose(decide), self._announced_end))
-        timer = future.get_loop().call_later(self._session.database.limits.change_seconds, future.cancel)
+        timer = future.get_loop().call_later(self._limits.change_seconds, future.cancel)
         ended: Promise[object] = Promise()
         future.add_done_callback(ended.resolve)
         yield from ended.wait()
@@ -164,7 +163,7 @@ class SharedController(MetadataController):
                     await self._attempt(future, self.lease_id)
                 else:
                     with suppress(TimeoutError):
-                        async with asyncio.timeout(POLL_SECONDS):
+                        async with asyncio.timeout(self._limits.metadata_poll_seconds):
                             await self._has_work.wait()
         finally:
             self._is_stopped = True
@@ -199,7 +198,7 @@ class SharedController(MetadataController):
                 except DatabaseError as error:  # it may have committed, or still do so; the attempt id will show
                     is_appended = False
                     note_failure(error)
-                    await asyncio.sleep(POLL_SECONDS)
+                    await asyncio.sleep(self._limits.metadata_poll_seconds)
                 if is_appended:
                     self._replay([proposal.batch])
                     return True
@@ -224,7 +223,7 @@ class SharedController(MetadataController):
                 finally:
                     for done in waiters:
                         call_soon(partial(done, is_current))
-                await asyncio.sleep(POLL_SECONDS)
+                await asyncio.sleep(self._limits.metadata_poll_seconds)
 
     async def _read(self) -> Sequence[Batch]:
         async with self._session.use_briefly() as connection:  # a silent connection keeps old ACLs in force

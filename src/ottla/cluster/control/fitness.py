@@ -110,7 +110,7 @@ class Fitness:
         self._is_member, self._absent_since = False, now
 
     def note_failed_entry(self, now: float) -> None:
-        self.absence_seconds, self._absent_since = self._limits.entry_retry_seconds, now
+        self._absent_since = now
 
     def verdict(self, now: float) -> Verdict:
         if self._is_member:

@@ -73,6 +73,7 @@ class ClusterLeadership:
         """`refresh` replays all committed metadata and reports to its callback whether that succeeded."""
         self.log = log
         self.lease = lease
+        self.limits = limits
         self.has_lapsed = False
         """Whether the lease has expired and is known to be fenced or given up. Requests then do not wait for it."""
         self.discarded_at = -math.inf
@@ -80,7 +81,6 @@ class ClusterLeadership:
         self._offload = offload
         self._refresh = refresh
         self._on_failure = on_failure
-        self._limits = limits
         self._is_started = False
         self._tenures: dict[Partition, _Tenure] = {}
         self._waiters: dict[Promise[bool], None] = {}
@@ -115,7 +115,7 @@ class ClusterLeadership:
             if tenure.phase is _Phase.FAILED and not has_moved:
                 remedy = "put the object back, or run `ottla cluster accept-loss`"
                 yield Problem(ProblemKind.LOAD, name, f"{partition.load_error}; {remedy}", is_outage=True)
-            elif seconds >= self._limits.load_seconds:
+            elif seconds >= self.limits.load_seconds:
                 activity = "draining" if tenure.phase is _Phase.LEAVING else "loading"
                 yield Problem(ProblemKind.LOAD, name, f"{name} has been {activity} for {seconds:.0f} s", is_outage=True)
 
@@ -234,7 +234,7 @@ class ClusterLeadership:
             _log.error("cannot load %s, will retry: %s", partition.topic_partition, loaded.error)
             tenure.phase = _Phase.FAILED
             self._stop_serving(partition)
-            self._broker.timers.call_at(self.deadline(self._limits.reload_seconds), partial(self._load, tenure))
+            self._broker.timers.call_at(self.deadline(self.limits.reload_seconds), partial(self._load, tenure))
         partition.load_error = loaded.error
         self.notify()
 
@@ -255,8 +255,9 @@ class ClusterLeadership:
                 yield from wait_for(tenure.drained)
                 drained.append(tenure)
         if any(tenure.has_discarded for tenure in drained):
-            # Producers need a moment to learn of that. Until then they may send the batches that follow.
-            yield from self.wait_until(lambda: False, self.deadline(self._limits.round_seconds))
+            # A request that was in the middle of its appends has failed too, and its producer needs a moment to learn
+            # of that. `DiscardedSequences` knows only the batches that reached the log.
+            yield from self.wait_until(lambda: False, self.deadline(self.limits.round_seconds))
             self.discarded_at = self._broker.clock.monotonic()
         metadata = self._broker.metadata
         while terms := [one.term for one in drained if self._tenures.get(one.partition) is one]:

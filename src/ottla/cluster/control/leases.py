@@ -124,7 +124,7 @@ class LeaseKeeper:
             else:  # a stalled session may keep this broker from joining
                 with suppress(DatabaseError):
                     async with self._session.use_briefly() as connection:
-                        await end_stalled_sessions(connection, self._limits.stall_seconds)
+                        await end_stalled_sessions(connection, self._limits)
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._limits.watch_seconds):
                     await self._is_due.wait()
@@ -154,7 +154,7 @@ class LeaseKeeper:
         sent_at, confirmed = time.monotonic(), self._holder.confirmed_seq
         async with self._session.use_briefly() as connection:
             # First, because one of this broker's own may lock its lease.
-            await end_stalled_sessions(connection, self._limits.stall_seconds)
+            await end_stalled_sessions(connection, self._limits)
             row = await connection.fetchrow(_RENEW, lease_id)
         if row is None or lease_id != self._lease_id:
             return

@@ -115,7 +115,7 @@ class PeerNetwork:
         if (link := self._links.get(key)) is not None:  # connecting has its own limits
             await asyncio.wait([link])
         with suppress(TimeoutError):
-            async with asyncio.timeout(self._limits.peer_probe_seconds):
+            async with asyncio.timeout(self._limits.peer_seconds):
                 if await asyncio.shield(response) is not None:
                     return None
         self._disconnect(key)
@@ -164,7 +164,7 @@ class PeerNetwork:
         return ConnectionSettings(
             client_id=f"broker-{self._view.node_id}",
             request_timeout_ms=PEER_TIMEOUT_MS,
-            connect_timeout_ms=round(self._limits.peer_connect_seconds * 1000),
+            connect_timeout_ms=round(self._limits.peer_seconds * 1000),
             ssl=context,
             authenticate=SaslScram(own_id.hex(), self.secrets.password, MECHANISM),
         )

@@ -27,7 +27,7 @@ from ottla.broker.metadata.registration import BrokerIdentity
 from ottla.broker.metadata.state import TopicChanges
 from ottla.broker.runtime.lease import Lease
 from ottla.cluster.control.access_settings import check_enforces_acls, check_matches_peers
-from ottla.cluster.control.controller import POLL_SECONDS, SharedController
+from ottla.cluster.control.controller import SharedController
 from ottla.cluster.control.halt import check_active, halt
 from ottla.cluster.control.leadership import ClusterLeadership
 from ottla.cluster.control.leases import LeaseKeeper
@@ -53,7 +53,6 @@ from ottla.model import TopicPartition
 
 LEAVE_SECONDS: Final = 2.0
 """For each step of leaving. A release of the lease takes a second more if the database is silent."""
-HALT_SECONDS: Final = 10.0
 _DRAIN_POLL_SECONDS: Final = 0.01
 
 _log = logging.getLogger(__name__)
@@ -199,7 +198,7 @@ class ControlPlane:
         incarnation_id = self._lease.incarnation_id
         self._drop_partitions("it is stopping")
         if self._leaving is not None:
-            await asyncio.wait([self._leaving], timeout=HALT_SECONDS)
+            await asyncio.wait([self._leaving], timeout=self._limits.handover_seconds)
         if incarnation_id is not None:
             with suppress(TimeoutError):
                 async with asyncio.timeout(LEAVE_SECONDS):
@@ -252,7 +251,7 @@ class ControlPlane:
             if lease is not None and not is_reported:
                 _log.info("waiting for the lease of the previous broker %d to expire", node_id)
                 is_reported = True
-            await asyncio.sleep(POLL_SECONDS)
+            await asyncio.sleep(self._limits.metadata_poll_seconds)
 
     def end_lease(self, reason: str) -> None:
         """Drop all partitions, fence the lease unless a peer has, and join again once fit."""
@@ -273,7 +272,7 @@ class ControlPlane:
                 await self._join()
             except ServiceError as error:
                 self._absence = str(error)
-                await asyncio.sleep(self._limits.join_retry_seconds)
+                await asyncio.sleep(self._limits.watch_seconds)
         _log.info("joined the cluster again")
         await self._monitor.report()
 
@@ -323,7 +322,7 @@ class ControlPlane:
         The pending writes would still commit, and their disconnected producers would send them again.
         """
         while True:
-            await asyncio.sleep(self._limits.ask_peers_seconds)
+            await asyncio.sleep(self._limits.watch_seconds)
             is_replaced = self._has_just_expired() and (not self.is_member or await self.network.is_disowned())
             if is_replaced and self._has_just_expired():  # it may have joined again meanwhile
                 _log.warning("the lease has ended; disconnecting all clients, so that they find the next leader")
@@ -379,4 +378,4 @@ class ControlPlane:
             while True:
                 with suppress(DatabaseError):
                     return await halt(session)
-                await asyncio.sleep(POLL_SECONDS)
+                await asyncio.sleep(self._limits.metadata_poll_seconds)

@@ -16,24 +16,21 @@ from ottla.cluster.database import DatabaseSession
 from ottla.cluster.errors import DatabaseError
 from ottla.cluster.schema import ACTIVE
 from ottla.cluster.services import Services
-from ottla.cluster.store import Store
 from ottla.cluster.store_owner import verify_owner
 from ottla.config.broker_config import BrokerConfig
 
 DELETE_DELAY: Final = "ottla.cluster.delete.delay.ms"
 DATABASE_DELAY_MS: Final = 60_000
 """The default for objects in the database. Its backups contain them, so the delay only protects readers."""
-SHORT_DELAY_MS: Final = 5000
-"""Replaces that default while the cap is short of space."""
 _PAGE: Final = 1000
 _OBJECTS_PER_VACUUM: Final = 4
 _MAX_DELAY_MS: Final = 1000 * 365 * 86_400_000
 """Keeps dates within the range of PostgreSQL."""
 
 
-def delete_delay_ms(config: BrokerConfig, store: Store, *, is_urgent: bool = False) -> int:
-    if store.is_in_database and config.explicit(DELETE_DELAY) is None:
-        return SHORT_DELAY_MS if is_urgent else DATABASE_DELAY_MS
+def delete_delay_ms(config: BrokerConfig, services: Services, *, is_urgent: bool = False) -> int:
+    if services.store.is_in_database and config.explicit(DELETE_DELAY) is None:
+        return services.database.limits.short_delete_delay_ms if is_urgent else DATABASE_DELAY_MS
     return config.integer(DELETE_DELAY)
 
 

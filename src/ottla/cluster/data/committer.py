@@ -45,10 +45,8 @@ BURST_BYTES: Final = 256 << 10
 BURST_SECONDS: Final = 0.001
 MIN_REFILL_SECONDS: Final = 0.0008
 """Timers cannot keep a shorter wait."""
-MAX_REFILL_SECONDS: Final = 0.003
 MAX_UPLOADS: Final = 4
 MAX_UNCOMMITTED_BYTES: Final = 64 << 20
-SLOW_COMMIT_SECONDS: Final = 1.0
 
 
 class _Queue:
@@ -200,7 +198,9 @@ class Committer:
             self._complete(*flushes)
             if inline:
                 self.budget.note_commit(seconds)
-                await self._wait_for_refill(in_flight, min(seconds / 2, MAX_REFILL_SECONDS))
+                await self._wait_for_refill(
+                    in_flight, min(seconds / 2, self._services.database.limits.max_refill_seconds)
+                )
 
     # ---- inline
 
@@ -254,7 +254,7 @@ class Committer:
     def _avoids_uploads(self) -> bool:
         """An upload into a slow database relieves it of nothing, and takes one more commit."""
         return (
-            self._writer.commit_seconds >= SLOW_COMMIT_SECONDS
+            self._writer.commit_seconds >= self._services.database.limits.slow_commit_seconds
             and self._services.store.is_in_database
             and self._resources.inline_bytes_per_second > 0
         )

@@ -23,12 +23,10 @@ from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.errors import ServiceError
 from ottla.health.health import Problem, ProblemKind
 
-TICK_SECONDS: Final = 0.5
 BUDGET_INTERVAL_MS: Final = 1000
 SUMMARY_INTERVAL_MS: Final = 1000
 SNAPSHOT_INTERVAL_MS: Final = 10_000
 PACK_INTERVAL_MS: Final = 60_000
-COLLECT_INTERVAL_MS: Final = 60_000
 ORPHAN_INTERVAL_MS: Final = 3_600_000
 ORPHAN_TIME_SHARE: Final = 0.01
 """The search lists the whole store, so it runs less often when that takes long."""
@@ -65,13 +63,14 @@ class Maintenance:
         self._old_snapshots = OldSnapshots(self._session, self._clock)
         self.cap = ClusterCap(resources, self._session, writer, committer, pager, partitions)
         self._vacuums = [PromptVacuum(self._session, self._clock, table) for table in ("wal", "chunk")]
-        delay_ms = delete_delay_ms(settings, services.store)
+        delay_ms = delete_delay_ms(settings, services)
         self.collector = Collector(services, self._session, writer.lease, delay_ms, self.vacuum)
 
     def start(self, tasks: Tasks) -> None:
         resources = self._resources
         retention_ms = resources.settings.integer("log.retention.check.interval.ms")
         expiration_ms = resources.settings.integer("producer.id.expiration.check.interval.ms")
+        collection_ms = round(resources.services.database.limits.collection_seconds * 1000)
         jobs: dict[str, tuple[Callable[[], Awaitable[None]], Callable[[], int]]] = {
             "sealing": (self.seal, lambda: 0),
             "the backlog check": (self._limit_backlog, lambda: 0),
@@ -83,7 +82,7 @@ class Maintenance:
             "retention": (self.apply_retention, lambda: retention_ms),
             "compaction": (self.compact, lambda: resources.settings.integer("log.cleaner.backoff.ms")),
             "producer expiry": (self.expire_producers, lambda: expiration_ms),
-            "collection": (self.collector.collect, lambda: COLLECT_INTERVAL_MS),
+            "collection": (self.collector.collect, lambda: collection_ms),
             "the search for orphans": (self._find_orphans, lambda: self._orphan_interval_ms),
         }
         if resources.services.store.is_in_database:
@@ -129,7 +128,7 @@ class Maintenance:
         """Collect and vacuum ahead of schedule if producers would otherwise have to wait for the cap."""
         resources = self._resources
         if self.cap.needs_space:
-            await self.collector.collect(delete_delay_ms(resources.settings, resources.services.store, is_urgent=True))
+            await self.collector.collect(delete_delay_ms(resources.settings, resources.services, is_urgent=True))
             if not self.sealer.has_old_snapshot:
                 for table in self._vacuums:
                     await table.run()
@@ -180,7 +179,7 @@ class Maintenance:
         last_run, backoff = self._clock.monotonic(), LoggedBackoff(name)
         max_wait_ms: float = self._resources.settings.integer("log.initial.task.delay.ms")
         while True:
-            await asyncio.sleep(TICK_SECONDS)
+            await asyncio.sleep(self._resources.services.database.limits.maintenance_tick_seconds)
             if (self._clock.monotonic() - last_run) * 1000 >= min(interval_ms(), max_wait_ms):
                 try:
                     await job()

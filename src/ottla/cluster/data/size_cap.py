@@ -14,7 +14,7 @@ import math
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from ottla.cluster.data.collector import DELETE_DELAY, SHORT_DELAY_MS, delete_delay_ms
+from ottla.cluster.data.collector import DELETE_DELAY, delete_delay_ms
 from ottla.cluster.data.committer import Committer
 from ottla.cluster.data.pager import Pager
 from ottla.cluster.data.partition import LedPartition
@@ -149,7 +149,7 @@ class ClusterCap:
         if self._full_since == math.inf:
             return None
         async with self._session.use() as connection:
-            return await self._holders.describe_oldest(connection)
+            return await self._holders.describe_oldest(connection, self._session.database.limits.stall_seconds)
 
     def _admit(self, usage: Usage, kept_bytes: int, committed_bytes: int, holder: str | None) -> None:
         """Allot room to producers. `committed_bytes` is the part of their bytes that `usage` includes."""
@@ -167,9 +167,10 @@ class ClusterCap:
                 f"{limit_bytes}; raise it, or shrink compacted, internal or mirrored topics"
             )
         elif now - self._full_since >= REPORT_AFTER_SECONDS:
-            store = self._resources.services.store
-            delay_ms = delete_delay_ms(self._resources.settings, store, is_urgent=True)
-            remedy = f"unset {DELETE_DELAY}, " if store.is_in_database and delay_ms > SHORT_DELAY_MS else ""
+            services = self._resources.services
+            delay_ms = delete_delay_ms(self._resources.settings, services, is_urgent=True)
+            is_delayed = services.store.is_in_database and delay_ms > services.database.limits.short_delete_delay_ms
+            remedy = f"unset {DELETE_DELAY}, " if is_delayed else ""
             remedy += f"end {holder}, whose snapshot keeps them" if holder else f"look for {HIDDEN_HOLDERS}"
             self._report(
                 f"producers wait, because deleted records are not freed yet: {usage.occupied_bytes} bytes are occupied "

@@ -33,7 +33,6 @@ T = TypeVar("T")
 
 PAUSE_FACTOR: Final = 3
 """Work that gives way to commits pauses this many times as long as it ran."""
-MAX_PAUSE_SECONDS: Final = 2.0
 
 _IS_NEXT: Final = "id = $1 and not fenced and last_commit(id, seq) = $2::bigint - 1"
 _ADVANCE: Final = f"update lease set seq = $2, object_floor = $3, beat = beat + 1 where {_IS_NEXT} returning id"
@@ -157,7 +156,8 @@ class LeaseWriter:
         before, started_at = (self.appended_runs, self.direct_bytes), perf_counter()
         yield
         if self._services.store.is_in_database and (self.appended_runs, self.direct_bytes) != before and not unless():
-            await asyncio.sleep(min((perf_counter() - started_at) * PAUSE_FACTOR, MAX_PAUSE_SECONDS))
+            max_seconds = self._services.database.limits.max_pause_seconds
+            await asyncio.sleep(min((perf_counter() - started_at) * PAUSE_FACTOR, max_seconds))
 
     async def wait_for_earlier_commits(self) -> None:
         async with self._lock:

@@ -12,11 +12,12 @@ from ottla.cluster.data.manifest import Manifest, read_manifests
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.database import DatabaseSession
 from ottla.cluster.errors import ClusterError
+from ottla.cluster.limits import COMMAND_LIMITS
 from ottla.cluster.schema import IMPORTING
 from ottla.cluster.services import Services
 from ottla.model import TopicPartition
 
-SCAN_SECONDS: Final = 600.0
+SCAN_SECONDS: Final = COMMAND_LIMITS.scan_seconds
 CONCURRENT_TRANSFERS: Final = 4
 
 

@@ -19,7 +19,8 @@ from ottla.cluster.data.usage import CAP_SETTING, read_usage
 from ottla.cluster.database import Connection
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.failover import explain_silent_leases, find_missing_standby
-from ottla.cluster.neighbours import HIDDEN_HOLDERS, HOLDER_SECONDS, SnapshotHolders, describe_publications
+from ottla.cluster.limits import COMMAND_LIMITS
+from ottla.cluster.neighbours import HIDDEN_HOLDERS, SnapshotHolders, describe_publications
 from ottla.cluster.schema import ACTIVE
 from ottla.cluster.services import Services
 from ottla.cluster.store_owner import is_known, not_owner, read_claim
@@ -125,11 +126,11 @@ async def _describe_old_snapshot(connection: Connection, versions: int) -> list[
 
 
 async def _find_snapshot_holder(connection: Connection, transactions: int) -> str | None:
-    holders = SnapshotHolders(time.monotonic)
-    holder = await holders.describe_oldest(connection, transactions=transactions)
+    holders, seconds = SnapshotHolders(time.monotonic), COMMAND_LIMITS.stall_seconds
+    holder = await holders.describe_oldest(connection, seconds, transactions=transactions)
     if holder is None and holders.first_seen_at:
-        await asyncio.sleep(HOLDER_SECONDS)
-        holder = await holders.describe_oldest(connection, transactions=transactions)
+        await asyncio.sleep(seconds)
+        holder = await holders.describe_oldest(connection, seconds, transactions=transactions)
     return holder
 
 

@@ -23,7 +23,6 @@ from ottla.cluster.tools.check import inspect_cluster
 from ottla.cluster.tools.salvage import Loss, salvage_cluster
 from ottla.storage.byte_progress import StartProgress
 
-MIN_WATCH_SECONDS: Final = 3.0
 _POLL_SECONDS: Final = 0.25
 
 
@@ -71,7 +70,8 @@ async def accept_loss(
 
 
 async def _rule_out_other_brokers(services: Services, session: DatabaseSession, first: StoreClaim) -> None:
-    deadline = time.monotonic() + max(first.valid_ms / 1000, MIN_WATCH_SECONDS)
+    limits = services.database.limits
+    deadline = time.monotonic() + max(first.valid_ms / 1000, limits.round_seconds + limits.watch_seconds)
     while time.monotonic() < deadline:
         await asyncio.sleep(_POLL_SECONDS)
         claim = await read_claim(services)

@@ -34,8 +34,6 @@ from ottla.protocol.codec import Message
 from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla.protocol.messages.produce import ProduceRequest
 
-MAX_PRODUCE_WAIT_SECONDS: Final = 10.0
-"""The connection's later requests wait too, and must still commit before their producer times out and repeats them."""
 STALL_FACTOR: Final = 2
 """Without a lease the wait is longer, because no other broker can do better while the database stalls."""
 
@@ -92,7 +90,7 @@ class ClusterGate(Interceptor):
 
     def _produce_when_ready(self, exchange: Exchange, request: ProduceRequest) -> Steps[Settled]:
         leadership, incarnation_id = self._leadership, self._lease.incarnation_id
-        max_seconds = MAX_PRODUCE_WAIT_SECONDS * (1 if self._lease.is_valid() else STALL_FACTOR)
+        max_seconds = leadership.limits.produce_seconds * (1 if self._lease.is_valid() else STALL_FACTOR)
         deadline = leadership.deadline(min(max(request.timeout_ms / 1000, BRIEF_WAIT_SECONDS), max_seconds))
 
         arrived_at = self._broker.clock.monotonic()
