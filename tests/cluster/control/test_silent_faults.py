@@ -105,7 +105,7 @@ async def test_an_archived_object_is_a_problem_of_its_partition_and_causes_few_p
         patch.setattr(DatabaseStore, "get_range", refuse)
         patch.setattr(store, "probe", probe)
         assert (await node.wire.fetch("t", 0, max_wait_ms=60_000)).error_code
-        assert not hangs(node) and not node.server.readiness_problems()
+        await until(lambda: not hangs(node) and not node.server.readiness_problems())  # a poll may be running
         (problem,) = node.broker.health.problems()
         assert problem.subject == TopicPartition("t", 0)
         assert all(text in problem.message for text in ("t-0", led.sealed[0].object_key, "InvalidObjectState"))
@@ -134,6 +134,7 @@ async def stays_out_until_repaired(nodes, faulty, healthy, proxy, reason, short_
 async def test_a_broker_that_loses_large_packets_of_the_database_yields(
     nodes, database_store, frequent_checks, direction
 ):
+    nodes.limits["report_seconds"] = 100  # or on a busy machine it would return as the last resort
     faulty, healthy = await nodes.start_all(2)
     await healthy.wire.create("t", partitions=2)
     many_problems = Problem(ProblemKind.COMPACTION, "broker", "\0 too much for a packet; " * 400)
@@ -197,7 +198,7 @@ async def test_reports_keep_their_connection_while_large_packets_are_lost(
 
 @clustered
 async def test_a_broker_that_loses_large_packets_of_the_store_yields(nodes, seaweedfs, frequent_checks):
-    nodes.limits["slow_transfer_seconds"] = 0.5
+    nodes.limits |= {"slow_transfer_seconds": 0.5, "report_seconds": 100}
     proxy = nodes.cleanup.enter_context(Proxy(seaweedfs.port))
     faulty, healthy = await asyncio.gather(nodes.start(1, {STORE: proxy.route(nodes.services[STORE])}), nodes.start(2))
     await healthy.wire.create("t", partitions=2)
