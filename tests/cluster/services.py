@@ -154,6 +154,16 @@ class Postgres(Service):
         finally:
             os.kill(receiver, signal.SIGCONT)
 
+    @contextmanager
+    def streamed_to_backup(self):
+        """Have pg_receivewal connected, which has a row in `pg_stat_replication` as a standby does."""
+        (folder := self.directory / "archive").mkdir()
+        with ServerProcess(
+            [_program("pg_receivewal"), *self.login, "-D", folder], folder.with_suffix(".log")
+        ) as backup:
+            backup.wait_until(lambda: "pg_receivewal" in self.sql("select application_name from pg_stat_replication"))
+            yield
+
     def promote(self):
         assert self.sql("select pg_promote()") == "t"
 
@@ -251,6 +261,11 @@ def isolated_seaweedfs():
     others = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
     with SeaweedFS() as server, patch.dict(os.environ, others | server.environment, clear=True):
         yield server
+
+
+def postgres_directory():
+    """Return the directory of PostgreSQL's programs."""
+    return Path(_program("postgres")).parent
 
 
 def _program(name):

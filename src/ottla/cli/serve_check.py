@@ -6,6 +6,7 @@ A broker with the same settings may be running, so nothing here binds a port, op
 from __future__ import annotations
 
 import argparse
+import asyncio
 import logging
 
 from ottla.broker.security.review import configured_findings
@@ -26,6 +27,8 @@ def check_settings(config: BrokerConfig, options: argparse.Namespace) -> None:
         _log.warning("%s", warning)
     for listener in config.listeners:
         _check_listener(config, listener)
+    if config.is_clustered:
+        _check_cluster(config)
     if options.http is not None:
         parse_address("--http", options.http)
     if options.registry is not None:
@@ -33,6 +36,19 @@ def check_settings(config: BrokerConfig, options: argparse.Namespace) -> None:
 
         parse_address("--registry", options.registry)
         read_registry_options(config, options)
+
+
+def _check_cluster(config: BrokerConfig) -> None:
+    from ottla.cluster.errors import ClusterError
+    from ottla.cluster.services import read_urls  # imports the optional dependencies
+
+    urls = config.text("ottla.cluster.database") or "", config.text("ottla.cluster.store") or ""
+    try:
+        *_, ambiguities = asyncio.run(read_urls(*urls))
+    except ClusterError as error:
+        raise ConfigError(str(error)) from None
+    if ambiguities:  # only the database knows whether the cluster exists
+        _log.warning("%s. No cluster can be created with such a URL", ambiguities)
 
 
 def _check_listener(config: BrokerConfig, listener: Listener) -> None:

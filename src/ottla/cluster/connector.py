@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, NoReturn, TypeAlias
 
 import asyncpg
 
@@ -42,10 +42,20 @@ UNAVAILABLE_FUNCTION: Final = (
     asyncpg.ObjectNotInPrerequisiteStateError,
 )
 _IS_READ_ONLY: Final = "current_setting('transaction_read_only')::boolean"
-_LACKS_STANDBY: Final = """current_setting('synchronous_standby_names') <> '' and (
-    not exists (select from pg_stat_replication where coalesce(sync_state, 'sync') in ('sync', 'quorum'))
+HAS_STANDBY: Final = """exists (
+    select from pg_stat_replication, lower(current_setting('synchronous_standby_names')) as names
+    where coalesce(sync_state <> 'async', strpos(names, lower(application_name)) > 0
+                   or (strpos(names, '*') > 0 and application_name !~* 'backup|receive_?wal')))"""
+"""Whether a server is connected that can confirm commits. Backups and other subscribers have rows there too.
+
+An ordinary role sees only their names. If any name is accepted, those of pg_basebackup, pg_receivewal and Barman tell.
+"""
+_LACKS_STANDBY: Final = f"""current_setting('synchronous_standby_names') <> '' and (
+    not {HAS_STANDBY}
     or exists (select from pg_stat_activity where wait_event = 'SyncRep' and query_start < now() - interval '2 s'))"""
-"""An ordinary role sees that standbys are connected but not their state, and the waits of its own sessions."""
+"""An ordinary role sees only the waits of its own sessions."""
+_URL_ERRORS: Final = (ValueError, OverflowError, IndexError)
+"""Their messages quote parts of the URL."""
 _POOLING_ROUNDS: Final = 4
 _FORMER: Final = "the server is a former primary"
 
@@ -57,6 +67,23 @@ class _Primary(NamedTuple):
     system_id: int = 0
     timeline: str = ""
     lacks_standby: bool = False
+
+
+class _WouldConnect(Exception):
+    pass
+
+
+class _OfflineLoop:
+    """Stops asyncpg once it has read its arguments, for which it has no public function."""
+
+    def create_future(self) -> asyncio.Future[None]:
+        return asyncio.get_running_loop().create_future()
+
+    async def create_connection(self, factory: object, host: str, port: int, **options: object) -> NoReturn:
+        raise _WouldConnect if 0 <= port <= 0xFFFF else OverflowError
+
+    async def create_unix_connection(self, *arguments: object) -> NoReturn:
+        raise _WouldConnect
 
 
 class Connector:
@@ -88,6 +115,17 @@ class Connector:
     def suspect_host(self) -> None:
         """Try the other hosts first. A primary whose standby was promoted accepts connections but never commits."""
         self._is_suspect = True
+
+    async def check_url(self) -> None:
+        """Have the driver read the URL and the files that it names, without connecting. Raises as `connect`."""
+        for url in self._url.host_urls:
+            try:
+                with suppress(_WouldConnect):
+                    await asyncpg.connect(url, loop=_OfflineLoop(), target_session_attrs="any")
+            except DRIVER_ERRORS as error:
+                raise DatabaseError(f"cannot connect to {self._url.name}: {describe_error(error)}") from None
+            except _URL_ERRORS:
+                raise ClusterError(INVALID_URL) from None
 
     async def connect(self, *, asks_all: bool = False) -> Connection:
         """Connect to the first primary that responds and is not known to be replaced, or with `asks_all` to the latest.
@@ -150,7 +188,7 @@ class Connector:
                 raise
         except DRIVER_ERRORS as error:
             raise DatabaseError(describe_error(error)) from None
-        except (ValueError, OverflowError, IndexError):  # their messages quote parts of the URL
+        except _URL_ERRORS:
             raise ClusterError(INVALID_URL) from None
         except AttributeError:  # raised inside asyncpg
             raise DatabaseError("the connection was closed") from None
@@ -230,6 +268,8 @@ async def _have_own_sessions(first: Connection, second: Connection, step_seconds
 def describe_error(error: BaseException) -> str:
     if isinstance(error, TimeoutError):
         return "timed out"
+    if isinstance(error, asyncpg.TooManyConnectionsError):
+        return f"{error} (a lost synchronous standby can cause this, because waiting commits keep their connections)"
     if isinstance(error, ConnectionRefusedError):
         return "connection refused"
     return str(error).partition("\n")[0] or type(error).__name__

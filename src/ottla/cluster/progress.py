@@ -16,7 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from ottla.cluster.connector import Connection
+from ottla.cluster.connector import HAS_STANDBY, Connection
 
 CHECKS_PER_LIMIT: Final = 3
 PROXY_BYTES_PER_SECOND: Final = 32 << 10
@@ -24,9 +24,9 @@ PROXY_BYTES_PER_SECOND: Final = 32 << 10
 
 _TCP_INFO: Final = struct.Struct("120xQQ")
 """Linux's `tcp_info` up to `tcpi_bytes_acked` and `tcpi_bytes_received`."""
-_WORKING: Final = """select pid from pg_stat_activity
+_WORKING: Final = f"""select pid from pg_stat_activity
     where datname = current_database() and state = 'active' and wait_event_type is distinct from 'Client'
-    and (wait_event is distinct from 'SyncRep' or exists (select from pg_stat_replication))"""
+    and (wait_event is distinct from 'SyncRep' or {HAS_STANDBY})"""
 """A commit that waits for a standby while none is connected makes no progress."""
 
 

@@ -71,9 +71,8 @@ async def open_services(
         ClusterError: A service is unusable, belongs to another cluster or has a newer format, or the URLs of a new
             cluster are ambiguous.
     """
-    database = Database(database_url, format_version(is_in_database=store_url == DATABASE_STORE), limits)
-    store = open_store(database, store_url)
-    session, ambiguities = database.session(), _describe_ambiguities(database, store)
+    database, store, ambiguities = await read_urls(database_url, store_url, limits)
+    session = database.session()
     try:
         await database.find_primary()
         await rule_out_second_primary(database)
@@ -100,6 +99,14 @@ async def open_services(
         database.close()
     _require_marker(services)
     return services
+
+
+async def read_urls(database_url: str, store_url: str, limits: Limits = COMMAND_LIMITS) -> tuple[Database, Store, str]:
+    """Return both services without connecting, and what is ambiguous about their URLs. Raises `ClusterError`."""
+    database = Database(database_url, format_version(is_in_database=store_url == DATABASE_STORE), limits)
+    store = open_store(database, store_url)
+    await database.connector.check_url()
+    return database, store, _describe_ambiguities(database, store)
 
 
 def open_store(database: Database, url: str) -> Store:

@@ -8,6 +8,7 @@ import pytest
 
 from ottla.cli.commands.ready import why_not_ready
 from ottla.client.admin.configs import ConfigResource
+from ottla.cluster.errors import DatabaseError
 from ottla.cluster.neighbours import SnapshotHolders
 from ottla.cluster.tools.health import read_health
 from ottla.engines.base import StartError
@@ -81,6 +82,13 @@ async def test_ready_names_the_databases_refusal_instead_of_guessing(nodes, role
     node.proxy.restore()
     await until(lambda: "not permitted to log in" in "".join(node.control.problems()))
     assert "not permitted to log in" in str(await why_not_ready(node.server.address, 30))
+
+
+@clustered
+async def test_health_names_a_lost_standby_as_a_cause_of_too_many_connections(nodes, role):
+    await asyncio.to_thread(nodes.postgres.sql, f"alter user {role} connection limit 0")
+    with pytest.raises(DatabaseError, match=r"too many connections .*a lost synchronous standby"):
+        await nodes.tool(read_health)
 
 
 @clustered

@@ -1,14 +1,17 @@
 """Brokers and commands after a database failover, and without a standby."""
 
 import asyncio
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 import pytest
 
+from ottla.cluster.connector import is_standby_missing
+from ottla.cluster.database import Database
+from ottla.cluster.progress import find_working_processes
 from ottla.server import StartError
 from tests.cluster.services import Postgres
 from tests.cluster.tools.harness import contents, fill, serve
-from tests.support.polling import until
+from tests.support.polling import until, wait_until
 
 DATABASE = "ottla.cluster.database"
 
@@ -82,6 +85,33 @@ def test_a_promotion_beside_running_brokers_does_not_split_the_cluster(servers, 
     with old.stopped():  # the operator chooses the promoted server
         serve(tmp_path / "cache", contents, cluster_settings)
     assert tool("check")["partitions"] == 0
+
+
+@pytest.mark.parametrize(("role", "names"), [("app", "*"), ("app", 'ANY 1 (other, "WalReceiver")'), ("ottla", "*")])
+def test_a_backup_is_not_taken_for_the_standby(servers, database_url, names, role):
+    async def states():
+        """Return whether the standby is missing, and whether a commit that waits for it counts as progress."""
+        with closing(Database(database_url.replace("app@", f"{role}@"))) as database:
+            async with database.session().use() as connection:
+                is_missing = await is_standby_missing(connection)
+                if not is_missing:
+                    return False, None
+                other = await database.connect()
+                committing = asyncio.create_task(other.execute("create table public.t ()"))
+                await until(lambda: connection.fetch("select from pg_stat_activity where wait_event = 'SyncRep'"))
+                is_working = other.get_server_pid() in await find_working_processes(connection)
+                other.terminate()
+                await asyncio.gather(committing, return_exceptions=True)
+                return is_missing, is_working
+
+    primary, standby = servers
+    primary.sql(f"alter system set synchronous_standby_names = '{names}'")
+    primary.sql("select pg_reload_conf()")
+    with primary.streamed_to_backup():
+        assert asyncio.run(states()) == (False, None)
+        standby.stop()
+        wait_until(lambda: primary.sql("select count(*) from pg_stat_replication") == "1")
+        assert asyncio.run(states()) == (True, False)
 
 
 @pytest.mark.usefixtures("database_store")
