@@ -9,7 +9,7 @@ THRESHOLDS = {
     "broker.metadata.controller.MANY_PARTITIONS": (1,),
     "broker.metadata.controller.PARTITIONS_PER_BATCH": (2,),
     "broker.metadata.producer_ids.PRODUCER_IDS_PER_BLOCK": (1, 3),
-    "pacer.BURST_SECONDS": (0.0,),
+    "system.pacer.BURST_SECONDS": (0.0,),
     "broker.runtime.shards.RECORDS_PER_STEP": (1, 5),
     "broker.runtime.waiting.TASKS_PER_STEP": (1,),
     "broker.share.log_reader.FIRST_READ_BYTES": (100,),
