@@ -34,14 +34,18 @@ T = TypeVar("T")
 PAUSE_FACTOR: Final = 3
 """Work that gives way to commits pauses this many times as long as it ran."""
 
-_IS_NEXT: Final = "id = $1 and not fenced and last_commit(id, seq) = $2::bigint - 1"
-_ADVANCE: Final = f"update lease set seq = $2, object_floor = $3, beat = beat + 1 where {_IS_NEXT} returning id"
+_FENCE: Final = """with held as (
+    select id from lease where id = $1 and not fenced and last_commit(id, seq) = $2::bigint - 1 for no key update)"""
+"""Begins every commit. Whatever follows takes its rows from `held`, and so has no effect if that is empty."""
+_RENEW: Final = "update lease set beat = beat + 1 from held where lease.id = held.id"
 _INSERT: Final = """insert into wal select id, $2 + place - 1, directory, key, case when key is null then $5::bytea end
     from held, unnest($3::bytea[], $4::text[]) with ordinality as new (directory, key, place)
     on conflict do nothing returning seq"""
 """The inline bytes are in no array, which the server would copy and might spill to its disk."""
-_APPEND: Final = f"with held as (select id from lease where {_IS_NEXT} for no key update) {_INSERT}"
-_RENEW_AND_APPEND: Final = f"with held as (update lease set beat = beat + 1 where {_IS_NEXT} returning id) {_INSERT}"
+_APPEND: Final = f"{_FENCE} {_INSERT}"
+_RENEW_AND_APPEND: Final = f"{_FENCE}, renewed as ({_RENEW}) {_INSERT}"
+_ADVANCE: Final = f"""{_FENCE} update lease set seq = $2, object_floor = $3, beat = beat + 1
+    from held where lease.id = held.id returning seq"""
 _CONFIRM: Final = "select id from lease where id = $1 and not fenced and last_commit(id, seq) >= $2 for no key update"
 """A row lock is logged and replicated like any other write."""
 _TOUCH: Final = "update lease set seq = seq where id = $1 returning seq, fenced"
