@@ -64,7 +64,8 @@ class DeadLetters:
         if not letters or (yield from stored.wait()) is not None:
             return
         try:
-            del letters[(yield from self._write(letters, rules)) :]
+            written_count = yield from self._write(letters, rules)
+            letters = letters[:written_count]  # the others did not fit, and must stay ARCHIVING for the next batch
         except KafkaError as error:
             if not self._calls.is_wanted():
                 return
