@@ -72,10 +72,3 @@ def slow_lookups(monkeypatch):
     monkeypatch.setattr(socket, "getaddrinfo", look_up_slowly)
     yield lookups
     is_over.set()
-
-
-@pytest.fixture(autouse=True)
-def safeguard(request, monkeypatch):
-    """Applies the parameter of `safeguards.control`."""
-    if remove := getattr(request, "param", None):
-        remove(monkeypatch)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -198,3 +200,16 @@ def test_all_stores_behave_alike(database_url, store_url, tmp_path, kind):
 
 def test_a_port_is_not_offered_again_before_its_server_binds_it():
     assert not set(free_ports(500)) & set(free_ports(500))
+
+
+def test_an_object_in_a_folder_is_synced_with_its_directories(database_url, tmp_path, monkeypatch):
+    async def scenario():
+        database, store, *_ = await open_services(database_url, tmp_path.as_uri())
+        with closing(database):
+            monkeypatch.setattr("ottla.cluster.store.LocalFileSystem", lambda: filesystem)
+            await store.put("a/b/1", b"records")
+
+    synced = []
+    filesystem = SimpleNamespace(sync_file=synced.append, sync_directory=synced.append)
+    asyncio.run(scenario())
+    assert synced == [str(tmp_path / name) for name in ("a/b/1", "a/b", "a", "")]

@@ -8,6 +8,7 @@ import pytest
 
 from ottla import errors
 from ottla.acls import ANONYMOUS, Acl, Operation, Resource
+from ottla.broker.mirror import BATCHES_PER_STEP, append_copies
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client import Producer, ProducerSettings
 from ottla.client.admin.configs import ConfigResource
@@ -115,6 +116,18 @@ async def test_a_repeated_copy_changes_nothing(target):
     await target.copy(batch(b"a"))
     assert isinstance(await target.copy(batch(b"a"), source_start=1), errors.OffsetOutOfRange)
     assert await target.wire.bounds("orders") == (0, 1)
+
+
+@on_target()
+async def test_a_long_copy_stops_when_a_promotion_begins_between_its_steps(target):
+    broker = target.running.server.broker
+    records = bytearray().join(at(offset, batch(b"a")) for offset in range(3 * BATCHES_PER_STEP))
+    steps = append_copies(broker, broker.partition(*ORDERS), memoryview(records), 0, 0)
+    next(steps)
+    await target.change(MARK, SEALED)
+    with pytest.raises(errors.PolicyViolation):
+        run_to_completion(steps)
+    assert broker.partition(*ORDERS).offsets().log_end_offset == BATCHES_PER_STEP
 
 
 @pytest.mark.parametrize(

@@ -5,8 +5,10 @@ from dataclasses import replace
 import pytest
 
 from ottla.client.consumer import single_fetch as fetch
+from ottla.errors import KafkaStorageError
 from ottla.mirror import lane, side
-from tests.mirror.harness import replace_segment, values
+from tests.mirror.harness import append, bounds, replace_segment, trim, values
+from tests.support.polling import wait_until
 
 UNREADABLE = "returns no records from offset"
 
@@ -63,6 +65,33 @@ def test_a_copier_reports_records_that_do_not_come_and_copies_them_later(orders,
         withheld.clear()
         orders.wait_until_identical()
     assert values(orders.target) == [b"a", b"b", b"c", b"d"]
+
+
+def test_a_tail_that_cannot_be_read_is_not_skipped(orders, withheld, monkeypatch):
+    async def fail(self, offsets):
+        found = await batches_at(self, offsets)
+        failed.extend(key for key, (_, offset) in offsets.items() if offset == 3)
+        return found | {key: KafkaStorageError() for key, (_, offset) in offsets.items() if offset == 3}
+
+    orders.copy()
+    withheld.add(3)
+    orders.source.produce("orders", "d")
+    batches_at, failed = side.Side.batches_at, []
+    monkeypatch.setattr(side.Side, "batches_at", fail)
+    with orders.following():
+        wait_until(lambda: len(failed) > 1 or bounds(orders.target)[1] > 3)
+        assert bounds(orders.target) == (0, 3)
+
+
+def test_a_first_batch_that_begins_before_the_sources_start_is_awaited(orders, withheld):
+    append(orders.source, b"d", b"e")
+    trim(orders.source, 4)
+    withheld.add(4)
+    with orders.following() as copier:
+        copier.wait_for(f"{UNREADABLE} 4")
+        withheld.clear()
+        wait_until(lambda: copier.has_ended or orders.is_identical())
+    assert values(orders.target) == [b"e"]
 
 
 def test_a_lagging_high_watermark_does_not_explain_an_empty_response(orders, withheld, monkeypatch):

@@ -212,6 +212,26 @@ def test_a_compacted_copy_must_have_the_last_value_of_each_key(prices, lost, rep
     assert_lost(prices, reported)
 
 
+def test_a_compacted_copy_that_lost_its_last_record_is_incomplete(prices):
+    prices.target.stop()
+    log = prices.target.directory / "orders-0"
+    first = log / f"{0:020}.log"
+    first.write_bytes(b"".join(map(intact, list(split_batches(first.read_bytes()))[:-1])))
+    (log / f"{6:020}.log").touch()
+    prices.target.restart()
+    assert "has lost the record at offset 5," in status(prices).err
+
+
+def test_behind_an_open_transaction_a_compacted_copy_must_have_every_record(pair):
+    pair.source.create_topic("orders", 1, configs=COMPACTED)
+    append(pair.source, b"open", key=b"a", producer=(7, 0, 0), is_transactional=True)
+    for value in (b"lost", b"last"):
+        append(pair.source, value, key=value)
+    pair.copy()
+    damage(pair, {1: removed})
+    assert "has lost the record at offset 1," in status(pair).err
+
+
 def test_a_compacted_copy_may_lack_replaced_and_deleted_values(prices):
     damage(prices, dict.fromkeys([0, 2, 3], removed))
     assert status(prices).code == 0

@@ -1,12 +1,15 @@
 """What a promotion does if the source, a leader or another command acts between its steps."""
 
+import asyncio
 import json
+from contextlib import aclosing
 
 import pytest
 
 from ottla.client.admin import Admin
 from ottla.errors import InvalidUpdateVersion, NotLeaderOrFollower
-from ottla.mirror import comparison, promotion
+from ottla.mirror import comparison, groups, promotion
+from ottla.mirror.model import Messages, Selection
 from ottla.mirror.promotion import Promotion
 from ottla.mirror.side import Side
 from ottla.model import IsolationLevel
@@ -187,3 +190,45 @@ def test_a_promotion_copies_the_latest_settings(orders):
     assert changed.code == 0
     orders.promote()
     assert settings(orders.target)["retention.ms"] == "-1"
+
+
+def test_the_source_must_be_quiet_from_before_the_comparison(orders, monkeypatch):
+    """The copy is then refused before the long search for lost records."""
+
+    async def one_short(*arguments):
+        return {key: end - 1 for key, end in (await source_ends(*arguments)).items()}
+
+    orders.copy()
+    source_ends = promotion.source_ends
+    monkeypatch.setattr(promotion, "source_ends", one_short)
+    assert "producers still write to the source" in orders.try_to_promote().err
+
+
+def test_the_final_offsets_are_stable(orders, monkeypatch):
+    """The offsets of a transaction that is being committed would otherwise be left behind."""
+
+    async def with_a_pending_commit(link, partitions, *, require_stable):
+        if require_stable:
+            await asyncio.to_thread(commit, orders.source, "billing", 3)
+        return await fetch_committed(link, partitions, require_stable=require_stable)
+
+    commit(orders.source, "billing", 1)
+    orders.copy()
+    fetch_committed = groups.fetch_committed
+    monkeypatch.setattr(groups, "fetch_committed", with_a_pending_commit)
+    orders.promote()
+    assert committed(orders.target, "billing").offset == 3
+
+
+def test_a_pass_that_ends_after_the_promotion_commits_no_offset(orders):
+    async def finish_a_pass():
+        async with aclosing(Side(orders.source.address)) as source, aclosing(Side(orders.target.address)) as target:
+            partitions = {ORDERS: (await target.refresh())["orders"].topic_id}
+            await groups.GroupCopier(source, target, Selection(), Messages(print, print)).copy(partitions)
+
+    commit(orders.source, "billing", 1)
+    orders.copy()
+    orders.promote()
+    commit(orders.target, "billing", 3)
+    asyncio.run(finish_a_pass())
+    assert committed(orders.target, "billing").offset == 3

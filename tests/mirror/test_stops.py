@@ -11,10 +11,23 @@ from ottla.client import ProducerSettings, sync
 from ottla.client.admin.configs import ConfigResource
 from ottla.mirror import copier, lane, resume
 from ottla.mirror.model import MirrorError, wall_ms
+from ottla.mirror.side import Side
+from ottla.records.batch import stamp
 from ottla.records.builder import empty_batch
 from ottla.testing import EmbeddedBroker
 from tests.cli.harness import DEAD
-from tests.mirror.harness import COMPACTED, Pair, append, commit, committed, replace_segment, trim, values
+from tests.mirror.harness import (
+    COMPACTED,
+    ORDERS,
+    Pair,
+    append,
+    commit,
+    committed,
+    replace_segment,
+    settings,
+    trim,
+    values,
+)
 from tests.support.batches import batch
 from tests.support.polling import wait_until
 
@@ -43,6 +56,62 @@ def test_a_source_that_lost_records_stops_the_copy(orders, rewritten):
     for value in rewritten:
         orders.source.produce("orders", value)
     assert_stopped(orders, "the source has lost or replaced records", [*ABC, b"d"])
+
+
+@pytest.mark.parametrize("configs", [{}, COMPACTED], ids=["uncompacted", "compacted"])
+def test_a_batch_that_differs_only_in_its_content_stops_the_copy(pair, configs):
+    pair.source.create_topic("orders", 1, configs=configs)
+    append(pair.source, b"lost", key=b"k")
+    pair.copy()
+    replace_segment(pair.source, batch(b"other", key=b"k"))
+    assert_stopped(pair, "the source has lost or replaced records", [b"lost"])
+
+
+def test_a_shorter_source_has_diverged_although_compaction_could_explain_its_missing_batch(pair):
+    pair.source.create_topic("orders", 1, configs=COMPACTED)
+    before = pair.source.snapshot()
+    append(pair.source, b"lost", key=b"k")
+    pair.copy()
+    pair.source.restore(before)
+    assert pair.status()[0]["state"] == "stopped"
+
+
+def test_a_source_with_a_gap_at_the_last_copied_batch_has_diverged(orders):
+    orders.copy()
+    later = bytearray(batch(b"later"))
+    stamp(later, 5, 0)
+    replace_segment(orders.source, batch(b"a") + later)
+    assert_stopped(orders, "the source has lost or replaced records")
+
+
+def test_only_durable_copies_count(orders, monkeypatch):
+    async def with_an_unflushed_batch(side, *arguments):
+        states = await describe(side, *arguments)
+        states[ORDERS].high_watermark = 2
+        return states
+
+    orders.copy()
+    describe = Side.describe
+    monkeypatch.setattr(Side, "describe", with_an_unflushed_batch)
+    monkeypatch.setattr(copier, "PATIENCE_SECONDS", 0.3)
+    result = orders.run()
+    assert ("orders-0 are incomplete" in result.err, "another copier" in result.err) == (True, False)
+    assert "the copy lacks records" in orders.try_to_promote().err
+
+
+def test_a_run_copies_no_offsets_into_a_log_with_other_records(orders):
+    orders.source.create_topic("logs", 1)
+    before = orders.source.snapshot()
+    orders.source.produce("orders", "d")
+    with orders.following() as running:
+        orders.wait_until_identical()
+        orders.source.restore(before)
+        orders.source.produce("orders", "x")
+        running.wait_for("orders-0 stopped")
+        for key in (ORDERS, ORDERS._replace(topic="logs")):
+            commit(orders.source, "billing", 1, key)
+        wait_until(lambda: committed(orders.target, "billing", key))
+    assert committed(orders.target, "billing") is None
 
 
 def test_a_running_copier_notices_a_truncation(orders):
@@ -166,6 +235,27 @@ def test_a_missed_tombstone_stops_a_compacted_topic(late):
         assert "more than delete.retention.ms (86400000) behind" in result.err
     late.copy("--accept-compaction")
     assert values(late.target)[-1] == b"2"
+
+
+def test_a_missed_tombstone_at_the_end_stops_a_compacted_topic(late):
+    late.source.stop()
+    (late.source.directory / "orders-0" / f"{2:020}.log").touch()  # as if compaction had removed offset 1
+    late.source.restart()
+    assert "more than delete.retention.ms (86400000) behind" in late.run().err
+
+
+def test_a_topic_is_as_late_as_its_slowest_partition(pair, monkeypatch):
+    pair.source.create_topic("orders", 2, configs=COMPACTED)
+    append(pair.source, b"a", key=b"k")
+    pair.copy()
+    before = settings(pair.target)["ottla.mirror"]
+    for module in (copier, lane, resume):
+        monkeypatch.setattr(module, "wall_ms", lambda: wall_ms() + 2 * DAY * 1000)
+    later = bytearray(batch(b"c", key=b"k"))
+    stamp(later, 2, 0)
+    replace_segment(pair.source, (pair.source.directory / "orders-0" / f"{0:020}.log").read_bytes() + later)
+    assert "more than delete.retention.ms" in pair.run().err
+    assert settings(pair.target)["ottla.mirror"] == before
 
 
 def test_a_late_copier_continues_if_nothing_was_compacted_and_its_next_run_is_not_late(late):

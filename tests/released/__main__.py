@@ -23,7 +23,9 @@ from tests.released.history import COMMITS, LATEST, ROOT, MissingHistory, extrac
 from tests.released.selection import Suite
 
 HERE = Path(__file__).parent
-OTHER_SUITES = tuple(f"tests/{name}/" for name in ("cluster", "install", "interop", "released", "windows"))
+OTHER_SUITES = tuple(
+    f"tests/{name}/" for name in ("cluster", "install", "interop", "released", "safeguards", "windows")
+)
 WITHOUT_PLUGINS = ("-pno:asyncio", "-pno:fakefs", "-pno:time_machine")  # the first releases did not have them
 PAGE_TEST = "test_what_a_page_shows_works"  # has one case for each page of the manual
 

@@ -1,5 +1,6 @@
 """A share group on the wire, for any broker that a `WireBroker` is connected to."""
 
+from ottla.broker.runtime.share_state import StateOperation
 from ottla.errors import error_for_code
 from ottla.model import AcknowledgeType
 from ottla.protocol.apis import API, ApiKey
@@ -170,6 +171,25 @@ class Worker:
 
     async def close(self, *acknowledgements):
         return await self.ack(*acknowledgements, share_session_epoch=-1)
+
+
+class HeldWrites:
+    """Keeps a broker's writes of share state from its coordinator, until `deliver` passes on the oldest."""
+
+    def __init__(self, broker, patch):
+        peers = broker.running.broker.peers
+        self.calls, self._send = [], peers.share_state
+        patch.setattr(peers, "share_state", self._hold)
+
+    def _hold(self, call, reply):
+        if call.operation is StateOperation.WRITE:
+            self.calls.append((call, reply))
+        else:
+            self._send(call, reply)
+
+    async def deliver(self):
+        await until(lambda: self.calls)
+        self._send(*self.calls.pop(0))
 
 
 def first_error(rows):

@@ -8,6 +8,7 @@ from ottla.acls import ANONYMOUS, Acl, Operation, Resource
 from ottla.broker.metadata.alter_client_quotas import QuotaAlteration
 from ottla.broker.runtime.time_slices import SLICE_SECONDS, run_to_completion
 from ottla.broker.security.quotas import FETCH
+from ottla.broker.share.log_reader import FIRST_READ_BYTES
 from ottla.storage.log import timestamp_search
 from tests.broker.harness import batch
 from tests.support.acls import AUTHORIZER
@@ -41,6 +42,66 @@ async def test_only_released_records_return_and_only_the_owner_acknowledges(brok
     assert await a.ack((0, 3, ACCEPT, RELEASE, REJECT, GAP)) is None
     assert await queue.progress() == {0: (1, 3)}
     assert await b.fetch() == [(1, 1, 2), (5, 5, 1)]
+
+
+@on_manual_clock()
+async def test_a_record_is_acknowledged_only_once(broker):
+    queue = await Queue.create(broker)
+    await queue.add(4)
+    worker = await queue.worker()
+    await worker.fetch()
+    assert await worker.ack((1, 1, ACCEPT)) is None
+    assert await worker.ack((2, 2, ACCEPT), share_session_epoch=worker.epoch - 1) == "INVALID_SHARE_SESSION_EPOCH"
+    assert await worker.ack((1, 1, RELEASE)) == "INVALID_RECORD_STATE"
+    assert await worker.ack((2, 2, ACCEPT), (2, 3, RELEASE)) == "INVALID_RECORD_STATE"
+    assert await worker.fetch() == []
+
+
+@on_manual_clock()
+async def test_records_between_released_ones_are_not_delivered_again(broker):
+    queue = await Queue.create(broker)
+    await queue.add(4)
+    worker = await queue.worker()
+    await worker.fetch()
+    await worker.ack((0, 1, RELEASE, ACCEPT), (3, 3, RELEASE))
+    assert await worker.fetch() == [(0, 0, 2), (3, 3, 2)]
+
+
+@on_manual_clock()
+async def test_a_member_that_leaves_releases_only_its_own_records(broker):
+    queue = await Queue.create(broker)
+    await queue.add(1, 1)
+    a, b = await queue.worker("a"), await queue.worker("b")
+    assert (await a.fetch(1), await b.fetch(1)) == ([(0, 0, 1)], [(1, 1, 1)])
+    await a.close()
+    assert await b.fetch() == [(0, 0, 2)]
+
+
+@on_manual_clock()
+async def test_only_the_records_of_the_response_are_acquired(broker):
+    """A client takes an acquired offset without a record for a gap, which the broker then archives."""
+    queue = await Queue.create(broker)
+    await queue.add(1, 1, 1)
+    worker = await queue.worker()
+    assert [await worker.fetch(max_bytes=1), await worker.fetch()] == [[(0, 0, 1)], [(1, 2, 1)]]
+    await worker.ack((0, 2, RELEASE))
+    assert [await worker.fetch(max_bytes=1) for _ in range(3)] == [[(offset, offset, 2)] for offset in range(3)]
+
+
+@on_manual_clock()
+async def test_aborted_records_are_skipped_in_every_read_of_a_fetch(broker):
+    queue = await Queue.create(broker, {"share.isolation.level": "read_committed"}, name="t")
+    await find_coordinators(broker)
+    producer, worker = await WireProducer(broker, KIP_890).init(), await queue.worker()
+    await broker.append("t", b"first")
+    await producer.write(b"aborted")
+    await producer.end(False)
+    await until(lambda: broker.running.broker.partition("t", 0).offsets().last_stable_offset == 3)
+    for _ in range(2):
+        await broker.append("t", bytes(FIRST_READ_BYTES))
+    runs = await worker.fetch()
+    assert {offset for first, last, _ in runs for offset in range(first, last + 1)} - {2} == {0, 3, 4}
+    assert [one.base_offset for one in batches_of(worker.rows[0])] == [0, 1, 2, 3, 4]
 
 
 @on_manual_clock()

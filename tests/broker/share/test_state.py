@@ -9,12 +9,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
-from ottla.broker.runtime.share_state import ARCHIVING, StateRun, merge_runs
+from ottla.broker.runtime.share_state import ACKNOWLEDGED, ARCHIVING, StateRun, merge_runs
 from ottla.client.sync import Admin
 from ottla.testing import EmbeddedBroker
 from ottla.testing.clock import ManualClock
 from tests.broker.kafka_directories import DIRECTORIES, expectation
-from tests.support.share import ACCEPT, RELEASE, SETTINGS, Queue, error_name, on_manual_clock
+from tests.support.polling import until
+from tests.support.share import ACCEPT, RELEASE, SETTINGS, HeldWrites, Queue, error_name, on_manual_clock
 from tests.support.wire import open_broker
 
 RUNS = st.builds(StateRun, st.integers(0, 20), st.integers(0, 20), st.sampled_from((0, 2, 4)), st.integers(1, 3))
@@ -60,6 +61,88 @@ async def test_an_unconfirmed_write_fails_the_acknowledgement_and_is_repeated(br
 
 
 @on_manual_clock()
+async def test_the_changes_of_a_lost_write_are_in_the_next(broker, monkeypatch):
+    queue, worker = await working(broker)
+    with monkeypatch.context() as patch:
+        writes = HeldWrites(broker, patch)
+        acknowledging = asyncio.create_task(worker.ack((2, 2, ACCEPT)))
+        await until(lambda: writes.calls)
+    broker.running.advance(5)
+    assert (await acknowledging, await worker.ack((4, 4, ACCEPT))) == ("COORDINATOR_NOT_AVAILABLE", None)
+    runs = (await queue.state("READ_SHARE_GROUP_STATE")).state_batches
+    assert [(one.first_offset, one.delivery_state) for one in runs] == [(2, ACKNOWLEDGED), (4, ACKNOWLEDGED)]
+
+
+@on_manual_clock()
+async def test_an_acknowledgement_waits_for_the_write_that_carries_it(broker, monkeypatch):
+    queue, first = await working(broker)
+    await queue.add(1)
+    second = await queue.worker("b")
+    await second.fetch()
+    writes = HeldWrites(broker, monkeypatch)
+    earlier = asyncio.create_task(first.ack((0, 0, ACCEPT)))
+    await until(lambda: writes.calls)
+    later = asyncio.create_task(second.ack((6, 6, ACCEPT)))
+    await queue.progress()
+    assert len(writes.calls) == 1
+    await writes.deliver()
+    assert await earlier is None
+    await queue.progress()
+    assert not later.done()
+    await writes.deliver()
+    assert await later is None
+
+
+@on_manual_clock()
+async def test_the_last_member_is_confirmed_what_it_acknowledged_as_it_left(broker):
+    queue, worker = await working(broker)
+    assert await worker.close((0, 2, ACCEPT)) is None
+    assert await (await queue.worker("b")).fetch() == [(3, 5, 2)]
+
+
+@on_manual_clock()
+async def test_nothing_is_delivered_before_the_start_offset_is_stored(broker, monkeypatch):
+    """After a crash, the latest offset would be looked up again, and skip the records that were delivered."""
+    queue = await Queue.create(broker, {"share.auto.offset.reset": "earliest"}, start=None)
+    await queue.add(1)
+    await queue.join("a")
+    writes = HeldWrites(broker, monkeypatch)
+    fetch = asyncio.create_task((await queue.worker()).fetch(max_wait_ms=600_000))
+    await until(lambda: writes.calls)
+    await queue.progress()
+    assert not fetch.done()
+    await writes.deliver()
+    assert await fetch == [(0, 0, 1)]
+
+
+@on_manual_clock()
+async def test_a_replaced_leader_finishes_no_record(broker):
+    queue, worker = await working(broker)
+    assert not (await queue.state("READ_SHARE_GROUP_STATE", leader_epoch=1)).error_code
+    assert await worker.ack((0, 5, ACCEPT)) == "NOT_LEADER_OR_FOLLOWER"
+    assert await queue.progress() == {0: (0, 6)}
+
+
+@on_manual_clock()
+async def test_locks_end_with_the_leader_epoch(broker):
+    """Another leader may have delivered the records in between."""
+    _, worker = await working(broker)
+    broker.running.broker.partition("q", 0).leader_epoch += 2
+    assert await worker.ack((0, 5, ACCEPT)) == "NOT_LEADER_OR_FOLLOWER"
+
+
+@on_manual_clock()
+async def test_a_reset_to_the_start_offset_delivers_the_records_after_it_again(broker):
+    queue, stale = await working(broker)
+    await stale.ack((1, 5, ACCEPT))
+    for epoch in (0, -1):
+        await queue.heartbeat("a", epoch)
+    await queue.reset({0: 0})
+    worker = await queue.worker("b")
+    assert [await worker.fetch(), await worker.fetch()] == ["NOT_LEADER_OR_FOLLOWER", [(0, 5, 1)]]
+
+
+@on_manual_clock()
 async def test_a_late_duplicate_of_the_initialization_changes_nothing(broker):
     queue, worker = await working(broker)
     await worker.ack((0, 3, ACCEPT))
@@ -80,6 +163,14 @@ async def test_a_reset_applies_although_a_former_member_keeps_its_session(broker
     worker = await queue.worker("b")
     assert await (stale.ack((4, 5, ACCEPT)) if is_stale_first else worker.fetch()) == "NOT_LEADER_OR_FOLLOWER"
     assert await worker.fetch() == [(1, 5, 1)]
+
+
+@on_manual_clock()
+async def test_records_that_were_only_locked_are_available_after_loading(broker):
+    queue = await Queue.create(broker)
+    await queue.add(4)
+    await queue.state("WRITE_SHARE_GROUP_STATE", [(2, 2, ACKNOWLEDGED, 1)], state_epoch=1)
+    assert await (await queue.worker()).fetch() == [(0, 1, 1), (3, 3, 1)]
 
 
 @on_manual_clock()
@@ -112,6 +203,31 @@ def test_state_survives_pruning_and_a_restart_with_a_cold_log(tmp_path):
                 with next(tmp_path.glob("q-0/*.log")).open() as segment:
                     os.posix_fadvise(segment.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
             assert await (await queue.worker()).fetch(max_wait_ms=5000) == [(1, 1, 2), (4, 4, 2), (5, 5, 1)]
+
+    asyncio.run(run())
+
+
+def test_every_partition_survives_pruning_with_the_updates_that_follow(tmp_path):
+    settings = SETTINGS | {"log.dirs": str(tmp_path)}
+
+    async def run():
+        async with open_broker(settings, clock=ManualClock()) as broker:
+            queue = await Queue.create(broker, partitions=2)
+            worker = await queue.worker()
+            for number in range(2):
+                await queue.add(6, partition=number)
+                await worker.fetch(partitions=[number])
+                for offset in (0, 2):
+                    await worker.ack((offset, offset, ACCEPT), partitions=[number])
+            broker.running.advance(300)
+            assert (await broker.bounds(SHARE_GROUP_STATE_TOPIC))[0] == 6
+            await worker.fetch()  # the locks have expired
+            assert await worker.ack((4, 4, ACCEPT)) is None
+        async with open_broker(settings) as queue.broker:
+            await queue.state("INITIALIZE_SHARE_GROUP_STATE", state_epoch=1, start_offset=0)  # a late duplicate
+            for number, expected in enumerate([[1, 3, 5], [1, 3, 4, 5]]):
+                runs = await (await queue.worker(str(number))).fetch(partitions=[number], max_wait_ms=5000)
+                assert [offset for first, last, _ in runs for offset in range(first, last + 1)] == expected
 
     asyncio.run(run())
 

@@ -10,8 +10,10 @@ from pathlib import Path
 import pytest
 
 from ottla.client import sync
+from ottla.storage.backup.create import BackupWriter
 from ottla.storage.backup.files import LocalBackupFiles
 from tests.cli.harness import Ottla
+from tests.dialects.jafka import harness as jafka
 from tests.support.polling import wait_until
 from tests.support.process import started
 
@@ -253,3 +255,72 @@ def test_a_full_destination_is_named(ottla, monkeypatch, command):
     assert result.code == 1
     assert result.err.startswith("ottla: small/")
     assert "No space left" in result.err
+
+
+def test_files_of_several_chunks_are_copied_and_verified_whole(ottla, monkeypatch):
+    monkeypatch.setattr("ottla.storage.backup.files.CHUNK_BYTES", 100_001)
+    assert create(ottla).code == 0
+    assert ottla("backup", "restore", "backup", "--data", "restored").code == 0
+    assert Path("restored", FIRST).read_bytes() == Path("data", FIRST).read_bytes()
+    overwrite(f"../backup/{FIRST}", b"\x7f", position=15)  # the leader epoch, which the batch's own checksum omits
+    assert named(ottla("backup", "verify", "backup", "--json")) == [FIRST]
+
+
+def copy_into_place(ottla, command):
+    words = ("place", "--data", "data") if command == "create" else ("backup", "--data", "place")
+    return ottla("backup", command, *words)
+
+
+@pytest.mark.parametrize("command", ["create", "restore"])
+def test_a_volume_that_loses_bytes_is_refused(ottla, monkeypatch, command):
+    assert create(ottla).code == 0
+    size = LocalBackupFiles.size
+    monkeypatch.setattr(LocalBackupFiles, "size", lambda self, path: size(self, path) - (path == f"place/{FIRST}"))
+    result = copy_into_place(ottla, command)
+    assert (result.code, "choose another volume" in result.err) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("command", "directory"), [("create", "data"), ("restore", "place")], ids=["create", "restore"]
+)
+def test_no_broker_starts_on_a_directory_during_its_copy(ottla, monkeypatch, command, directory):
+    def try_to_lock(self, path):
+        if path.endswith(FIRST) and not locks:
+            locks.append(self.lock(f"{directory}/.lock"))
+        return open_read_only(self, path)
+
+    assert create(ottla).code == 0
+    open_read_only, locks = LocalBackupFiles.open_read_only, []
+    monkeypatch.setattr(LocalBackupFiles, "open_read_only", try_to_lock)
+    assert copy_into_place(ottla, command).code == 0
+    assert locks == [None]
+
+
+def test_a_repeated_command_keeps_a_brokers_data_beside_its_leftovers(ottla):
+    shutil.copytree("data", "backup/1", ignore=shutil.ignore_patterns(".*"))
+    for path in Path("backup/1").iterdir():
+        if path.is_file() and path.name != "meta.properties":
+            path.unlink()
+    Path("backup/ottla-backup-state").write_text("incomplete backup\n")
+    assert "backup is not empty (it has 1)" in create(ottla).err
+    assert Path("backup/1", FIRST).exists()
+
+
+def test_an_offline_partition_alone_fails_the_backup(ottla, monkeypatch):
+    """After an I/O error, its files may look intact and still lack records."""
+    seal = BackupWriter._seal
+    monkeypatch.setattr(BackupWriter, "_seal", lambda writer: writer.offline.append("orders-0") or seal(writer))
+    assert (create(ottla, "--send", SEND).code, LAST_BACKUP.exists()) == (1, False)
+
+
+def test_a_crash_does_not_excuse_damage_to_what_was_synced(ottla):
+    Path("data/.kafka_cleanshutdown").unlink()
+    overwrite(FIRST)
+    assert FIRST in named(create(ottla, "--json"))
+
+
+def test_a_corrupt_message_in_jafkas_format_is_named(ottla):
+    first, message = f"old-0/{0:020}.jafka", jafka.message(b"value")
+    Path("data/old-0").mkdir()
+    Path("data", first).write_bytes(message.replace(b"value", b"VALUE") + message)
+    assert first in named(create(ottla, "--json"))

@@ -9,7 +9,6 @@ from ottla.client.admin.configs import ConfigResource
 from ottla.errors import MessageTooLarge, TopicAuthorizationFailed
 from ottla.server import StartError
 from tests.cluster.control.harness import clustered
-from tests.cluster.safeguards import control
 from tests.support.batches import batch
 from tests.support.polling import until
 
@@ -52,11 +51,6 @@ async def test_a_broker_that_joined_before_the_authorizer_leaves_with_the_first_
     assert not lax.control.is_member
 
 
-def only_poll(patch):
-    patch.setattr("ottla.cluster.control.metadata_log.needs_announcement", lambda _: False)
-
-
-@control(only_poll, AssertionError, "stale")
 @clustered
 async def test_an_acknowledged_change_is_in_force_on_every_broker(nodes):
     nodes.limits |= {"metadata_poll_seconds": 600, "confirmation_seconds": 600}

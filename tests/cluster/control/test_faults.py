@@ -1,31 +1,20 @@
-"""The control plane's safeguards. Each test also runs without its safeguard, and must then fail."""
+"""Faults of the control plane."""
 
 import asyncio
-from unittest.mock import AsyncMock
 
 import pytest
 
 from ottla.broker.metadata.lost_ids import EPOCH_MARGIN, PRODUCER_ID_MARGIN
-from ottla.broker.runtime.lease import Lease
-from ottla.broker.transactions import shard
 from ottla.broker.transactions.markers import NEEDS_NO_MARKER
-from ottla.broker.transactions.participant import Participant
-from ottla.broker.transactions.state import Status
-from ottla.cluster.control import peers
-from ottla.cluster.control.controller import SharedController
-from ottla.cluster.control.leadership import ClusterLeadership
 from ottla.cluster.control.metadata_log import Proposal
-from ottla.cluster.control.probes import Probes
 from ottla.cluster.errors import DatabaseError
-from ottla.dialects.kafka.cluster_gate import ClusterGate
 from ottla.engine import Ticket
-from ottla.errors import NotCoordinator, TopicAlreadyExists, error_for_code
+from ottla.errors import NotCoordinator, TopicAlreadyExists
 from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC, ProducerIdentity, TopicPartition, TxnMarker
 from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from ottla.protocol.messages.produce import ProduceResponse
 from ottla.server import StartError
 from tests.cluster.control.harness import SHORT_LEASE, clustered
-from tests.cluster.safeguards import control
 from tests.cluster.services import Postgres
 from tests.support.batches import batch
 from tests.support.polling import until
@@ -56,11 +45,6 @@ async def leader_and_coordinator(nodes, settings=None):
     return leader, coordinator
 
 
-def no_deadline_check(patch):
-    patch.setattr(Lease, "is_valid", lambda self: self.incarnation_id is not None)
-
-
-@control(no_deadline_check, pytest.fail.Exception, "DID NOT RAISE")
 @clustered
 async def test_a_replaced_coordinator_does_not_return_old_offsets(nodes):
     """Being cut off is a pause that the broker cannot notice by its next query."""
@@ -81,11 +65,6 @@ async def test_a_replaced_coordinator_does_not_return_old_offsets(nodes):
         await WireProducer(await old.wire.connect(), KIP_98).stable_offset()
 
 
-def refuse_immediately(patch):
-    patch.setattr(ClusterLeadership, "is_settled", lambda *_: True)
-
-
-@control(refuse_immediately, AssertionError, "stranded")
 @clustered
 async def test_produce_waits_in_order_while_a_partition_loads(nodes, monkeypatch):
     node = await nodes.start(1)
@@ -107,17 +86,6 @@ async def test_produce_waits_in_order_while_a_partition_loads(nodes, monkeypatch
     assert await node.wire.read_all("t") == [(0, b"0"), (1, b"1")], "the first batch is stranded"
 
 
-def replay_first(patch):
-    async def append(self, proposal, lease_id):
-        self._replay([proposal.batch])
-        async with self._session.transaction() as connection:
-            await proposal.append(connection, lease_id)
-        return True
-
-    patch.setattr(SharedController, "_append", append)
-
-
-@control(replay_first, AssertionError, "created twice")
 @clustered
 async def test_one_of_two_concurrent_creations_wins(nodes, monkeypatch):
     both = [await nodes.start(1), await nodes.start(2)]
@@ -134,17 +102,6 @@ async def test_one_of_two_concurrent_creations_wins(nodes, monkeypatch):
     assert both[0].broker.image.topic("t") == both[1].broker.image.topic("t")
 
 
-def ignore_attempt_id(patch):
-    catch_up = SharedController._catch_up
-
-    async def catch_up_only(self):
-        await catch_up(self)
-        return ()
-
-    patch.setattr(SharedController, "_catch_up", catch_up_only)
-
-
-@control(ignore_attempt_id, AssertionError, "its own topic")
 @clustered
 async def test_a_change_whose_commit_reply_is_lost_succeeds_once(nodes, monkeypatch):
     node, append = await nodes.start(1), Proposal.append
@@ -158,11 +115,6 @@ async def test_a_change_whose_commit_reply_is_lost_succeeds_once(nodes, monkeypa
     assert await create(node, "t") == 0, "the request collided with its own topic"
 
 
-def no_guard(patch):
-    patch.setattr(Participant, "_invalidate_guards", lambda *_: None)
-
-
-@control(no_guard, AssertionError, "hanging")
 @clustered
 async def test_an_abort_overtakes_the_verification_of_a_batch(nodes, monkeypatch):
     leader, _ = await leader_and_coordinator(nodes)
@@ -186,11 +138,6 @@ async def test_an_abort_overtakes_the_verification_of_a_batch(nodes, monkeypatch
     assert not reader.is_blocked, "hanging transaction"
 
 
-def no_resumption(patch):
-    patch.setattr(shard, "ACTIVE", {Status.ONGOING})
-
-
-@control(no_resumption, AssertionError, "never completed")
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @clustered
 async def test_the_next_coordinator_completes_a_prepared_transaction(nodes, monkeypatch, protocol):
@@ -213,11 +160,6 @@ async def test_the_next_coordinator_completes_a_prepared_transaction(nodes, monk
     assert await committed(leader.wire) == [b"v", b"later"]
 
 
-def trust_the_peer(patch):
-    patch.setattr(peers, "_error", lambda code: error_for_code(13 if code is None else code))
-
-
-@control(trust_the_peer, AssertionError, "skipped")
 @clustered
 async def test_a_lagging_leader_does_not_make_the_coordinator_skip_a_marker(nodes):
     coordinator, lagging = await nodes.start_all(2)
@@ -233,11 +175,6 @@ async def test_a_lagging_leader_does_not_make_the_coordinator_skip_a_marker(node
     assert not isinstance(error, NEEDS_NO_MARKER), "the marker would be skipped"
 
 
-def no_catch_up(patch):
-    patch.setattr(ClusterGate, "on_request", lambda *_: None)
-
-
-@control(no_catch_up, AssertionError, r"\(3, ")
 @clustered
 async def test_a_broker_knows_what_another_has_acknowledged(nodes):
     nodes.limits["metadata_poll_seconds"] = 60
@@ -249,12 +186,6 @@ async def test_a_broker_knows_what_another_has_acknowledged(nodes):
     assert await second.wire.append("t", b"v", partition=1) == 0
 
 
-def no_regression_check(patch):
-    patch.setattr(SharedController, "_check_history", lambda *_: None)
-    patch.setattr(Probes, "store", AsyncMock(return_value=None))  # it could notice the loss instead
-
-
-@control(no_regression_check, AssertionError, "kept serving")
 @clustered
 async def test_promoting_an_asynchronous_standby_halts_the_cluster_until_the_loss_is_accepted(nodes):
     node = await nodes.start(1)

@@ -1,11 +1,17 @@
 """A broker that is fenced, or may have been, neither changes the metadata nor serves."""
 
 import asyncio
+from contextlib import asynccontextmanager
 
 import pytest
 
+from ottla.broker.metadata.records import BrokerRegistrationChangeRecord
 from ottla.cluster.control import leases
+from ottla.cluster.control.halt import halt
 from ottla.cluster.control.leases import LeaseKeeper
+from ottla.cluster.control.metadata_log import Proposal, read_batches
+from ottla.cluster.errors import ClusterError, CommitsLost, CorruptData
+from ottla.cluster.tools.stopped import fence_stopped_brokers
 from ottla.errors import NotLeaderOrFollower
 from ottla.protocol.messages.metadata import MetadataRequest
 from tests.cluster.control.harness import clustered
@@ -64,3 +70,84 @@ async def test_a_lease_that_was_renewed_after_the_last_look_is_not_fenced(nodes,
     async with node.control._session.use() as connection:
         fenced = [await leases._fence_if_silent(connection, node.control.metadata.lease_id, beat) for beat in (6, 7)]
     assert fenced == [False, True]
+
+
+def fencing(node):
+    metadata = node.control.metadata
+    record = BrokerRegistrationChangeRecord(broker_id=node.id, broker_epoch=metadata._broker_epoch, fenced=1)
+    return Proposal(metadata._state, metadata.end_offset, [record])
+
+
+@asynccontextmanager
+async def rolled_back(node):
+    """A connection whose changes the broker never sees."""
+    async with node.control._services.database.session().use() as connection:
+        await connection.execute("begin; set local idle_in_transaction_session_timeout = 0; lock table cluster")
+        yield connection
+        await connection.execute("rollback")
+
+
+@clustered
+async def test_fencing_a_broker_in_the_metadata_fences_its_lease(nodes, unaware):
+    node = await nodes.start(1)
+    async with rolled_back(node) as connection:
+        assert await fencing(node).append(connection, None)
+        assert await connection.fetchval("select fenced from lease")
+
+
+@clustered
+async def test_a_proposal_is_not_appended_after_another(nodes, unaware):
+    node = await nodes.start(1)
+    outdated = fencing(node)
+    await node.wire.create("t")
+    async with rolled_back(node) as connection:
+        assert not await outdated.append(connection, None)
+
+
+@clustered
+async def test_a_gap_in_the_metadata_is_not_skipped(nodes, unaware):
+    node = await nodes.start(1)
+    async with rolled_back(node) as connection:
+        await connection.execute("delete from metadata where base_offset = 0")
+        with pytest.raises(CorruptData):
+            await read_batches(connection, 0)
+
+
+@pytest.mark.parametrize(
+    "loss",
+    ["update cluster set metadata_end = metadata_end - 1", "update metadata set attempt_id = gen_random_uuid()"],
+    ids=["shorter", "rewritten"],
+)
+@clustered
+async def test_a_database_with_another_history_is_noticed(nodes, unaware, loss):
+    node = await nodes.start(1)
+    async with rolled_back(node) as connection:
+        await connection.execute(loss)
+        with pytest.raises(CommitsLost):
+            await node.control.metadata._is_behind(connection)
+
+
+@clustered
+async def test_a_halt_fences_brokers_that_have_not_noticed_it(nodes):
+    await nodes.stop(await nodes.start(1))
+    await nodes.sql("update ottla.lease set fenced = false")
+    await nodes.tool(lambda services: halt(services.database.session()))
+    assert await nodes.sql("select bool_and(fenced) from ottla.lease") == "t"
+
+
+@clustered
+async def test_offline_commands_refuse_a_running_broker_and_fence_a_silent_one(nodes, monkeypatch):
+    async def find_silent(_):
+        return silent
+
+    def fence(services):
+        return fence_stopped_brokers(services.database.session(), "the export")
+
+    node, silent = await nodes.start(1), set()
+    lease_id = node.control.metadata.lease_id
+    monkeypatch.setattr("ottla.cluster.tools.stopped.find_silent_leases", find_silent)
+    with pytest.raises(ClusterError, match="still running: 1"):
+        await nodes.tool(fence)
+    silent.add(lease_id)
+    await nodes.tool(fence)
+    assert await nodes.sql(f"select fenced from ottla.lease where id = '{lease_id}'") == "t"

@@ -3,13 +3,12 @@
 import asyncio
 
 from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
-from ottla.broker.share.coordinator import ShareCoordinator
 from ottla.client import ShareConsumer
+from ottla.errors import KafkaStorageError
 from ottla.model import OFFSETS_TOPIC
 from tests.cluster.control.harness import clustered
-from tests.cluster.safeguards import control
 from tests.support.polling import until
-from tests.support.share import ACCEPT, SETTINGS, Queue
+from tests.support.share import ACCEPT, REJECT, SETTINGS, Queue
 
 
 async def three_owners(nodes, settings=None):
@@ -48,16 +47,6 @@ async def test_work_continues_when_the_share_coordinator_and_the_leader_fail(nod
     assert await queue.progress() == {0: (4, 0)}
 
 
-def no_epoch_check(patch):
-    check = ShareCoordinator._check
-    patch.setattr(
-        ShareCoordinator,
-        "_check",
-        lambda self, call, state: check(self, call, state and state._replace(leader_epoch=0)),
-    )
-
-
-@control(no_epoch_check, AssertionError, "the old leader finished")
 @clustered
 async def test_an_old_share_leader_cannot_write(nodes, monkeypatch):
     queue, successor, old, _ = await three_owners(nodes)
@@ -77,3 +66,22 @@ async def test_an_old_share_leader_cannot_write(nodes, monkeypatch):
     await result
     assert await queue.progress() == {0: (0, 4)}, "the old leader finished records that another member holds"
     assert result.result().name == "FENCED_LEADER_EPOCH"
+
+
+@clustered
+async def test_a_dead_letter_that_another_broker_refuses_is_written_again(nodes, monkeypatch):
+    def refuse(*arguments):
+        monkeypatch.setattr(node.broker.peers, "produce", produce)
+        arguments[-1](KafkaStorageError("the disk is full"))
+
+    node = await nodes.start(1, SETTINGS)
+    await node.wire.create("dlq.q", configs={"errors.deadletterqueue.group.enable": "true"})
+    queue = await Queue.create(node.wire, {"errors.deadletterqueue.topic.name": "dlq.q"})
+    await queue.add(1)
+    worker = await queue.worker()
+    await worker.fetch(max_wait_ms=8000)
+    produce = node.broker.peers.produce
+    monkeypatch.setattr(node.broker.peers, "produce", refuse)
+    await worker.ack((0, 0, REJECT))
+    await queue.finished()
+    assert await node.wire.bounds("dlq.q") == (0, 1)

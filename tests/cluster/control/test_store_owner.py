@@ -8,16 +8,13 @@ from dataclasses import replace
 import pytest
 
 from ottla.cli.common.cluster_services import DATABASE, STORE
-from ottla.cluster.control import plane
 from ottla.cluster.control.startup import rule_out_store_copy
-from ottla.cluster.data import collector
 from ottla.cluster.errors import ClusterError, DatabaseError, MissingObject, NotOwner
 from ottla.cluster.services import MARKER_KEY, open_services
 from ottla.cluster.store_owner import CLAIM_KEY, Claimant, verify_owner
 from ottla.cluster.tools.health import read_health
 from ottla.server import StartError
 from tests.cluster.control.harness import LARGE, clustered
-from tests.cluster.safeguards import control
 from tests.cluster.services import Postgres
 from tests.support.polling import until
 
@@ -42,10 +39,6 @@ async def collect(node):
     await jobs.collector.collect()
 
 
-async def nothing(*_):
-    pass
-
-
 @clustered
 async def test_a_drill_is_refused_while_production_runs(nodes):
     production = await start_production(nodes, claims_every=0.1)
@@ -59,10 +52,6 @@ async def test_a_drill_is_refused_while_production_runs(nodes):
 
     assert "outdated copy" in (await nodes.tool(read_health)).problems[0]
     assert await production.wire.append("t", LARGE) == 1
-
-
-def trust_the_claim(patch):
-    patch.setattr(plane, "rule_out_copy", nothing)
 
 
 @clustered
@@ -81,7 +70,6 @@ async def test_a_physical_copy_with_the_latest_claim_waits_for_the_next_one(node
         await nodes.start(2, {DATABASE: url})
 
 
-@control(trust_the_claim, pytest.fail.Exception, "DID NOT RAISE")
 @clustered
 async def test_a_dump_from_just_before_a_crash_is_refused(nodes):
     production = await start_production(nodes, claims_every=600)
@@ -122,15 +110,10 @@ async def test_a_mistaken_takeover_keeps_the_newer_objects_and_can_be_undone(nod
     assert await production.wire.read_all("t") == [(0, LARGE), (1, LARGE)]
 
 
-def delete_without_proof(patch):
-    patch.setattr(collector, "verify_owner", nothing)
-
-
 async def claim(services):
     await Claimant(services, services.database.session(), 0).claim()
 
 
-@control(delete_without_proof, pytest.fail.Exception, "DID NOT RAISE")
 @clustered
 async def test_a_replaced_database_deletes_nothing(nodes):
     old = await start_production(nodes, claims_every=600)

@@ -1,4 +1,4 @@
-"""Faults of the data plane. Each test also runs under a control that removes its safeguard, and must then fail."""
+"""Faults of the data plane."""
 
 from __future__ import annotations
 
@@ -7,16 +7,11 @@ from contextlib import ExitStack
 
 import pytest
 
-from ottla.cluster.data import orphans, writer
-from ottla.cluster.data.partition import LedPartition
-from ottla.cluster.data.writer import LeaseWriter
+from ottla.cluster.data import writer
 from ottla.cluster.errors import CommitsLost, DatabaseError, DatabaseFull
-from ottla.errors import KafkaStorageError, NotLeaderOrFollower, OutOfOrderSequenceNumber
-from ottla.storage.log.producer_state import decode_snapshot, encode_snapshot
-from ottla.storage.remote import restore
+from ottla.errors import NotLeaderOrFollower
 from tests.cluster.data.harness import LARGE, TP, durable, on_loop, settled
 from tests.cluster.proxy import Proxy
-from tests.cluster.safeguards import control
 from tests.cluster.services import Postgres
 from tests.support.polling import until
 
@@ -32,11 +27,6 @@ async def assert_survives(ticket, successor):
     assert is_present or not (await settled(ticket)).is_durable, "an acknowledged record was lost"
 
 
-def read_lease_without_lock(patch):
-    patch.setattr(writer, "_APPEND", writer._APPEND.replace("for no key update", ""))
-
-
-@control(read_lease_without_lock, AssertionError, "was lost")
 @on_loop
 async def test_a_fence_races_a_commit(cluster):
     old = await cluster.start(TP)
@@ -64,11 +54,6 @@ async def test_a_fence_races_a_commit(cluster):
     assert old.events == ["fenced"]
 
 
-def acknowledge_early(patch):
-    patch.setattr(LedPartition, "note_append", lambda led, _: led.mark_committed(led.log.log_end_offset))
-
-
-@control(acknowledge_early, AssertionError, "was lost")
 @pytest.mark.parametrize("step", ["appended", "uploaded", "commit sent"])
 @on_loop
 async def test_a_broker_dies_between_the_steps_of_a_write(cluster, proxy, step):
@@ -92,23 +77,6 @@ async def test_a_broker_dies_between_the_steps_of_a_write(cluster, proxy, step):
     assert await (await cluster.fail_over(new)).values() == [b"first", b"second"]
 
 
-def resend_under_new_number(patch):
-    commit = LeaseWriter._commit
-
-    async def resend(self, attempt, numbers=1):
-        replies = []
-
-        async def observed(seq):
-            replies.append(await attempt(seq))
-            return replies[-1]
-
-        while not replies:
-            await commit(self, observed, numbers)
-
-    patch.setattr(LeaseWriter, "_commit", resend)
-
-
-@control(resend_under_new_number, KafkaStorageError, "continues at offset 1")
 @on_loop
 async def test_the_reply_to_a_commit_is_lost(cluster, proxy):
     node = await cluster.start(TP, database_url=proxy.route(cluster.database_url))
@@ -154,11 +122,6 @@ def replicated(cluster):
         yield Replicated(stack, cluster)
 
 
-def resolve_by_reading(patch):
-    patch.setattr(writer, "_TOUCH", "select last_commit(id, seq) as seq, fenced from lease where id = $1")
-
-
-@control(resolve_by_reading, AssertionError, "was lost")
 @on_loop
 async def test_a_commit_that_missed_the_standby_is_not_acknowledged(cluster, replicated):
     node = await cluster.start(TP)
@@ -176,15 +139,6 @@ async def test_a_commit_that_missed_the_standby_is_not_acknowledged(cluster, rep
     await assert_survives(ticket, await cluster.fail_over(node))
 
 
-def ignore_regression(patch):
-    async def resolve(self):
-        async with self._session.use() as connection:
-            await connection.execute("update lease set seq = $2 where id = $1", self.lease, self.confirmed_seq)
-
-    patch.setattr(LeaseWriter, "_resolve", resolve)
-
-
-@control(ignore_regression, AssertionError, "unnoticed")
 @on_loop
 async def test_the_promotion_of_an_asynchronous_standby_is_detected(cluster, replicated):
     node = await cluster.start(TP)
@@ -198,11 +152,6 @@ async def test_the_promotion_of_an_asynchronous_standby_is_detected(cluster, rep
     assert node.events == ["regression"] and not ticket.is_durable, "the loss went unnoticed"
 
 
-def trust_uploads(patch):
-    patch.setattr(LeaseWriter, "_check_upload", lambda *_: asyncio.sleep(0))
-
-
-@control(trust_uploads, AssertionError, "unnoticed")
 @pytest.mark.usefixtures("database_store")
 @on_loop
 async def test_a_segment_whose_upload_a_failover_lost_does_not_replace_the_wal(cluster):
@@ -245,12 +194,6 @@ async def test_a_number_is_not_skipped_while_a_delayed_commit_is_taking_it(clust
     assert not await skipping, "the records would be committed again"
 
 
-def ignore_object_floor(patch):
-    patch.setattr(orphans, "_may_commit", lambda *_: False)
-    trust_uploads(patch)
-
-
-@control(ignore_object_floor, KafkaStorageError, "does not exist")
 @on_loop
 async def test_an_upload_is_delayed_during_collection(cluster):
     node = await cluster.start(TP)
@@ -266,11 +209,6 @@ async def test_an_upload_is_delayed_during_collection(cluster):
     assert await (await cluster.fail_over(node)).values() == [b"packed", LARGE]
 
 
-def skip_drain(patch):
-    patch.setattr(LedPartition, "wait_committed", lambda *_: asyncio.sleep(0))
-
-
-@control(skip_drain, KafkaStorageError, "continues at offset 0")
 @on_loop
 async def test_a_handover_begins_during_an_upload(cluster):
     old, new = await cluster.start(TP), await cluster.start()
@@ -292,17 +230,6 @@ async def test_a_handover_begins_during_an_upload(cluster):
     assert ticket.is_durable
 
 
-def use_kafkas_snapshot(patch):
-    load = restore.load_checkpoint
-
-    def load_last_batches(data, epochs, producers):
-        load(data, epochs, producers)
-        producers.load(decode_snapshot(encode_snapshot(producers)), 0)
-
-    patch.setattr(restore, "load_checkpoint", load_last_batches)
-
-
-@control(use_kafkas_snapshot, OutOfOrderSequenceNumber, "sent sequence 0")
 @on_loop
 async def test_five_retries_follow_a_seal_and_a_crash(cluster):
     def send(node):

@@ -1,8 +1,11 @@
 """Whatever the data plane commits, or reads in order to act on it, depends on a lease that is not fenced."""
 
+import asyncio
+import math
+
 import pytest
 
-from ottla.cluster.errors import LeaseLost
+from ottla.cluster.errors import CommitsLost, LeaseLost
 from ottla.config.log_config import LogConfig
 from ottla.errors import NotLeaderOrFollower
 from tests.cluster.data.harness import LARGE, TP, completed, on_loop, use_small_pages
@@ -50,10 +53,34 @@ async def test_a_fenced_leader_does_not_pack_the_rows_that_it_reads(cluster):
     assert not node.store.requests["put"]
 
 
+@on_loop
+async def test_reads_are_not_used_before_a_concurrent_fence_has_ended(cluster):
+    node = await cluster.start(TP)
+    await node.write(b"v")
+    async with cluster.services.database.session().transaction() as fence:
+        await fence.execute("update lease set fenced = true")
+        packing = asyncio.create_task(node.jobs.pack())
+        await cluster.until_exists("pg_locks where not granted")
+    with pytest.raises(LeaseLost):
+        await packing
+    assert not node.store.requests["put"]
+
+
+@on_loop
+async def test_reads_from_a_database_that_lost_commits_are_not_used(cluster):
+    node = await cluster.start(TP)
+    await node.write(b"lost")
+    await cluster.sql("delete from wal")
+    with pytest.raises(CommitsLost):
+        await node.jobs.pack()
+
+
+@pytest.mark.parametrize("renewed_at", [math.inf, -math.inf], ids=["plain", "renewing"])
 @pytest.mark.parametrize("value", [b"inline", LARGE, LARGE * 3], ids=["inline", "uploaded", "sealed directly"])
 @on_loop
-async def test_a_fenced_leader_commits_no_record(cluster, value):
+async def test_a_fenced_leader_commits_no_record(cluster, value, renewed_at):
     node = await cluster.start(TP)
+    node.log.leadership.writer._renewed_at = renewed_at
     before = await stored(cluster)
     await cluster.fence(node)
     with pytest.raises(NotLeaderOrFollower):
@@ -86,3 +113,19 @@ async def test_a_fenced_leader_changes_no_segment(cluster, change):
     with pytest.raises((LeaseLost, NotLeaderOrFollower)):
         await work[change]()
     assert await stored(cluster) == before
+
+
+@pytest.mark.parametrize("commit", ["renewing", "seal"])
+@on_loop
+async def test_a_commit_that_waited_for_a_renewal_renews_only_its_own_lease(cluster, commit):
+    node, _ = await cluster.start(TP), await cluster.start()
+    await node.write(b"0")
+    node.log.leadership.writer._renewed_at = -math.inf
+    async with cluster.services.database.session().transaction() as renewal:
+        await renewal.execute("update lease set beat = 10")
+        committing = asyncio.create_task(node.write(b"1") if commit == "renewing" else node.seal())
+        await cluster.until_exists("pg_locks where not granted")
+    await committing
+    await node.write(b"2")
+    assert await cluster.sql("select array_agg(beat > 10 order by node_id) from lease") == [True, False]
+    assert (node.log.confirmed_seq, node.events) == (3, [])

@@ -112,16 +112,17 @@ async def test_commits_leave_no_row_versions_for_a_backup_to_pin(cluster):
     assert await cluster.sql("update lease set fenced = true returning seq") == 3
 
 
+@pytest.mark.parametrize("statement", ["_APPEND", "_RENEW_AND_APPEND"])
 @pytest.mark.parametrize("is_collected", [False, True])
 @on_loop
-async def test_a_delayed_copy_of_a_commit_has_no_effect(cluster, is_collected):
+async def test_a_delayed_copy_of_a_commit_has_no_effect(cluster, is_collected, statement):
     node = await cluster.start(TP, OTHER)
     await node.write(b"once", partition=OTHER)
     if is_collected:
         await cluster.sql("delete from partition where number = 1")
         await node.jobs.collector.collect()
         assert await cluster.count("wal") == 0
-    assert await cluster.sql(writer._APPEND, node.lease, 1, [b""], [None], b"") is None
+    assert await cluster.sql(getattr(writer, statement), node.lease, 1, [b""], [None], b"") is None
     await node.write(b"next")
     assert node.events == []
 

@@ -221,3 +221,24 @@ def test_jafka_topics_are_converted_on_request(source, tmp_path, tool, cluster_s
     tool("import", source, "--convert-jafka")
     assert serve(tmp_path / "cache", contents, cluster_settings) == serve(source, contents)
     assert serve(tmp_path / "cache", lambda broker: broker.append("old", b"c"), cluster_settings) == 2
+
+
+def test_an_import_keeps_nothing_that_its_source_no_longer_has(source, tool, sql):
+    with patch.object(importer._Import, "activate", side_effect=StoreError("interrupted")):
+        tool("import", source, code=3)
+    sql("update segment set checksums = 'else' where number = 0")
+    sql("update segment set base_offset = 7, end_offset = 9 where number = 1")
+    tool("import", source)
+    assert sql("select count(*), max(end_offset) from segment") == "6|2"
+    assert not tool("check", "--deep")["findings"]
+
+
+@pytest.mark.parametrize("damage", ["segment", "tail"])
+def test_an_export_of_damaged_data_fails(source, tmp_path, tool, sql, cluster_settings, damage):
+    tool("import", source)
+    if damage == "segment":
+        sql("delete from segment where number = 0")
+    else:
+        serve(tmp_path / "cache", lambda broker: broker.append("orders", b"c"), cluster_settings)
+        sql("update wal set inline_bytes = set_byte(inline_bytes, 15, 9)")  # the batch's own checksum omits its epoch
+    assert "orders-0" in tool("export", tmp_path / "out", code=1)

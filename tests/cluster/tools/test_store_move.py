@@ -56,7 +56,8 @@ def test_objects_move_out_and_back(expected, tmp_path, tool, sql, cluster_settin
         expected = serve(tmp_path / "cache", contents, cluster_settings)
 
 
-def test_a_move_resumes_and_trusts_no_copy_unread(expected, tmp_path, tool, cluster_settings, folder):
+def test_a_move_resumes_and_trusts_no_copy_unread(expected, tmp_path, tool, cluster_settings, folder, monkeypatch):
+    monkeypatch.setattr(store_move, "BLOCK_BYTES", 200_000)
     put = ObjectStore.put
 
     async def corrupting(store, key, data):
@@ -68,7 +69,7 @@ def test_a_move_resumes_and_trusts_no_copy_unread(expected, tmp_path, tool, clus
         tool("move-store", folder.as_uri(), code=3)
     assert serve(tmp_path / "cache", contents, cluster_settings) == expected
     damaged = max(folder.glob("*/*/*"), key=lambda path: path.stat().st_size)
-    damaged.write_bytes(bytes(damaged.stat().st_size))
+    damaged.write_bytes(b"damaged" + damaged.read_bytes()[7:])  # only in its first block
 
     moved = tool("move-store", folder.as_uri())
     assert moved["total_bytes"] - moved["reused_bytes"] == damaged.stat().st_size
@@ -99,14 +100,19 @@ def test_a_broker_stops_the_move_or_is_stopped_by_it(expected, tmp_path, tool, c
         asyncio.run(paused_through_the_move())
 
 
-def test_a_move_stops_while_accept_loss_rewrites_objects(expected, tool, sql, folder):
+@pytest.mark.parametrize(
+    "change",
+    ["update cluster set state = 'halted'", "update lease set fenced = false"],
+    ids=["halted", "joining"],
+)
+def test_a_move_stops_while_others_may_write_objects(expected, tool, sql, folder, change):
     switch = store_move._switch
 
-    async def after_a_halt(*arguments):
-        sql("update cluster set state = 'halted'")
+    async def after_the_change(*arguments):
+        sql(change)
         await switch(*arguments)
 
-    with patch.object(store_move, "_switch", after_a_halt):
+    with patch.object(store_move, "_switch", after_the_change):
         assert "ran during the move" in tool("move-store", folder.as_uri(), code=1)
     assert sql("select count(*) from chunk") != "0"
 
@@ -131,3 +137,11 @@ def test_an_unsuitable_target_or_missing_data_changes_nothing(expected, tool, sq
     assert "orders-2" in tool("move-store", folder.as_uri(), code=1)
     assert sql("select format_version from cluster") == "2"
     assert [one["partition"] for one in tool("accept-loss", "--yes")["losses"]] == ["orders-2"]
+
+
+def test_held_objects_move_too(expected, tool, sql, folder):
+    """They may be the only copy of some records."""
+    key = sql("select regexp_replace(min(object_key), '[0-9]+$', '1000') from segment")
+    sql(f"insert into chunk values ('{key}', 0, 'held'); insert into garbage values ('{key}', now() + '7 days')")
+    tool("move-store", folder.as_uri())
+    assert (folder / key).read_bytes() == b"held"

@@ -5,11 +5,12 @@ import asyncio
 import pytest
 
 from ottla.errors import KafkaStorageError
+from ottla.model import TopicPartition
 from ottla.storage.backup import files, messages, responder
 from ottla.storage.backup.files import BackupError
 from ottla.storage.backup.manifest import read_manifest
 from ottla.storage.backup.restore import verify
-from ottla.storage.backup.state import check_usable
+from ottla.storage.backup.state import RETENTION_FILE, CopyState, check_usable, read_state
 from ottla.storage.logdir.directory import DirectoryError
 from tests.simulation.backups import BACKUP, Backup, CommandFiles, look_for_requests, new_disk, restore_to
 from tests.simulation.disk import REPORTED_FREE_BYTES
@@ -203,6 +204,70 @@ async def test_a_command_that_stands_still_loses_its_hold(world, client):
 
 
 @simulated(BUSY)
+async def test_a_hold_that_ends_after_the_last_file_fails_the_backup(world, client):
+    """A copy that takes less than a second never looks for an answer."""
+    await fill(client)
+    backup = Backup(world)
+    task = asyncio.create_task(backup.run())
+    while not backup.has_cut:
+        await asyncio.sleep(0.001)
+    world.machine.logs.hold.end("of the test")
+    with pytest.raises(BackupError, match="because of the test"):
+        await task
+
+
+@simulated(BUSY)
+async def test_a_backup_begins_only_when_the_files_have_settled(world, client):
+    await fill(client)
+    log = world.machine.logs.log(TopicPartition("t", 0))
+    log.is_swapping = True
+    with pytest.raises(BackupError, match="still renaming the files of t-0"):
+        await Backup(world).run()
+    log.is_swapping = False
+
+
+@simulated(BUSY)
+async def test_the_cut_of_an_earlier_command_is_not_used(world, client):
+    await fill(client)
+    stale = messages.Answer("another token", "run", messages.Cut({}, {}, 0), None)
+    world.machine.disk.write(f"/data/{messages.ANSWER_FILE}", stale.encode())
+    await (backup := Backup(world)).run()
+    backup.audit()
+
+
+@simulated({"log.retention.ms": -1})
+async def test_a_running_brokers_retention_is_in_its_backup(world, client):
+    await (backup := Backup(world)).run()
+    assert b"log.retention.ms=-1\n" in backup.files.backup_disk.read(f"{BACKUP}/{RETENTION_FILE}")
+
+
+@simulated()
+async def test_the_active_segment_is_copied_because_it_still_grows(world, client):
+    await fill(client, count=1)
+    await (backup := Backup(world)).run()
+    assert backup.writer.is_whole and not backup.writer.shared_bytes
+
+
+@simulated(BUSY)
+async def test_a_segment_that_is_truncated_after_the_cut_is_named(world, client):
+    await fill(client)
+    backup, task = await paused(world)
+    disk, first = world.machine.disk, min(segments(world))
+    disk.write(first, disk.read(first)[:10])
+    await task
+    assert "it has only 10 bytes" in backup.writer.manifest.omitted[first.removeprefix("/data/")]
+
+
+@simulated({"log.dirs": "/data,/more"})
+async def test_a_running_broker_is_backed_up_only_with_all_its_directories(world, client):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(world.settings, "log.dirs", "/data")
+        backup = Backup(world)
+    with pytest.raises(BackupError, match="list each once"):
+        await backup.run()
+
+
+@simulated(BUSY)
 async def test_a_slow_command_keeps_its_hold(world, client):
     await fill(client)
     began = world.loop.now
@@ -342,8 +407,10 @@ def test_a_power_cut_leaves_a_copy_that_is_refused_or_complete(paths):
         restore_to(world, backup.files.backup_disk, target)
         target.device.on_operation = lambda *_: None
         for disk in backups:
-            if not is_refused(disk, [BACKUP]):
+            if read_state(disk, BACKUP) == CopyState.BACKUP or not is_refused(disk, [BACKUP]):
                 verify(CommandFiles(disk, None), BACKUP, read_manifest(disk, BACKUP), lambda _: None)
+            for number in range(len(paths)) if len(paths) > 1 else ():  # a broker could be started on these alone
+                assert not disk.exists(f"{BACKUP}/{number}/meta.properties") or read_state(disk, f"{BACKUP}/{number}")
         for disk in restores:
             assert is_refused(disk, paths) or disk.contents() == target.contents()
         assert min(len(backups), len(restores)) > 100

@@ -1,0 +1,289 @@
+"""Uploads, packs, restores, deletions and compaction work in batches and side by side. Each keeps to its records."""
+
+import asyncio
+
+import pytest
+
+from ottla.cluster.data import compactor, packer, restore, segments, wal
+from ottla.cluster.data.log import ClusterStateStore
+from ottla.cluster.errors import CommitsLost, StoreError
+from ottla.config.log_config import LogConfig
+from ottla.engine import Shard
+from ottla.errors import KafkaStorageError, NotLeaderOrFollower
+from ottla.model import OFFSETS_TOPIC, TopicPartition
+from ottla.records.compression import Codec
+from tests.cluster.data.harness import BUDGET, LARGE, OTHER, TP, completed, durable, on_loop, settled, use_small_pages
+from tests.support.polling import until
+
+pytestmark = pytest.mark.usefixtures("database_store")
+
+COMPACTED = LogConfig(cleanup_policy=frozenset({"compact", "delete"}), min_cleanable_dirty_ratio=0.0)
+
+
+async def write_to_both(node, value):
+    await asyncio.gather(durable(node.append(value)), durable(node.append(value.upper(), OTHER)))
+
+
+async def until_uploaded(node, requests):
+    """Wait until only the first upload is running."""
+    await until(lambda: node.store.requests["put"] == requests and node.log.leadership.committer._uploads == 1)
+
+
+async def write_segments(node, *segments, partition=TP):
+    """Each value's first letter is its key."""
+    for values in segments:
+        for value in values:
+            await node.write(value, key=value[:1], partition=partition)
+        await node.seal(partition)
+
+
+@on_loop
+async def test_packs_span_pages_but_neither_a_row_that_stays_nor_a_roll(cluster, monkeypatch):
+    monkeypatch.setattr(wal, "PAGE_ROWS", 3)
+    monkeypatch.setattr(packer, "PACK_ROWS", 2)
+    node, values = await cluster.start(TP), [b"0", LARGE, *(b"%d" % number for number in range(2, 10))]
+    await node.write(*values[:3])
+    node.log.log(TP).roll()
+    await node.write(*values[3:])
+    await node.jobs.pack()
+    assert (await cluster.count("wal"), await cluster.count("wal where object_key is null")) == (4, 0)
+    assert await (await cluster.fail_over(node)).values() == values
+
+
+@on_loop
+async def test_a_row_with_records_of_a_partition_that_has_moved_is_not_packed(cluster):
+    node = await cluster.start(TP, OTHER)
+    await write_to_both(node, b"shared")
+    await durable(node.log.resign(OTHER))
+    await node.jobs.pack()
+    node = await cluster.fail_over(node, TP, OTHER)
+    assert (await node.values(), await node.values(OTHER)) == ([b"shared"], [b"SHARED"])
+
+
+@pytest.mark.parametrize("settings", [{}, {BUDGET: "0"}], ids=["inline", "uploaded"])
+@on_loop
+async def test_a_tail_is_restored_in_several_requests(cluster, monkeypatch, settings):
+    monkeypatch.setattr(restore, "REQUEST_BYTES", 50)
+    node = await cluster.start(TP, OTHER, settings=settings)
+    for value in (b"a", b"b", b"c"):
+        await write_to_both(node, value)
+    node = await cluster.fail_over(node, TP, OTHER)
+    assert (await node.values(), await node.values(OTHER)) == ([b"a", b"b", b"c"], [b"A", b"B", b"C"])
+
+
+@on_loop
+async def test_a_log_that_ends_before_its_start_is_not_served(cluster):
+    node = await cluster.start(TP)
+    await node.write(b"0", b"1")
+    await completed(node.log.delete_records, TP, 2)
+    await cluster.sql("delete from wal where seq = 2")
+    with pytest.raises(KafkaStorageError, match="before its start offset"):
+        await cluster.fail_over(node)
+
+
+@on_loop
+async def test_segments_of_several_blocks_are_sealed_and_compacted_whole(cluster, monkeypatch):
+    monkeypatch.setattr(segments, "BLOCK_BYTES", 50)
+    offsets = TopicPartition(OFFSETS_TOPIC, 0)  # it is downloaded whole, and not through the cache of blocks
+    cluster.config = COMPACTED
+    node = await cluster.start(offsets)
+    await write_segments(node, [b"a0", b"b0", b"a1"], partition=offsets)
+    await node.jobs.compact()
+    assert await (await cluster.fail_over(node, offsets)).values(offsets) == [b"b0", b"a1"]
+
+
+@on_loop
+async def test_a_coordinator_loads_more_segments_than_other_logs_keep_in_memory(cluster, monkeypatch):
+    use_small_pages(monkeypatch)
+    offsets = TopicPartition(OFFSETS_TOPIC, 0)
+    node = await cluster.start(offsets)
+    await write_segments(node, [b"a"], [b"b"], [b"c"], partition=offsets)
+    node = await cluster.fail_over(node, offsets)
+    batches = ClusterStateStore(node.log, cluster.clock, Codec.NONE).load(Shard(*offsets))
+    assert [record.value for batch in batches for record in batch.records] == [b"a", b"b", b"c"]
+
+
+@on_loop
+async def test_a_segment_is_not_sealed_before_its_records_are_committed(cluster):
+    """They may still be discarded, and their producer would then send them again."""
+    node = await cluster.start(TP)
+    await node.write(b"committed")
+    node.log.log(TP).roll()
+    stored, release = node.hold_next_upload()
+    ticket = node.append(LARGE)
+    await stored.wait()
+    await node.seal()
+    assert await cluster.sql("select sealed_end from partition") == 1
+    release.set()
+    await durable(ticket)
+
+
+@on_loop
+async def test_deleting_records_spares_the_rest_of_their_segment_and_other_partitions(cluster):
+    others = [OTHER, TopicPartition("other", 0)]
+    node = await cluster.start(TP, *others)
+    for partition in others:
+        await write_segments(node, [b"0"], partition=partition)
+    await write_segments(node, [b"0"], [b"1", b"2"])
+    await node.write(b"3")
+    await completed(node.log.delete_records, TP, 2)
+    node = await cluster.fail_over(node, TP, *others)
+    assert [await node.values(partition) for partition in (TP, *others)] == [[b"2", b"3"], [b"0"], [b"0"]]
+
+
+@on_loop
+async def test_a_segment_that_is_partly_deleted_is_sealed_with_the_rest(cluster):
+    node = await cluster.start(TP)
+    await node.write(b"0", b"1")
+    await completed(node.log.delete_records, TP, 1)
+    await node.seal()
+    assert await (await cluster.fail_over(node)).values() == [b"1"]
+
+
+@on_loop
+async def test_a_deleted_segment_stays_cached_until_it_is_sealed(cluster):
+    node = await cluster.start(TP)
+    await node.write(b"0")
+    node.log.log(TP).roll()
+    await node.write(b"1")
+    await completed(node.log.delete_records, TP, 1)
+    await node.seal()
+    assert await (await cluster.fail_over(node)).values() == [b"1"]
+
+
+@on_loop
+async def test_a_handover_waits_for_a_change_in_progress_and_refuses_the_next(cluster):
+    node = await cluster.start(TP, OTHER)
+    await node.write(b"0", b"1")
+    async with node.log.leadership.writer._lock:
+        deleting = asyncio.create_task(completed(node.log.delete_records, TP, 1))
+        await until(node.log.leadership.writer._change_turn.locked)
+        resigned = node.log.resign(TP)
+        await cluster.sql("select 1")  # lets a handover that does not wait complete
+        assert not resigned.is_durable
+    await durable(resigned)
+    with pytest.raises(NotLeaderOrFollower):
+        await deleting
+    assert await cluster.sql("select max(log_start) from partition") == 0
+
+
+@on_loop
+async def test_a_broker_without_a_lease_does_not_confirm_a_handover(cluster):
+    """A commit with an unknown outcome may still arrive."""
+    node = await cluster.start(TP)
+    node.log.detach()
+    assert isinstance((await settled(node.log.resign(TP))).error, NotLeaderOrFollower)
+
+
+@on_loop
+async def test_compaction_continues_where_its_last_pass_ended(cluster, monkeypatch):
+    monkeypatch.setattr(compactor, "MAX_DIRTY_SEGMENTS", 2)
+    cluster.config = COMPACTED
+    node = await cluster.start(TP)
+    await write_segments(node, [b"a0", b"b0"], [b"a1"], [b"c0"], [b"c1", b"d0"], [b"a2"])
+    await node.jobs.compact()
+    assert await node.values() == [b"b0", b"a1", b"c0", b"c1", b"d0", b"a2"]
+    for _ in range(2):
+        node = await cluster.fail_over(node)
+        await node.jobs.compact()
+    assert await node.values() == [b"b0", b"c1", b"d0", b"a2"]
+
+
+@on_loop
+async def test_compaction_does_not_restore_a_segment_that_was_deleted_during_its_upload(cluster):
+    cluster.config = COMPACTED
+    node = await cluster.start(TP)
+    await write_segments(node, [b"a0", b"b0"], [b"a1"])
+    stored, release = node.hold_next_upload()
+    compacting = asyncio.create_task(node.jobs.compact())
+    await stored.wait()
+    await completed(node.log.delete_records, TP, 2)
+    release.set()
+    await compacting
+    assert await cluster.sql("select array_agg(base_offset) from segment") == [2]
+
+
+@on_loop
+async def test_compaction_waits_for_the_records_whose_producer_state_it_has_seen(cluster):
+    cluster.config = COMPACTED
+    node = await cluster.start(TP)
+    await write_segments(node, [b"a0", b"a1"])
+    stored, release = node.hold_next_upload()
+    node.append(LARGE, key=b"b")
+    await stored.wait()
+    compacting = asyncio.create_task(node.jobs.compact())
+    await until(lambda: compacting.done() or node.log.led(TP)._advanced)
+    assert await node.values() == [b"a0", b"a1"]
+    release.set()
+    await compacting
+    assert await node.values() == [b"a1", LARGE]
+
+
+@pytest.mark.parametrize("job", ["pack", "compact"])
+@on_loop
+async def test_an_upload_that_a_failover_lost_replaces_nothing(cluster, job):
+    cluster.config = COMPACTED
+    node = await cluster.start(TP)
+    await write_segments(node, [b"a0", b"a1"])
+    await node.write(b"b0", key=b"b")
+    stored, release = node.hold_next_upload()
+    running = asyncio.create_task(getattr(node.jobs, job)())
+    await stored.wait()
+    await cluster.sql("delete from chunk where object_key like '%/1'")
+    release.set()
+    with pytest.raises(CommitsLost):
+        await running
+    assert await (await cluster.fail_over(node)).values() == [b"a0", b"a1", b"b0"]
+
+
+@on_loop
+async def test_records_whose_upload_a_failover_lost_are_not_acknowledged(cluster):
+    node = await cluster.start(TP)
+    stored, release = node.hold_next_upload()
+    node.append(LARGE)
+    await stored.wait()
+    second = node.append(LARGE)  # it shares the commit of the first
+    await until_uploaded(node, 2)
+    await cluster.sql("delete from chunk where object_key like '%/1'")
+    release.set()
+    assert not (await settled(second)).is_durable and node.events == ["regression"]
+
+
+@on_loop
+async def test_records_wait_for_the_last_upload_of_their_partition(cluster):
+    node, tickets, releases = await cluster.start(TP, OTHER), [], []
+    for _ in range(2):
+        stored, release = node.hold_next_upload()
+        tickets.append(node.append(LARGE))
+        releases.append(release)
+        await stored.wait()
+    releases[0].set()
+    await durable(tickets[0])
+    last = node.append(b"last")
+    await node.write(b"elsewhere", partition=OTHER)
+    assert node.log.offsets(TP).high_watermark == 1
+    releases[1].set()
+    await durable(last)
+
+
+@on_loop
+async def test_uploads_behind_a_discarded_one_are_discarded_and_the_partition_resigns(cluster):
+    async def fail_the_first(key, data, **options):
+        if key.endswith("/0"):
+            await is_failing.wait()
+            raise StoreError("refused")
+        await put(key, data, **options)
+
+    node, is_failing = await cluster.start(TP), asyncio.Event()
+    node.change_limits(upload_seconds=0)
+    put, node.store.put = node.store.put, fail_the_first
+    node.append(LARGE)
+    await until(lambda: node.log.leadership.committer._uploads)
+    second = node.append(LARGE)
+    await until_uploaded(node, 1)
+    is_failing.set()
+    await until(lambda: node.events)
+    with pytest.raises(NotLeaderOrFollower):
+        node.append(b"after the gap")
+    assert not (await settled(second)).is_durable
+    assert await (await cluster.fail_over(node)).values() == []
