@@ -38,6 +38,7 @@ THREAD_TESTS := client/test_sync.py client/test_sync_concurrency.py client/test_
 	client/consumer/test_process_threads.py
 SEAWEEDFS := .cache/seaweedfs/bin/weed
 POSTGRESQL_18 := .cache/postgresql-18
+PATRONI := .cache/patroni/bin/patroni
 IMAGE_BASE := .cache/image-base/.complete
 COMPOSE := .cache/compose/bin/docker-compose
 HOST_ROOT := .cache/host-root/.complete
@@ -177,6 +178,11 @@ include tests/interop/clients.mk
 $(POSTGRESQL_18)/bin/postgres:
 	@micromamba create -q -y -p $(CURDIR)/$(POSTGRESQL_18) -c conda-forge postgresql=18
 
+# It has its own Python, because it runs as another user if the tests run as root.
+$(PATRONI):
+	@micromamba create -q -y -p $(CURDIR)/.cache/patroni -c conda-forge etcd python=3.13 pip
+	@$(@D)/python -m pip --disable-pip-version-check install -q 'patroni[etcd3,psycopg2-binary]==4.1.5'
+
 $(SEAWEEDFS):
 	@micromamba create -q -y -p $(CURDIR)/.cache/seaweedfs -c conda-forge seaweedfs=4.18
 
@@ -240,7 +246,7 @@ gate: $(INSTALLED) ## check broker CPU per request and per GB against the C base
 crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120); no acknowledged record may be lost
 	SECONDS=$(CRASH_SECONDS) $(BIN)/python -m benchmarks.crash
 
-soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres ## all that CI omits: other Pythons, Wine, installations, the image, a systemd host, tests marked soak, long crash and fuzz runs (MINUTES=10); resumes, or runs STEPS
+soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres $(PATRONI) ## all that CI omits: other Pythons, Wine, installations, the image, a systemd host, tests marked soak, long crash and fuzz runs (MINUTES=10); resumes, or runs STEPS
 	@KAFKA=$(KAFKA) POSTGRESQL_18=$(POSTGRESQL_18) PYTHONS="$(PYTHONS_BETWEEN) $(NEWEST_PYTHON)" MINUTES=$(MINUTES) STEPS="$(STEPS)" .ci/soak
 
 lock: ## update the lock files from pyproject.toml; UPGRADE=1 also raises existing pins
