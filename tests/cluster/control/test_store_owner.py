@@ -92,7 +92,7 @@ async def test_a_stopped_cluster_moves_to_another_database_and_retires_the_first
 
 
 @clustered
-async def test_a_mistaken_takeover_keeps_the_newer_objects_and_can_be_undone(nodes, frequent_checks):
+async def test_a_mistaken_takeover_keeps_the_newer_objects_and_can_be_undone(nodes):
     production = await start_production(nodes, claims_every=0.1)
     original, nodes.services[DATABASE] = nodes.services[DATABASE], await back_up(nodes)
     await production.wire.append("t", LARGE)
@@ -143,7 +143,7 @@ async def test_a_broker_rewrites_an_empty_claim_and_halts_at_a_foreign_one(nodes
 
 @pytest.mark.parametrize("accepts_loss", [False, True])
 @clustered
-async def test_a_drill_on_a_stopped_cluster_deletes_none_of_its_objects(nodes, frequent_checks, accepts_loss):
+async def test_a_drill_on_a_stopped_cluster_deletes_none_of_its_objects(nodes, accepts_loss):
     await nodes.stop(await start_production(nodes, claims_every=0.1))
     original, nodes.services[DATABASE] = nodes.services[DATABASE], await back_up(nodes)
     if accepts_loss:
