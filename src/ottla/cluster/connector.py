@@ -42,13 +42,14 @@ UNAVAILABLE_FUNCTION: Final = (
     asyncpg.ObjectNotInPrerequisiteStateError,
 )
 _IS_READ_ONLY: Final = "current_setting('transaction_read_only')::boolean"
-HAS_STANDBY: Final = """exists (
+_BACKUP_PROGRAMS: Final = "'pg_basebackup', 'pg_receivewal', 'barman_streaming_backup', 'barman_receive_wal'"
+HAS_STANDBY: Final = f"""exists (
     select from pg_stat_replication, lower(current_setting('synchronous_standby_names')) as names
     where coalesce(sync_state <> 'async', strpos(names, lower(application_name)) > 0
-                   or (strpos(names, '*') > 0 and application_name !~* 'backup|receive_?wal')))"""
+                   or (strpos(names, '*') > 0 and application_name not in ({_BACKUP_PROGRAMS}))))"""
 """Whether a server is connected that can confirm commits. Backups and other subscribers have rows there too.
 
-An ordinary role sees only their names. If any name is accepted, those of pg_basebackup, pg_receivewal and Barman tell.
+An ordinary role sees only their names. If any name is accepted, backups are recognised by their default names.
 """
 _LACKS_STANDBY: Final = f"""current_setting('synchronous_standby_names') <> '' and (
     not {HAS_STANDBY}

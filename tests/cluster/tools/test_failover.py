@@ -114,6 +114,20 @@ def test_a_backup_is_not_taken_for_the_standby(servers, database_url, names, rol
         assert asyncio.run(states()) == (True, False)
 
 
+def test_a_standby_may_be_called_backup(servers, database_url):
+    async def is_missing():
+        with closing(Database(database_url)) as database:
+            async with database.session().use() as connection:
+                return await is_standby_missing(connection)
+
+    primary, standby = servers
+    source = f"host=127.0.0.1 port={primary.port} user=ottla application_name=db-backup"
+    standby.sql(f"alter system set primary_conninfo = '{source}'")
+    standby.sql("select pg_reload_conf()")
+    wait_until(lambda: primary.sql("select application_name, sync_state from pg_stat_replication") == "db-backup|sync")
+    assert not asyncio.run(is_missing())
+
+
 @pytest.mark.usefixtures("database_store")
 @pytest.mark.parametrize("fault", ["stopped", "frozen"])
 def test_health_names_a_lost_standby(servers, tmp_path, tool, cluster_settings, fault):
