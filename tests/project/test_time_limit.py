@@ -41,6 +41,19 @@ def test_loop(run, place):
     run(hang())
 
 @pytest.fixture
+def hanging(phase):
+    if phase == "setup":
+        signal.raise_signal(signal.SIGALRM)  # as when the time is up
+    yield
+    if phase == "teardown":
+        signal.raise_signal(signal.SIGALRM)
+
+@pytest.mark.timeout(60)
+@pytest.mark.parametrize("phase", ["setup", "teardown", "none"])
+def test_fixture(hanging):
+    pass
+
+@pytest.fixture
 def no_grace():
     time_limit.GRACE_SECONDS = 0
 
@@ -81,6 +94,11 @@ def test_a_hang_in_an_event_loop_fails_only_its_test(tmp_path):
     output = run_tests(tmp_path, "-k", "test_loop or test_next")
     assert "6 failed, 1 passed" in output
     assert "FAILED test_hangs.py::test_loop[wait-uvloop]" in output and "Timeout (>0.2s)" in output
+
+
+def test_a_hang_in_a_fixture_does_not_spoil_it_for_later_tests(tmp_path):
+    output = run_tests(tmp_path, "-k", "test_fixture")
+    assert "2 passed" in output and " 2 errors" in output
 
 
 @pytest.mark.parametrize("test", ["test_c_code", "test_cleanup"])

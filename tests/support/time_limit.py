@@ -19,8 +19,8 @@ GRACE_SECONDS = 5
 """A test has this long, and a quarter of its limit, to clean up before the watchdog ends the process."""
 
 
-class TimeLimitExceeded(SystemExit):
-    pass
+class TimeLimitExceeded(pytest.fail.Exception, SystemExit):
+    """Also a failure, because pytest finalizes no fixture after any other `BaseException` from one."""
 
 
 class TimeLimit:
