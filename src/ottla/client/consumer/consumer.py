@@ -881,15 +881,11 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
     def _open_dead_letters(self, policy: DeadLetters) -> DeadLetterWriter:
         from ottla.client.consumer.dead_letter_writer import DeadLetterWriter  # imported lazily, with `process`
 
-        return DeadLetterWriter(policy, self._new_producer, self._group_id, self._letters)
+        return DeadLetterWriter(policy, self._new_producer, _group_id_of(self), self._letters)
 
     @property
     def _is_in_replay(self) -> bool:
         return self._replay is not None and self._replay.is_in_handler
-
-    @property
-    def _group_id(self) -> str | None:
-        return None if self._group_settings is None else self._group_settings.group_id
 
     def _new_producer(self, *, settings: ProducerSettings) -> Producer:
         return Producer(self._bootstrap, settings=settings, cluster=self._cluster.settings, clock=self._clock)
@@ -1022,6 +1018,11 @@ async def partitions_of_topics(consumer: Consumer, topics: Iterable[Topics]) -> 
     return [partition for topic in names for partition in await consumer.partitions_of(topic)]
 
 
+def _group_id_of(consumer: Consumer) -> str | None:
+    """This is no property, which would keep a subclass from setting its own `_group_id`."""
+    return None if consumer._group_settings is None else consumer._group_settings.group_id
+
+
 async def run_process(consumer: Consumer, options: ProcessOptions) -> BaseException | None:
     """Run `process` for either consumer. It returns the error, since a coroutine cannot raise every kind unchanged."""
     from ottla.client.consumer.processing import Processing
@@ -1088,7 +1089,7 @@ async def run_replay(consumer: Consumer, options: ProcessOptions) -> ReplayResul
         return ReplayResult(0, 0)
     if consumer._replay is not None:
         raise RuntimeError("`replay` is already running on this consumer; raise its concurrency instead")
-    replay = consumer._replay = Replay(options, consumer._group_id, consumer._new_reader, consumer._new_producer)
+    replay = consumer._replay = Replay(options, _group_id_of(consumer), consumer._new_reader, consumer._new_producer)
     try:
         error = await replay.run()
     finally:

@@ -6,7 +6,7 @@ use up the attempts of every record, and move a whole topic.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from typing import Annotated, NamedTuple
 
 from ottla.client.arguments.forms import subscribed_topics
@@ -60,6 +60,11 @@ class DeadLetters:
     def __post_init__(self) -> None:
         check_fields(self)
         subscribed_topics([self.topic])  # refuses an illegal name now, and not at the first bad record
+
+    def __setstate__(self, state: list[object]) -> None:
+        """A pickle of 0.8.0 ends before `retry_undecodable`."""
+        for field, value in zip(fields(self), [*state, False], strict=False):
+            object.__setattr__(self, field.name, value)
 
 
 class ReplayResult(NamedTuple):

@@ -53,6 +53,9 @@ class RegistryClient:
         MissingExtra: The `schemas` extra is not installed.
     """
 
+    _resets = 0
+    """How often a test broker has replaced this registry's data. See `note_reset`."""
+
     def __init__(self, url: str, *, settings: RegistrySettings | None = None) -> None:
         endpoints = parse_urls(url)
         require_extra()
@@ -63,8 +66,6 @@ class RegistryClient:
         self._transport = Transport(endpoints, self.settings)
         self._schemas: Cache[tuple[int | str, str | None], Schema] = Cache(self.settings.cache_capacity)
         self._parsed: Cache[tuple[Schema, str, bool], tuple[Source, ParsedSchema]] = Cache(self.settings.cache_capacity)
-        self._resets = 0
-        """How often a test broker has replaced this registry's data. See `note_reset`."""
         _clients.add(self)
 
     def __repr__(self) -> str:
