@@ -11,9 +11,14 @@ from ottla.schemas.mismatch import Mismatch
 
 
 class BranchRecord(dict[str, Any]):
-    """A decoded record that remembers its type's full name, so that it is encoded as the same branch again."""
+    """A decoded record that remembers its type's full name, so that it is encoded as the same branch again.
+
+    Attributes:
+        is_chosen: Whether its writer chose the type among several. Otherwise any record in its place has that name.
+    """
 
     name = ""
+    is_chosen = False
 
 
 class ModelRecord(dict[str, Any]):
@@ -22,11 +27,13 @@ class ModelRecord(dict[str, Any]):
     Attributes:
         names: The names of its class, followed by those of the base class that its field declares.
         rivals: The names of the other models in its union.
+        twins: The names of those that only a name tells it apart from.
         tags: The fields whose values tell the models of that union apart, each with the values of the other models.
     """
 
     names: tuple[str, ...] = ()
     rivals: Collection[str] = ()
+    twins: Collection[str] = ()
     tags: Mapping[str, Collection[object]] = MappingProxyType({})
 
     @property
@@ -40,6 +47,20 @@ class ModelRecord(dict[str, Any]):
                 return found
         return []
 
+    def outgrows(self, fields_of_types: Collection[Collection[str]]) -> bool:
+        """Return whether the model is in no union, and each of these types lacks one of its fields.
+
+        Such a namesake may be something else, like an earlier version. The model is then written as if it had none.
+        """
+        return not self.rivals and not any(self.keys() <= set(fields) for fields in fields_of_types)
+
+    def describe_detour(self, full_name: str) -> str:
+        """Return the warning for a model that outgrows its namesakes."""
+        return (
+            f"a {self.label} is stored as {shortened(full_name)}, because the type with its name lacks some of its "
+            "fields; if that is meant, give the model that name, as class name or title"
+        )
+
     def has_tag_of(self, full_name: str, defaults: Mapping[str, object]) -> bool:
         """Return whether a type, whose fields have these defaults, stands for the model's tag."""
         return any(_stands_for(full_name, defaults, tag, self[tag]) for tag in self.tags if tag in self)
@@ -50,9 +71,9 @@ class ModelRecord(dict[str, Any]):
             if any(value != self.get(tag) and _stands_for(full_name, defaults, tag, value) for value in values):
                 raise Mismatch(f"a {self.label} cannot be stored as {shortened(full_name)}, which has another {tag}")
 
-    def check_type(self, full_name: str) -> None:
-        """Raise `Mismatch` for a type that a reader would take for another model."""
-        if self.rivals and is_named(full_name, self.rivals):
+    def check_type(self, full_name: str, *, is_chosen: bool = False) -> None:
+        """Raise `Mismatch` for a type that a reader would take for another model. See `BranchRecord.is_chosen`."""
+        if self.rivals and is_named(full_name, self.rivals if is_chosen else self.twins):
             raise Mismatch(f"a {self.label} cannot be stored as {shortened(full_name)}, which names another model")
 
     def ambiguity(self, full_names: Iterable[str]) -> Mismatch:
@@ -71,7 +92,7 @@ def is_named(full_name: str, names: Collection[str]) -> bool:
     return full_name in names or full_name.rpartition(".")[2] in names
 
 
-def branch_record(full_name: str, fields: dict[str, Any]) -> BranchRecord:
+def branch_record(full_name: str, fields: dict[str, Any], *, is_chosen: bool = False) -> BranchRecord:
     record = BranchRecord(fields)
-    record.name = full_name
+    record.name, record.is_chosen = full_name, is_chosen
     return record

@@ -264,6 +264,45 @@ def test_one_record_may_hold_all_tagged_models(topic):
     assert topic.read(model, topic.with_avro(schema, model)(value)) == value
 
 
+class Event(BaseModel):
+    kind: str
+    cents: int
+
+
+class Payment(BaseModel):
+    kind: Literal["paid"]
+    cents: int
+
+
+@pytest.mark.parametrize(
+    ("union", "record", "events"),
+    [
+        (Card | Cash, avro("Cash", CENTS, DIGITS), [Card(cents=5, digits="42")]),
+        (Payment | Event, avro("Event", KIND, CENTS), [Payment(kind="paid", cents=5), Event(kind="new", cents=5)]),
+        (Tagged, avro("Charge", KIND, CENTS), [Charge(cents=5), Repayment(cents=5)]),
+    ],
+    ids=["further field", "literal", "tag"],
+)
+def test_the_name_of_the_only_record_rules_out_no_model_that_says_more(topic, union, record, events):
+    model = entry(union | None)
+    encode = topic.with_avro(avro_entry(["null", record]), model)
+    for event in events:
+        assert topic.read(model, encode(model(event=event))).event == event
+    topic.name += "-root"
+    root = RootModel[union]
+    assert topic.read(root, topic.with_avro(record, root)(root(events[0]))).root == events[0]
+
+
+@pytest.mark.parametrize("is_branch", [True, False], ids=["branch", "whole schema"])
+def test_a_chosen_name_holds_although_another_model_has_a_further_field(topic, is_branch):
+    record, union, value = avro("Cash", CENTS, DIGITS), Card | Cash, {"cents": 5, "digits": "42"}
+    model, schema = (entry(union), avro_entry([record, avro("Lost")])) if is_branch else (union, record)
+    read = topic.read(model, topic.with_avro(schema)({"event": value} if is_branch else value))
+    assert getattr(read, "event", read) == Cash(cents=5)
+    with pytest.raises(InvalidValue, match="names another model"):
+        topic.with_avro(schema, model)({"event": value} if is_branch else value)
+
+
 def test_names_are_not_taken_from_a_list_that_a_serializer_has_sorted(topic):
     class Sorted(BaseModel):
         event: list[Paid | Refunded]
@@ -359,6 +398,20 @@ def test_a_model_is_written_as_the_message_that_is_named_like_its_tag(topic):
     assert topic.encoding(Tagged, version="latest")(Repayment(cents=5)) == expected
 
 
+@pytest.mark.parametrize("kind", ["AVRO", "PROTOBUF"])
+def test_a_single_model_that_its_namesake_cannot_hold_is_written_with_a_warning(topic, kind, caplog):
+    messages = "message CardV2 { int64 cents = 1; string digits = 2; } message Card { int64 cents = 1; }"
+    records = [avro("Card", CENTS), avro("CardV2", CENTS, DIGITS)]
+    text = json.dumps(records) if kind == "AVRO" else f'syntax = "proto3"; package shop; {messages}'
+    value = Card(cents=5, digits="42")
+    expected = topic.encoding(Schema(text, kind))(value.model_dump())
+    encode = topic.encoding(Card, version="latest")
+    assert encode(value) == encode(value) == expected
+    assert sum("a Card is stored as shop.CardV2" in message for message in caplog.messages) == 1
+    with pytest.raises(InvalidValue, match="digits"):
+        topic.encoding(Card | Cash, version="latest")(value)
+
+
 # ---- JSON
 
 
@@ -439,6 +492,20 @@ def test_a_value_that_either_model_could_have_written_is_refused(topic):
     assert topic.read(model, encode(model(event=ByText(id="a")))).event == ByText(id="a")
     with pytest.raises(InvalidValue, match="fits ByText and ByUuid equally"):
         topic.read(model, encode(model(event=ByUuid(id=UUID(int=1)))))
+
+
+@pytest.mark.parametrize("union", [Payment | Event, Event | Payment], ids=["last", "first"])
+def test_a_model_for_unknown_tags_gets_only_those(topic, union):
+    model = entry(union)
+    for event in (Payment(kind="paid", cents=5), Event(kind="new", cents=5)):
+        assert topic.read(model, topic.encoding(model)(model(event=event))).event == event
+
+
+def test_an_earlier_record_keeps_its_model_when_that_gains_a_field(topic):
+    model = entry(Payment | Event)
+    data = topic.encoding(model)(model(event=Payment(kind="paid", cents=5)))
+    noted = create_model("Payment", __base__=Payment, note=(str, ""))
+    assert topic.read(entry(noted | Event), data).event == noted(kind="paid", cents=5)
 
 
 def test_models_may_differ_only_in_the_type_of_a_field(topic):

@@ -4,8 +4,9 @@ Pydantic never sees the name of an Avro branch, and takes the first of the model
 a `Refunded` as a `Paid` with the same fields. So its result is compared with this rule:
 
 1. A discriminator decides, or any field that is a `Literal` in each model.
-2. Otherwise the name of the record's schema, branch or message decides.
-3. Otherwise one model must fit better than all others, or the record is refused.
+2. Otherwise the name of the record's schema, branch or message decides. If the writer had no choice of type, the name
+   rules out no model that says more about the record: a field's only type `Address` may hold a `FullAddress`.
+3. Otherwise one model must fit better than all others, or the record is refused. A `Literal` fits better than a `str`.
 
 Where Pydantic chose another model, the right instance replaces that part of the record, which is validated again.
 Everywhere else the program's validators see the record as it is.
@@ -140,8 +141,7 @@ class _Review:
             if tag in data:
                 models = [model for model in models if model.allows_tag(tag, data[tag])]
         if isinstance(data, BranchRecord):
-            in_full = [model for model in models if data.name in model.names]
-            models = in_full or [model for model in models if is_named(data.name, model.names)] or models
+            models = _allowed_by_name(place, models, data)
         if len(models) < 2:
             if (
                 place.is_guarded
@@ -157,7 +157,8 @@ class _Review:
         best = self._best_fits(place, models, data)
         if len(best) > 1:
             names = " and ".join(model.cls.__name__ for model in best)
-            raise Mismatch(f"the value fits {names} equally; give each model a Literal field that tells it apart", path)
+            remedy = 'give each model a Literal field that tells it apart, or set union_mode="left_to_right"'
+            raise Mismatch(f"the value fits {names} equally; {remedy}", path)
         return best[0] if best else None
 
     def _best_fits(self, place: Place, models: Sequence[Model], data: dict[str, Any]) -> list[Model]:
@@ -167,6 +168,8 @@ class _Review:
             return [] if first is None else [first]
         orders = [[*models[index:], *models[:index]] for index in range(len(models))]
         tied = [order[0] for order in orders if self._winner(place, order, data) is order[0]]
+        literals = {model: model.literals.keys() & data.keys() for model in tied}
+        tied = [model for model in tied if not any(literals[model] < others for others in literals.values())]
         tied = [model for model in tied if model.has_exactly(data)] or tied
         return tied if len(tied) < 2 else [model for model in tied if self._writes_back(place, model, data)] or tied
 
@@ -193,6 +196,14 @@ class _Review:
             return validator.validate_python(data, strict=strict, by_alias=True, by_name=True)
         except ValidationError as error:
             raise _mismatch(error, path) from error
+
+
+def _allowed_by_name(place: Place, models: list[Model], record: BranchRecord) -> list[Model]:
+    in_full = [model for model in models if record.name in model.names]
+    named = in_full or [model for model in models if is_named(record.name, model.names)] or models
+    if record.is_chosen or place.has_own_schemas:
+        return named
+    return [model for model in models if model in named or all(model.says_more(other, record) for other in named)]
 
 
 def _mismatch(error: ValidationError, path: Path) -> Mismatch:

@@ -45,7 +45,10 @@ class Place:
         has_discriminator: Whether a declared discriminator chooses among them.
         is_guarded: Whether one of the program's validators runs first, and so may choose among them.
         is_ordered: Whether the program has asked for the first that fits.
+        has_own_schemas: Whether each of the models may have a schema of its own, as at the root of a union.
     """
+
+    has_own_schemas = False
 
     def __init__(self, outline: Outline, schemas: Iterable[tuple[Part, bool]]) -> None:
         self._outline = outline
@@ -220,6 +223,14 @@ class Model:
 
     def allows_tag(self, key: str, value: object) -> bool:
         return _stored(value) in self.literals[key]
+
+    def says_more(self, other: Model, keys: Iterable[str]) -> bool:
+        """Return whether one of these keys is a field that the other model lacks, or a `Literal` that differs there."""
+        return any(
+            key not in other.fields or (key in self.literals and self.literals[key] != other.literals.get(key))
+            for key in keys
+            if key in self.fields
+        )
 
     def has_exactly(self, keys: Iterable[str]) -> bool:
         """Return whether a record has all of the model's fields, and no others."""

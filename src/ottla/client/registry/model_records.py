@@ -101,6 +101,10 @@ def _template(instance: object, place: Place) -> tuple[Model | None, dict[str, A
     own = names_of(type(instance))
     others = [other for other in place.models if other is not model]
     rivals = {name for other in others for name in other.names}.difference(own)
+    twins = set(rivals)
+    if model is not None and not place.has_own_schemas:
+        written = [field.keys[0] for field in model.fields.values()]
+        twins -= {name for other in others if model.says_more(other, written) for name in other.names}
     tags = {tag: [value for other in others for value in other.literals[tag]] for tag in place.tags}
     names = own if model is None else (*own, *model.names)
-    return model, {"names": names, "rivals": rivals, "tags": tags}
+    return model, {"names": names, "rivals": rivals, "twins": twins, "tags": tags}

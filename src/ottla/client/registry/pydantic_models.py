@@ -225,6 +225,7 @@ def _analysed(annotation: Any) -> tuple[str, Outline, ModelValidator]:
     label = " | ".join(model.__name__ for model in models)
     adapter: TypeAdapter[Any] = TypeAdapter(annotation)
     outline = Outline(adapter.core_schema)
+    outline.root.has_own_schemas = len(models) > 1
     return label, outline, ModelValidator(label, outline, adapter.validator)
 
 

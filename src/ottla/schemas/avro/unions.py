@@ -151,6 +151,7 @@ class Union:
             try:
                 if (name := label(branch.type)) in self._records:
                     model.check_tag(name, self._defaults[name])
+                    model.check_type(name, is_chosen=self.has_several_objects)
                 branches.append(branch)
             except Mismatch as error:
                 errors.append(error)
@@ -199,10 +200,17 @@ class Union:
     def _examine_model(self, out: Output, model: ModelRecord, depth: int) -> _Interpretation | Mismatch:
         errors: list[Mismatch] = []
         branches = self._branches_for(model, errors)
+        namesakes = [self._records[name].fields or () for name in model.namesakes(self._records)]
+        is_detour = bool(namesakes) and model.outgrows(namesakes)
+        if is_detour:  # the namesakes stay first, for their errors
+            branches += self._candidates(model)
         fits = [reading for branch in branches if (reading := _attempt(out, branch, False, model, depth, errors))]
         fits = [reading for reading in fits if reading.branch.fields == model.keys()] or fits  # needing no default
         if len(fits) > 1:
             return model.ambiguity(label(reading.branch.type) for reading in fits)
+        if fits and is_detour:
+            problem = model.describe_detour(label(fits[0].branch.type))
+            return fits[0]._replace(doubts={_AMBIGUOUS: problem, **(fits[0].doubts or {})})
         return fits[0] if fits else self._refusal(model, errors)
 
     def _refusal(self, value: Any, errors: Sequence[Mismatch]) -> Mismatch:
