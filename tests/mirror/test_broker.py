@@ -118,16 +118,21 @@ async def test_a_repeated_copy_changes_nothing(target):
     assert await target.wire.bounds("orders") == (0, 1)
 
 
+@pytest.mark.parametrize("other", ["promotion", "copier"])
 @on_target()
-async def test_a_long_copy_stops_when_a_promotion_begins_between_its_steps(target):
+async def test_a_long_copy_stops_when_another_command_acts_between_its_steps(target, other):
     broker = target.running.server.broker
     records = bytearray().join(at(offset, batch(b"a")) for offset in range(3 * BATCHES_PER_STEP))
     steps = append_copies(broker, broker.partition(*ORDERS), memoryview(records), 0, 0)
     next(steps)
-    await target.change(MARK, SEALED)
-    with pytest.raises(errors.PolicyViolation):
+    end = BATCHES_PER_STEP
+    if other == "promotion":
+        await target.change(MARK, SEALED)
+    else:
+        end = (await target.copy(at(end, batch(b"a")), end)).log_end
+    with pytest.raises((errors.PolicyViolation, errors.OffsetOutOfRange)):
         run_to_completion(steps)
-    assert broker.partition(*ORDERS).offsets().log_end_offset == BATCHES_PER_STEP
+    assert broker.partition(*ORDERS).offsets().log_end_offset == end
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from ottla.mirror.model import wall_ms
 from ottla.model import TopicPartition
 from ottla.protocol.mirror import CopiedPartition
 from ottla.records.batch import stamp
-from tests.mirror.harness import COMPACTED, append, commit, committed, settings, values
+from tests.mirror.harness import append, commit, committed, settings, values
 from tests.support.batches import batch
 
 LAST = TopicPartition("orders", 2)
@@ -99,7 +99,7 @@ def test_a_loss_in_the_last_response_of_the_last_partition_is_found(wide):
 
 
 def test_an_obstacle_in_the_last_partition_is_foreseen(pair, monkeypatch):
-    pair.source.create_topic("orders", 3, configs=COMPACTED)
+    pair.source.create_topic("orders", 3, configs={"cleanup.policy": "compact"})
     for _ in range(2):
         pair.copy()
         for number in range(3):

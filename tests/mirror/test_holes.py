@@ -215,8 +215,8 @@ def test_a_compacted_copy_must_have_the_last_value_of_each_key(prices, lost, rep
 def test_a_compacted_copy_that_lost_its_last_record_is_incomplete(prices):
     prices.target.stop()
     log = prices.target.directory / "orders-0"
-    first = log / f"{0:020}.log"
-    first.write_bytes(b"".join(map(intact, list(split_batches(first.read_bytes()))[:-1])))
+    last = max(log.glob("*.log"))
+    last.write_bytes(b"".join(map(intact, list(split_batches(last.read_bytes()))[:-1])))
     (log / f"{6:020}.log").touch()
     prices.target.restart()
     assert "has lost the record at offset 5," in status(prices).err

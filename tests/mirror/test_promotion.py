@@ -46,7 +46,8 @@ def test_a_pattern_that_matches_no_topic_is_refused(orders):
     assert "the target has no topic that matches" in result.err
 
 
-def test_a_new_producer_is_not_taken_for_one_of_the_source(pair):
+def test_a_new_producer_is_not_taken_for_one_of_the_source(pair, monkeypatch):
+    monkeypatch.setattr("ottla.mirror.copier.PATIENCE_SECONDS", 20)
     pair.source.create_topic("orders", 1)
     send(pair.source, b"old")
     pair.copy()

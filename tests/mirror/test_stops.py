@@ -307,7 +307,7 @@ def test_swapped_sides_are_refused(orders):
     commit(orders.target, "billing", 1)
     result = Pair(orders.target, orders.source, orders.ottla).run()
     assert result.code == 1
-    assert "source and target are swapped" in result.err
+    assert "source and target are swapped: orders on" in result.err
     assert committed(orders.source, "billing").offset == 3
 
 
@@ -374,7 +374,8 @@ def test_a_backup_gives_up_when_nothing_can_be_copied(orders, monkeypatch):
     assert "orders-0 are incomplete" in result.err
 
 
-def test_an_old_message_format_stops_the_copy(pair):
+def test_an_old_message_format_stops_the_copy(pair, monkeypatch):
+    monkeypatch.setattr(copier, "PATIENCE_SECONDS", 20)
     pair.source.create_topic("orders", 1)
     body = struct.pack(">bbqii", 1, 0, wall_ms(), -1, 3) + b"old"
     replace_segment(pair.source, batch(b"a") + struct.pack(">qiI", 1, len(body) + 4, zlib.crc32(body)) + body)

@@ -424,6 +424,18 @@ def test_sequence_numbers_show_that_a_gap_held_no_marker():
     assert log.read_committed() == without(2, 3, 4)
 
 
+def test_a_repair_copies_in_several_chunks():
+    log = SimulatedPartition()
+    values = [bytes([number]) * 700_000 for number in range(1, 5)]
+    for value in values:
+        log.append(value)
+    path, position, _ = log.locate(0)
+    log.stop()
+    log.flip(path, position + 100)
+    log.repair()
+    assert list(log.read_committed().values()) == values[1:]
+
+
 def test_a_repair_can_be_interrupted_anywhere():
     for step in count():
         log, faults = interleaved_transactions(), Faults(Random(step), cut_at=step)

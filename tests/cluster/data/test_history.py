@@ -127,6 +127,14 @@ async def test_many_segments_are_deleted_in_several_commits(cluster, page_out, m
 
 
 @on_loop
+async def test_the_steps_of_a_deletion_end_at_its_offset(cluster, page_out, monkeypatch):
+    monkeypatch.setattr(retention, "STEP_PAGES", 1)
+    node = await page_out(await write_hourly(cluster))
+    await completed(node.log.delete_records, TP, 4)
+    await assert_holds(cluster, node, VALUES[4:])
+
+
+@on_loop
 async def test_a_topic_that_becomes_compacted_is_compacted_from_its_start(cluster, page_out):
     node = await page_out(await write_hourly(cluster, lambda number: {"key": b"k" if number else b"first"}))
     node.log.configure(TP, COMPACTED._replace(min_compaction_lag_ms=20 * HOUR * 1000))

@@ -241,4 +241,5 @@ def test_an_export_of_damaged_data_fails(source, tmp_path, tool, sql, cluster_se
     else:
         serve(tmp_path / "cache", lambda broker: broker.append("orders", b"c"), cluster_settings)
         sql("update wal set inline_bytes = set_byte(inline_bytes, 15, 9)")  # the batch's own checksum omits its epoch
-    assert "orders-0" in tool("export", tmp_path / "out", code=1)
+    error = tool("export", tmp_path / "out", code=1)
+    assert "orders-0" in error and ("fails its checksum" in error) == (damage == "tail")

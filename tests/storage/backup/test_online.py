@@ -1,6 +1,8 @@
 """A backup of a running broker: what waits for it, what ends it, and what an interruption leaves."""
 
 import asyncio
+from contextlib import closing
+from itertools import islice
 
 import pytest
 
@@ -9,6 +11,7 @@ from ottla.model import TopicPartition
 from ottla.storage.backup import files, messages, responder
 from ottla.storage.backup.files import BackupError
 from ottla.storage.backup.manifest import read_manifest
+from ottla.storage.backup.request import HoldRequest
 from ottla.storage.backup.restore import verify
 from ottla.storage.backup.state import RETENTION_FILE, CopyState, check_usable, read_state
 from ottla.storage.logdir.directory import DirectoryError
@@ -231,8 +234,9 @@ async def test_the_cut_of_an_earlier_command_is_not_used(world, client):
     await fill(client)
     stale = messages.Answer("another token", "run", messages.Cut({}, {}, 0), None)
     world.machine.disk.write(f"/data/{messages.ANSWER_FILE}", stale.encode())
-    await (backup := Backup(world)).run()
-    backup.audit()
+    with closing(HoldRequest(Backup(world).files, world.loop, "/data")) as request:
+        pauses = list(islice(request.begin(), 3))  # the broker does not run meanwhile
+    assert len(pauses) == 3
 
 
 @simulated({"log.retention.ms": -1})
