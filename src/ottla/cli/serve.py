@@ -24,7 +24,7 @@ from ottla.cli.common.escaping import escape
 from ottla.cli.common.log_format import JsonLogLines, StandardErrorLog, with_priority
 from ottla.cli.common.queued_output import QueuedOutput
 from ottla.cli.common.signals import StopSignals
-from ottla.cli.serve_config import adopt_addresses, read_config
+from ottla.cli.serve_config import adopt_addresses, parse_read_only, read_config
 from ottla.cli.supervisor import Systemd, open_health_socket
 from ottla.cli.watchdog import LoopWatchdog, WatchedExecutor
 from ottla.config.broker_config import BrokerConfig, ConfigError
@@ -130,7 +130,10 @@ def serve_parser() -> argparse.ArgumentParser:
         help="a service's data directory: used if log.dirs is unset, is in /tmp, or leaves out the data that DIR has",
     )
     parser.add_argument(
-        "--read-only", metavar="DIR", help="serve this data directory without modifying it (several: DIR,DIR)"
+        "--read-only",
+        metavar="DIR",
+        type=parse_read_only,
+        help="serve this data directory without modifying it (several: DIR,DIR)",
     )
     parser.add_argument(
         "--listen",

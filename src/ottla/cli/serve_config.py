@@ -71,6 +71,13 @@ def adopt_addresses(options: argparse.Namespace, config: BrokerConfig) -> None:
     options.registry = _choose_address("ottla.registry.address", registry, options.registry)
 
 
+def parse_read_only(directories: str) -> str:
+    """Return the value of `--read-only` as `log.dirs`, with all log directories of a backup."""
+    from ottla.storage.backup.serving import complete_backup
+
+    return ",".join(complete_backup([path.strip() for path in directories.split(",")]))
+
+
 def _choose_address(setting: str, address: str | None, flag_value: str | None) -> str | None:
     if not address or address == flag_value:  # opening the port reports an invalid flag
         return flag_value

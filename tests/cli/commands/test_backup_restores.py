@@ -11,6 +11,7 @@ import pytest
 from ottla.acls import AclFilter
 from ottla.client import IsolationLevel, ProducerSettings, TopicPartition, sync
 from ottla.client.admin.configs import ConfigResource
+from ottla.storage.backup.serving import complete_backup
 from tests.cli.harness import Ottla
 from tests.support.acls import AS_SUPER_USER
 from tests.support.pages import ROOT, left_to
@@ -148,6 +149,28 @@ def test_a_deleted_topic_comes_back_into_the_running_broker(ottla, request):
         assert (configs["max.message.bytes"].value, configs["retention.ms"].value) == ("5000", "-1")
         assert configs["retention.bytes"].value == "-1"  # as it was raised before the promotion
         assert producer.send("other", b"never stopped").offset == 3
+
+
+def test_a_backup_of_several_directories_is_served_whole(ottla):
+    """Served alone, its first directory has the other's partitions as empty ones, which a mirror would restore."""
+    with started("a,b", *SMALL) as live, sync.Admin(live.address) as admin, sync.Producer(live.address) as producer:
+        admin.create_topic("parcels", partitions=2)
+        for partition in range(2):
+            producer.send("parcels", b"one", partition=partition)
+    assert ottla("backup", "create", "nightly", "--data", "a,b").code == 0
+    for named in ("nightly/0", "nightly"):
+        with serving([*OTTLA, "serve", "--read-only", named, "--listen", "127.0.0.1:0"]) as backup:
+            assert [records(backup.address, "parcels", partition) for partition in range(2)] == [{0: b"one"}] * 2
+
+    whole = [str(Path("nightly", name).resolve()) for name in "01"]
+    assert complete_backup(["nightly/1/"]) == whole
+    assert complete_backup(["nightly/1", "nightly/0"]) == ["nightly/1", "nightly/0"]
+    assert complete_backup(["nightly/0", "b"]) == ["nightly/0", "b"]
+    assert complete_backup(["a"]) == ["a"]
+    shutil.rmtree("nightly/1")
+    assert complete_backup(["nightly"]) == whole[:1]
+    Path("nightly/ottla-backup.json").write_text("damaged")
+    assert complete_backup(["nightly/0"]) == ["nightly/0"]
 
 
 def test_a_deleted_topic_in_jafkas_format_is_copied_back(ottla, request):
