@@ -95,6 +95,12 @@ def test_the_database_and_the_store_must_belong_together(postgres, seaweedfs, da
     assert "belongs to cluster same" in refusal(database_url, store_url, cluster_id="other")
 
 
+def test_a_proxys_page_is_not_taken_for_another_cluster(database_url, store_url):
+    services = asyncio.run(open_services(database_url, store_url))
+    asyncio.run(services.store.replace(MARKER_KEY, b"<html>Down for maintenance</html>"))
+    assert "is not JSON; does a proxy respond" in refusal(database_url, store_url)
+
+
 def test_an_ambiguous_database_creates_no_cluster_and_keeps_an_existing_one(postgres, database_url, store_url, caplog):
     ambiguous = f"{database_url}?dbname=postgres"
     assert "psql prefers the parameter dbname" in refusal(ambiguous, store_url)

@@ -1,10 +1,11 @@
-"""Transfers that share a link, in simulated time, and a bucket that limits the writes to a key."""
+"""Transfers that share a link, in simulated time, and servers that refuse writes or only seem to accept them."""
 
 import asyncio
 import selectors
 import threading
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
+from hashlib import md5
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -30,6 +31,11 @@ class HurriedLoop(asyncio.SelectorEventLoop):
 
     def time(self):
         return self._now
+
+    def run_in_executor(self, executor, call):
+        done = self.create_future()
+        done.set_result(call())
+        return done
 
     def _advance(self, seconds):
         assert seconds is not None and self._now < 100_000, "the transfers never complete"
@@ -63,9 +69,11 @@ class Link:
 
     async def put_async(self, key, data, **options):
         if isinstance(data, bytes):
-            return await self._carry(len(data))
+            await self._carry(len(data))
+            return {"e_tag": md5(data).hexdigest()}
         async for part in data:
             await self._carry(len(part))
+        return {}
 
     async def _carry(self, size_bytes):
         await (asyncio.Future() if self.is_dead else asyncio.sleep(self.latency_seconds))
@@ -220,6 +228,21 @@ def test_a_cancelled_transfer_gives_up_its_place(turns):
     simulated(scenario)
 
 
+@contextmanager
+def bucket_at(monkeypatch, handler, **state):
+    """Yields a store and its server, which has `state` as attributes."""
+    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+        monkeypatch.setenv(name, "test")
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        vars(server).update(state)
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        limits = replace(COMMAND_LIMITS, retry_seconds=0)
+        try:
+            yield ObjectStore(f"s3://bucket?endpoint=http://127.0.0.1:{server.server_port}", limits), server
+        finally:
+            server.shutdown()
+
+
 class BusyKey(BaseHTTPRequestHandler):
     """Refuses writes as Cloudflare R2 does while others are writing the same key."""
 
@@ -234,17 +257,8 @@ class BusyKey(BaseHTTPRequestHandler):
 
 @pytest.mark.parametrize("write", [ObjectStore.replace, ObjectStore.put_if_absent])
 def test_a_write_waits_for_its_turn_at_a_busy_key(monkeypatch, write):
-    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
-        monkeypatch.setenv(name, "test")
-    with ThreadingHTTPServer(("127.0.0.1", 0), BusyKey) as server:
-        server.refusals = 4  # obstore itself makes three attempts
-        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
-        limits = replace(COMMAND_LIMITS, retry_seconds=0)
-        store = ObjectStore(f"s3://bucket?endpoint=http://127.0.0.1:{server.server_port}", limits)
-        try:
-            asyncio.run(write(store, "claim", b"1"))
-        finally:
-            server.shutdown()
+    with bucket_at(monkeypatch, BusyKey, refusals=4) as (store, server):  # obstore itself makes three attempts
+        asyncio.run(write(store, "claim", b"1"))
     assert server.refusals == -1
 
 
@@ -271,13 +285,59 @@ class Refusing(BusyKey):
     ],
 )
 def test_a_refusal_is_told_from_a_failure(monkeypatch, status, code, kind, reason):
-    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
-        monkeypatch.setenv(name, "test")
-    with ThreadingHTTPServer(("127.0.0.1", 0), Refusing) as server:
-        server.status, server.code = status, code
-        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
-        store = ObjectStore(f"s3://bucket?endpoint=http://127.0.0.1:{server.server_port}")
-        with pytest.raises(StoreError, match=reason) as raised:
-            asyncio.run(store.put("key", b"1"))
-        server.shutdown()
+    bucket = bucket_at(monkeypatch, Refusing, status=status, code=code)
+    with bucket as (store, _), pytest.raises(StoreError, match=reason) as raised:
+        asyncio.run(store.put("key", b"1"))
     assert raised.type is kind
+
+
+PAGE = b"<html><body>Down for maintenance</body></html>" * 40
+RECORDS = bytes(range(256)) * 4
+
+
+class Forgetful(BaseHTTPRequestHandler):
+    """Accepts writes with `etag`, or redirects them. Whatever was written, it serves `content`."""
+
+    def do_PUT(self):
+        self.rfile.read(int(self.headers.get("content-length", 0)))
+        self.respond(self.server.put_status, PAGE, {"location": "/maintenance.html"})
+
+    do_POST = do_PUT
+
+    def do_GET(self):
+        self.server.reads += 1
+        content, wanted = self.server.content, self.headers.get("range")
+        if wanted is None or self.server.range_status != 206:
+            return self.respond(self.server.range_status if wanted else 200, content, {})
+        first, last = map(int, wanted.removeprefix("bytes=").split("-"))
+        self.respond(206, content[first : last + 1], {"content-range": f"bytes {first}-{last}/{len(content)}"})
+
+    def respond(self, status, body, headers):
+        self.send_response_only(status)
+        for name, value in {"etag": f'"{self.server.etag}"', "content-length": len(body), **headers}.items():
+            self.send_header(name, str(value))
+        self.end_headers()
+        self.wfile.write(body)
+
+
+@pytest.mark.parametrize("put_status", [200, 303])
+@pytest.mark.parametrize("range_status", [200, 206, 404, 416])
+def test_an_upload_fails_if_a_proxy_responds_with_a_page(monkeypatch, put_status, range_status):
+    async def parts():
+        yield RECORDS
+
+    state = {"put_status": put_status, "range_status": range_status, "etag": md5(PAGE).hexdigest()}
+    with bucket_at(monkeypatch, Forgetful, content=PAGE, reads=0, **state) as (store, _):
+        with pytest.raises(StoreError, match="accepted an upload but does not return it"):
+            asyncio.run(store.put("key", RECORDS))
+        with pytest.raises(StoreError):
+            asyncio.run(store.put("key", parts()))
+        assert store.failure_count == 2
+
+
+@pytest.mark.parametrize(("etag", "reads"), [(md5(RECORDS).hexdigest(), 0), ("as-with-kms", 1)])
+def test_an_upload_is_read_back_only_if_its_etag_does_not_confirm_it(monkeypatch, etag, reads):
+    state = {"put_status": 200, "range_status": 206, "etag": etag}
+    with bucket_at(monkeypatch, Forgetful, content=RECORDS, reads=0, **state) as (store, server):
+        asyncio.run(store.put("key", RECORDS))
+    assert server.reads == reads

@@ -266,9 +266,12 @@ def _require_marker(services: Services) -> None:
 
 async def _read_marker(store: Store) -> bytes | None:
     try:
-        return (await store.get(MARKER_KEY)).strip()  # one that was put back by hand may end with a newline
+        marker = (await store.get(MARKER_KEY)).strip()  # one that was put back by hand may end with a newline
     except MissingObject:
         return None
+    if marker and not marker.startswith(b"{"):
+        raise StoreError(f"{store.name}/{MARKER_KEY} is not JSON; does a proxy respond in the store's place?")
+    return marker
 
 
 def _marker(services: Services) -> bytes:

@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from functools import partial
+from hashlib import md5
 from pathlib import Path
 from time import perf_counter
 from typing import Any, Final, Literal, NamedTuple, TypeVar
@@ -34,6 +35,7 @@ PART_BYTES: Final = 8 << 20
 """The part size of multipart uploads."""
 CONCURRENT_PARTS: Final = 2
 FOLDER_THREADS: Final = 16
+CONFIRMING_BYTES: Final = 64
 KEY_WRITE_ATTEMPTS: Final = 20
 """Each starting broker writes a claim, so about this many can start at once."""
 
@@ -237,10 +239,15 @@ class ObjectStore(Store):
         lane = self._awaited_uploads if is_awaited else self._other_uploads
         size_bytes = len(data) if isinstance(data, bytes) else CONCURRENT_PARTS * PART_BYTES
         async with self._request("put", key) as wait, self._transfer(lane, size_bytes, wait) as advance:
-            source = data if isinstance(data, bytes) else _noting_progress(data, advance)
-            await self._store.put_async(
-                key, source, use_multipart=source is not data, chunk_size=PART_BYTES, max_concurrency=CONCURRENT_PARTS
-            )
+            if not isinstance(data, bytes):
+                parts = _noting_progress(data, advance)
+                await self._store.put_async(
+                    key, parts, use_multipart=True, chunk_size=PART_BYTES, max_concurrency=CONCURRENT_PARTS
+                )
+            elif self._folder is None:
+                await self._put_confirmed(key, data)
+            else:
+                await self._store.put_async(key, data, use_multipart=False)
             await self._sync(key)
         self.on_upload(perf_counter() - started_at)
 
@@ -291,6 +298,29 @@ class ObjectStore(Store):
                 return await self.within(attempt(), self._request_seconds)
             await asyncio.sleep(self._limits.retry_seconds * (1 + random.random()))
         await self.within(attempt(), self._request_seconds)
+
+    async def _put_confirmed(self, key: str, data: bytes) -> None:
+        """Any web page passes for the response to a PUT, unlike the XML that ends an upload in parts.
+
+        So require the content's MD5 as the ETag. Some buckets have other ETags, such as those encrypted with KMS, and
+        must return the object's end instead.
+        """
+        digest = md5(usedforsecurity=False)
+        hashing = asyncio.get_running_loop().run_in_executor(None, partial(digest.update, data))
+        result = await self._store.put_async(key, data, use_multipart=False)
+        await hashing
+        if not data or (result["e_tag"] or "").strip('"').lower() == digest.hexdigest():
+            return
+        end = data[-CONFIRMING_BYTES:]
+        self.requests["get"] += 1
+        try:
+            if bytes(await self._store.get_range_async(key, start=len(data) - len(end), length=len(end))) == end:
+                return
+        except (BaseError, FileNotFoundError) as error:
+            if not isinstance(error, FileNotFoundError) and not _BEYOND_END.search(str(error)):
+                raise
+        self.failure_count += 1
+        raise StoreError(f"{self.name} accepted an upload but does not return it; does a proxy respond in its place?")
 
     async def _write(self, key: str, data: bytes, mode: Literal["create", "overwrite"] = "overwrite") -> None:
         await self._store.put_async(key, data, mode=mode)
