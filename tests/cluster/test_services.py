@@ -187,7 +187,7 @@ def test_all_stores_behave_alike(database_url, store_url, tmp_path, kind):
         await store.put("ab/other", b"")
         assert (await store.get("a/large"), await store.get("a/empty")) == (b"ab" * (6 << 20), b"")
         assert await listed(store) == {"a/large": 12 << 20, "a/small": 5, "a/empty": 0}
-        for key, position in [("a/small", 2), ("a/small", 5), ("a/small", 99), ("a/empty", 0)]:
+        for key, position in [("a/small", 0), ("a/small", 2), ("a/small", 5), ("a/small", 99), ("a/empty", 0)]:
             with pytest.raises(CorruptData):
                 await store.get_range(key, position, 10)
         await store.delete(["a/absent", "a/large", "a/empty"])

@@ -10,7 +10,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from ottla.cluster.errors import StoreError, StoreRefused, StoreSilent
+from ottla.cluster.errors import CorruptData, MissingObject, StoreError, StoreRefused, StoreSilent
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.store import PART_BYTES, ObjectStore
 from ottla.cluster.transfers import Lane
@@ -341,3 +341,19 @@ def test_an_upload_is_read_back_only_if_its_etag_does_not_confirm_it(monkeypatch
     with bucket_at(monkeypatch, Forgetful, content=RECORDS, reads=0, **state) as (store, server):
         asyncio.run(store.put("key", RECORDS))
     assert server.reads == reads
+
+
+@pytest.mark.parametrize(
+    ("range_status", "content", "kind", "reason"),
+    [
+        (404, PAGE, StoreError, "404, but not with NoSuchKey"),
+        (404, b"<Error><Code>NoSuchKey</Code></Error>", MissingObject, "does not exist"),
+        (200, RECORDS, StoreError, "ignored the header Range"),
+        (200, b"", CorruptData, "empty or truncated"),
+    ],
+    ids=["page", "missing", "whole", "empty"],
+)
+def test_a_proxys_response_is_not_taken_for_a_lost_object(monkeypatch, range_status, content, kind, reason):
+    bucket = bucket_at(monkeypatch, Forgetful, range_status=range_status, content=content, etag="1", reads=0)
+    with bucket as (store, _), pytest.raises(kind, match=reason):
+        asyncio.run(store.get_range("key", 0, 10))

@@ -70,6 +70,7 @@ _REASONS: Final = {
 _NO_TIMEOUT: Final = timedelta(days=1)
 """obstore has one limit for all requests, whatever their size. Its `read_timeout` would also end a slow upload."""
 _BEYOND_END: Final = re.compile(r"status code: 416|InvalidRange|StartTooLarge|NotPartial")
+_NO_SUCH: Final = re.compile(r"NoSuchKey|NoSuchBucket")
 _TOO_FREQUENT: Final = re.compile(r"status code: 429")
 _REFUSED: Final = re.compile(r"status code: (?:4(?!08|29)\d\d|507)|No space left|[Qq]uota exceeded|File too large")
 _DAMAGED: Final = re.compile(r"<Code>(?:RequestTimeout|IncompleteBody|BadDigest|XAmzContentSHA256Mismatch)<")
@@ -330,6 +331,21 @@ class ObjectStore(Store):
         async with self._request("get", key):
             return bytes(await (await self._store.get_async(key)).bytes_async())
 
+    async def _read_range(self, key: str, position: int, size_bytes: int) -> memoryview:
+        """A proxy's response must not pass for a missing or empty object, whose records `accept-loss` gives up."""
+        try:
+            return memoryview(await self._store.get_range_async(key, start=position, length=size_bytes))
+        except FileNotFoundError as error:
+            if self._folder is not None or _NO_SUCH.search(str(error)):
+                raise
+            reason = "the server responded with 404, but not with NoSuchKey"
+        except BaseError as error:
+            if "NotPartial" not in str(error) or (await self._store.get_async(key)).meta["size"] == 0:
+                raise
+            reason = "the server ignored the header Range"
+        self.failure_count += 1
+        raise StoreError(f"cannot get objects in {self.name}: {reason}; does a proxy respond in the store's place?")
+
     async def _download(self, key: str, position: int, size_bytes: int, wait: OutsideWait) -> memoryview:
         """An object that has timed out must deliver one byte before it gets another turn.
 
@@ -337,11 +353,11 @@ class ObjectStore(Store):
         """
         if key in self._timed_out_keys:
             async with asyncio.timeout(self._request_seconds):
-                await self._store.get_range_async(key, start=position + size_bytes - 1, length=1)
+                await self._read_range(key, position + size_bytes - 1, 1)
             self._timed_out_keys.discard(key)
         try:
             async with self._transfer(self.downloads, size_bytes, wait):
-                return memoryview(await self._store.get_range_async(key, start=position, length=size_bytes))
+                return await self._read_range(key, position, size_bytes)
         except TimeoutError:
             self._timed_out_keys.add(key)
             raise

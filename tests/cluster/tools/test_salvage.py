@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
+from ottla.cluster.store import ObjectStore
 from ottla.cluster.tools import salvage
 from tests.cluster.brokers import Cluster
 from tests.cluster.tools.harness import contents, serve
@@ -63,6 +64,20 @@ def test_a_salvage_that_another_has_replaced_commits_nothing(
     monkeypatch.setattr(salvage._Salvage, "upload", upload_while_fenced)
     assert "has replaced this one" in tool("accept-loss", "--yes", code=1)
     assert sql("select max(sealed_end) from partition") == "0"
+
+
+def test_an_object_that_a_listing_omits_is_not_given_up(tmp_path, tool, sql, cluster_settings, monkeypatch):
+    async def write(broker):
+        await broker.create("t")
+        await broker.append("t", bytes(LARGE))
+
+    async def list_nothing(store, prefix):
+        yield []
+
+    serve(tmp_path / "cache", write, cluster_settings)
+    monkeypatch.setattr(ObjectStore, "list", list_nothing)
+    assert "did not list it" in tool("accept-loss", "--yes", code=3)
+    assert sql("select count(*) from wal where object_key is not null") == "1"
 
 
 def test_intact_records_survive_on_both_sides_of_every_kind_of_damage(tmp_path, tool, objects, cluster_settings):

@@ -11,7 +11,7 @@ from ottla.cluster.data.segments import block_count, download_block
 from ottla.cluster.data.tasks import for_each
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.database import DatabaseSession
-from ottla.cluster.errors import CorruptData, MissingObject
+from ottla.cluster.errors import CorruptData, StoreError
 from ottla.cluster.services import Services
 from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, Catalog, named_partitions, read_catalog
 from ottla.model import format_uuid
@@ -155,7 +155,7 @@ class _ObjectCheck:
 
     async def _check_segment(self, sealed: SealedSegment) -> None:
         try:
-            self._check_size(sealed.object_key, sealed.object_bytes)
+            await self._check_size(sealed.object_key, sealed.object_bytes)
             for number in range(block_count(sealed) if self._reads_segments else 0):
                 await download_block(self._store, sealed, number)
         except CorruptData as error:
@@ -169,7 +169,7 @@ class _ObjectCheck:
         damaged, reason = [], f"WAL row {row.seq} of lease {row.lease} fails its checksum"
         try:
             if row.object_key is not None:
-                self._check_size(row.object_key, self._used_bytes(row))
+                await self._check_size(row.object_key, self._used_bytes(row))
             if self._reads_wal:
                 data = memoryview(await self._payload(row))
                 runs = self._rows[row]
@@ -192,9 +192,10 @@ class _ObjectCheck:
     def _used_bytes(self, row: WalRow) -> int:
         return max(stored.position + stored.run.size_bytes for stored in self._rows[row])
 
-    def _check_size(self, key: str, needed_bytes: int) -> None:
+    async def _check_size(self, key: str, needed_bytes: int) -> None:
         if key not in self._sizes:
-            raise MissingObject(f"{self._store.name}/{key} does not exist")
+            await self._store.get_range(key, 0, 1)  # raises `MissingObject`; a web page passes for an empty listing
+            raise StoreError(f"{self._store.name} has {key} but did not list it; try again, and check any proxy")
         if self._sizes[key] < needed_bytes:
             raise CorruptData(f"{self._store.name}/{key} has {self._sizes[key]} bytes (expected {needed_bytes})")
 
