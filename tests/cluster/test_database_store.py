@@ -143,9 +143,7 @@ def test_the_other_kind_of_store_is_refused_untouched(postgres, database_url, tm
 
 
 def test_objects_are_deleted_sooner_unless_the_delay_is_set(database_url):
-    async def scenario(store, sql):
-        assert delete_delay_ms(BrokerConfig.from_properties({}), store) == 60_000
-        explicit = BrokerConfig.from_properties({"ottla.cluster.delete.delay.ms": "900000"})
-        assert delete_delay_ms(explicit, store) == 900_000
-
-    run(database_url, scenario)
+    services = asyncio.run(open_services(database_url, "database"))
+    assert delete_delay_ms(BrokerConfig.from_properties({}), services) == 60_000
+    explicit = BrokerConfig.from_properties({"ottla.cluster.delete.delay.ms": "900000"})
+    assert delete_delay_ms(explicit, services) == 900_000
