@@ -6,11 +6,17 @@ import logging
 import socket
 import threading
 from contextlib import closing
+from unittest.mock import AsyncMock
+from uuid import uuid4
 
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
 from ottla.broker.metadata.lost_ids import EPOCH_MARGIN
+from ottla.cli.common.cluster_services import existing_cluster
+from ottla.cluster.control import startup
+from ottla.cluster.errors import NotOwner
+from ottla.cluster.store_owner import Claimant
 from ottla.cluster.tools.check import check_cluster
 from ottla.server import StartError
 from tests.cluster.control.harness import clustered
@@ -152,3 +158,60 @@ async def test_a_short_delete_delay_draws_a_warning(nodes, seaweedfs, caplog, se
     warnings = "".join(text for _, level, text in caplog.record_tuples if level == logging.WARNING)
     assert ("older than ottla.cluster.delete.delay.ms (15 minutes)" in warnings) is is_warned
     assert ("backup" in warnings) is is_warned
+
+
+async def restore_after_a_crash(nodes):
+    node = await nodes.start(1)
+    await node.wire.create("orders")
+    await nodes.crash(node)
+    nodes.services = nodes.services | {DATABASE: await asyncio.to_thread(dump, nodes)}
+    await nodes.sql("update ottla.lease set timeout_ms = 1")
+
+
+def begin_startup(services):
+    return startup.rule_out_copy(services, services.database.session())
+
+
+@pytest.mark.usefixtures("database_store")
+@clustered
+async def test_ids_are_skipped_only_once_no_broker_of_the_backup_can_commit(nodes, monkeypatch):
+    await restore_after_a_crash(nodes)
+    with monkeypatch.context() as patch:
+        patch.setattr(startup, "find_silent_leases", AsyncMock(return_value=set()))
+        await nodes.tool(begin_startup)
+    assert await newest_epoch(nodes) < EPOCH_MARGIN
+    await nodes.tool(begin_startup)
+    assert await newest_epoch(nodes) >= EPOCH_MARGIN
+    assert await nodes.sql("select bool_and(fenced) from ottla.lease") == "t"
+
+
+@pytest.mark.usefixtures("database_store")
+@clustered
+async def test_a_backup_without_its_objects_fences_its_brokers_and_holds_unknown_objects(nodes, tmp_path):
+    async def put_unknown(services):
+        await services.store.put(key := services.object_key(uuid4(), 0), b"records")
+        return key
+
+    (tmp_path / "store").mkdir()
+    nodes.services["ottla.cluster.store"] = (tmp_path / "store").as_uri()
+    await restore_after_a_crash(nodes)
+    key = await nodes.tool(put_unknown)
+    await nodes.tool(begin_startup)
+    assert await nodes.sql("select bool_and(fenced) from ottla.lease") == "t"
+    assert await nodes.sql(f"select since > now() + '6 days' from ottla.garbage where object_key = '{key}'") == "t"
+
+
+@pytest.mark.usefixtures("database_store")
+@clustered
+async def test_a_backup_is_refused_if_its_original_makes_a_claim_while_its_leases_run_out(nodes, tmp_path, monkeypatch):
+    async def claim_meanwhile(_):
+        async with existing_cluster(original) as services:
+            await Claimant(services, services.database.session(), 0).claim()
+        return set()
+
+    (tmp_path / "store").mkdir()
+    original = nodes.services = nodes.services | {"ottla.cluster.store": (tmp_path / "store").as_uri()}
+    await restore_after_a_crash(nodes)
+    monkeypatch.setattr(startup, "find_silent_leases", claim_meanwhile)
+    with pytest.raises(NotOwner):
+        await nodes.tool(begin_startup)

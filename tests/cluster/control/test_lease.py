@@ -7,10 +7,11 @@ import pytest
 
 from ottla.broker.metadata.records import BrokerRegistrationChangeRecord
 from ottla.cluster.control import leases
-from ottla.cluster.control.halt import halt
+from ottla.cluster.control.halt import halt, resume
 from ottla.cluster.control.leases import LeaseKeeper
 from ottla.cluster.control.metadata_log import Proposal, read_batches
 from ottla.cluster.errors import ClusterError, CommitsLost, CorruptData
+from ottla.cluster.schema import IMPORTING
 from ottla.cluster.tools.stopped import fence_stopped_brokers
 from ottla.errors import NotLeaderOrFollower
 from ottla.protocol.messages.metadata import MetadataRequest
@@ -150,4 +151,27 @@ async def test_offline_commands_refuse_a_running_broker_and_fence_a_silent_one(n
         await nodes.tool(fence)
     silent.add(lease_id)
     await nodes.tool(fence)
+    assert await nodes.sql(f"select fenced from ottla.lease where id = '{lease_id}'") == "t"
+
+
+def resume_cluster(services):
+    return resume(services, services.database.session())
+
+
+@clustered
+async def test_resuming_fences_all_brokers_and_completes_no_import(nodes):
+    await nodes.crash(await nodes.start(1))
+    assert await nodes.sql("select fenced from ottla.lease") == "f"
+    await nodes.tool(resume_cluster)
+    assert await nodes.sql("select fenced from ottla.lease") == "t"
+    await nodes.sql(f"update ottla.cluster set state = '{IMPORTING}'")
+    with pytest.raises(ClusterError, match="brokers can run once that is complete"):
+        await nodes.tool(resume_cluster)
+
+
+@clustered
+async def test_a_lease_that_is_given_up_is_fenced(nodes, unaware):
+    node = await nodes.start(1)
+    lease_id = node.control.metadata.lease_id
+    await node.control._keeper.release()
     assert await nodes.sql(f"select fenced from ottla.lease where id = '{lease_id}'") == "t"

@@ -9,6 +9,7 @@ from ottla.acls import ANONYMOUS, Acl, Operation, Permission, Resource
 from ottla.client.errors import ConnectionLost
 from ottla.client.network.dialer import open_connection
 from ottla.client.security.sasl import SaslScram
+from ottla.cluster.control.metadata_log import read_batches, read_log, write_snapshot
 from ottla.errors import (
     InvalidConfig,
     InvalidPartitions,
@@ -137,3 +138,17 @@ async def test_the_peer_listener_serves_only_inter_broker_requests_of_live_broke
     await until(lambda: len(callee.control._keeper.watched) == 1)
     with pytest.raises(SaslAuthenticationFailed):
         await connect()
+
+
+@pytest.mark.usefixtures("database_store")
+@clustered
+async def test_a_snapshot_spares_the_batches_of_lagging_brokers_and_a_newer_snapshot(nodes):
+    node, ends = await nodes.start(1), []
+    async with node.control._services.database.session().use() as connection:
+        for topic in "ab":
+            await node.wire.create(topic)
+            ends.append(await connection.fetchval("select metadata_end from cluster"))
+            await write_snapshot(connection, ends[-1], [b"state"])
+        assert (await read_batches(connection, ends[0]))[0].base_offset == ends[0]
+        await write_snapshot(connection, ends[0], [b"from a lagging broker"])
+        assert (await read_log(connection))[0].end_offset == ends[1]

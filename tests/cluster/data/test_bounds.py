@@ -1,16 +1,17 @@
 """Uploads, packs, restores, deletions and compaction work in batches and side by side. Each keeps to its records."""
 
 import asyncio
+import os
 from unittest.mock import AsyncMock
 
 import pytest
 
-from ottla.cluster.data import compactor, packer, restore, segments, wal
+from ottla.cluster.data import block_cache, compactor, packer, restore, segments, wal
 from ottla.cluster.data.log import ClusterStateStore
 from ottla.cluster.errors import CommitsLost, StoreError
 from ottla.config.log_config import LogConfig
 from ottla.engine import Shard
-from ottla.errors import KafkaStorageError, NotLeaderOrFollower
+from ottla.errors import KafkaStorageError, NotLeaderOrFollower, OutOfOrderSequenceNumber
 from ottla.model import OFFSETS_TOPIC, TopicPartition
 from ottla.records.compression import Codec
 from ottla.records.validation import ProduceRules, validate_produced
@@ -307,3 +308,52 @@ async def test_a_batch_behind_a_discarded_one_cannot_take_the_fast_path(cluster)
     await node.write(b"v", producer=(8, 0, 0))
     assert not append_together(7)
     await durable(*append_together(8))
+
+
+@on_loop
+async def test_the_first_of_several_discarded_batches_is_awaited_however_often_the_second_arrives(cluster):
+    node = await cluster.start(TP)
+    node.change_limits(upload_seconds=0)
+    node.store.put = AsyncMock(side_effect=StoreError("refused"))
+    await settled([node.append(LARGE, producer=(7, 0, sequence)) for sequence in range(2)][-1])
+    await node.lead(TP)
+    for _ in range(2):
+        with pytest.raises(OutOfOrderSequenceNumber):
+            node.append(b"1", producer=(7, 0, 1))
+    for sequence in range(2):
+        await node.write(b"%d" % sequence, producer=(7, 0, sequence))
+    assert await node.values() == [b"0", b"1"]
+
+
+@on_loop
+async def test_sealing_and_compaction_advance_no_other_partition(cluster):
+    cluster.config = COMPACTED
+    node = await cluster.start(TP, OTHER, TopicPartition("u", 0))
+    await write_segments(node, [b"a0", b"a1"])
+    await node.jobs.compact()
+    assert [await cluster.count(f"partition where {column} > 0") for column in ("sealed_end", "cleaned_to")] == [1, 1]
+
+
+@on_loop
+async def test_a_cached_block_that_was_truncated_is_not_served_but_downloaded_again(cluster):
+    node = await cluster.start(TP)
+    await write_segments(node, [b"a", b"b"])
+    node = await cluster.fail_over(node)
+    assert await node.values() == [b"a", b"b"]
+    ((path, size_bytes),) = node.log.blocks._blocks.values()
+    os.truncate(path, size_bytes // 2)
+    with pytest.raises(KafkaStorageError, match="truncated"):
+        await node.values()
+    assert await node.values() == [b"a", b"b"]
+
+
+@on_loop
+async def test_a_read_spans_more_blocks_than_are_downloaded_at_a_time(cluster, monkeypatch):
+    for module in (segments, block_cache):
+        monkeypatch.setattr(module, "BLOCK_BYTES", 50)
+    monkeypatch.setattr(block_cache, "MAX_DOWNLOADS", 2)
+    node = await cluster.start(TP)
+    await write_segments(node, [bytes(range(256))])
+    (sealed,) = node.log.led(TP).sealed
+    stored = await node.store.get(sealed.object_key)
+    assert await completed(node.log.blocks.read, TP, sealed, 70, 200) == stored[70:270]

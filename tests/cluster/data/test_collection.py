@@ -144,3 +144,23 @@ async def test_objects_that_may_be_the_only_copy_are_held(cluster):
         await delete_topics(connection, [topic_id(TP)])
     await node.jobs.collector.collect()
     assert await cluster.count("garbage") == 3 and await cluster.objects() == held
+
+
+@on_loop
+async def test_a_collected_lease_takes_no_other_with_it(cluster):
+    node = await cluster.start(TP)
+    await node.write(b"first")
+    idle = await cluster.fail_over(node)
+    node = await cluster.fail_over(idle)
+    await node.jobs.collector.collect()
+    assert not await cluster.count(f"lease where id = '{idle.lease}'")
+    assert await (await cluster.fail_over(node)).values() == [b"first"]
+
+
+@on_loop
+async def test_a_lease_without_rows_stays_while_it_is_held_or_owns_a_partition(cluster):
+    owner, idle = await cluster.start(TP), await cluster.start()
+    await cluster.fence(owner)
+    for node in (owner, idle):
+        await idle.jobs.collector._collect_lease(node.lease)
+    assert await cluster.count("lease") == 2

@@ -1,6 +1,7 @@
 """The cap on a cluster's size, check by check. `test_full_database.py` has one on a real disk."""
 
 import math
+from types import SimpleNamespace
 
 import pytest
 
@@ -248,3 +249,40 @@ async def test_a_delete_delay_that_keeps_producers_waiting_is_named(cluster):
     cluster.clock.advance(size_cap.REPORT_AFTER_SECONDS)
     await has_room_after_freeing(node)
     assert ("unset ottla.cluster.delete.delay.ms" in problems(node)) == node.store.is_in_database
+
+
+@pytest.mark.parametrize("change", ["cap", "policy"])
+@on_loop
+async def test_a_change_of_settings_during_a_check_saves_the_chosen_segments(cluster, monkeypatch, change):
+    async def change_and_shorten(partition, *arguments):
+        await shorten(partition, *arguments)
+        if change == "cap":
+            set_cap(node, 20)
+        else:
+            node.log.configure(OTHER, COMPACTED)
+
+    node = await cluster.start(TP, OTHER, settings=cap_of(1.5))
+    await write_segments(node, 1)
+    await write_segments(node, 3, OTHER)
+    shorten = node.jobs.cap._shorten
+    monkeypatch.setattr(node.jobs.cap, "_shorten", change_and_shorten)
+    await node.jobs.cap.check()
+    assert (start_of(node), start_of(node, OTHER)) == (1, 0)
+
+
+@on_loop
+async def test_records_that_are_sealed_during_a_check_count_once(cluster, monkeypatch):
+    async def read_while_sealing(connection, **options):
+        async def fetch(query):
+            if query is usage._SEALED:
+                await node.seal()
+            return await connection.fetch(query)
+
+        return await usage.read_usage(SimpleNamespace(execute=connection.execute, fetch=fetch), **options)
+
+    node = await cluster.start(TP, settings=cap_of(1.5))
+    await node.write(VALUE)
+    monkeypatch.setattr(size_cap, "read_usage", read_while_sealing)
+    await node.jobs.cap.check()
+    assert (await cluster.count("segment"), await node.values()) == (1, [VALUE])
+    assert node.log.cap_usage.size_bytes == node.log.size_bytes(TP)

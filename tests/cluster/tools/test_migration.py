@@ -2,7 +2,10 @@
 
 import asyncio
 import itertools
+import os
 import shutil
+import stat
+import sys
 from contextlib import contextmanager
 from functools import partial
 from unittest.mock import patch
@@ -14,6 +17,7 @@ from ottla.cluster.errors import StoreError
 from ottla.cluster.tools import exporter, importer
 from ottla.model import LATEST_TIMESTAMP
 from ottla.server import StartError
+from ottla.storage.logdir.directory import EXPORT_MARKER, LOCK_FILE
 from tests.cluster.brokers import Node
 from tests.cluster.tools.harness import contents, files_of, fill, kafka_directories, serve
 from tests.interop.brokers import KafkaBroker
@@ -243,3 +247,34 @@ def test_an_export_of_damaged_data_fails(source, tmp_path, tool, sql, cluster_se
         sql("update wal set inline_bytes = set_byte(inline_bytes, 15, 9)")  # the batch's own checksum omits its epoch
     error = tool("export", tmp_path / "out", code=1)
     assert "orders-0" in error and ("fails its checksum" in error) == (damage == "tail")
+
+
+def test_an_import_fences_the_attempts_before_it(source, tool, sql):
+    for _ in range(2):
+        with failing_after(0, importer, "upload_segment"):
+            tool("import", source, code=3)
+    assert sql("select count(*), count(*) filter (where fenced) from lease") == "2|1"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems sync with other calls")
+def test_an_export_is_synced_before_it_counts_as_complete(source, tmp_path, tool, cluster_settings, monkeypatch):
+    def state_of(path):
+        """`path` may be a descriptor."""
+        found = os.stat(path)
+        is_directory = stat.S_ISDIR(found.st_mode)
+        return found.st_ino, frozenset(os.listdir(path)) if is_directory else found.st_size
+
+    def note_sync(descriptor):
+        synced[(out / EXPORT_MARKER).exists()].append(state_of(descriptor))
+
+    out, synced = tmp_path / "out", {True: [], False: []}
+    tool("import", source)
+    serve(tmp_path / "cache", lambda broker: broker.append("orders", b"c"), cluster_settings)
+    for name in ("fsync", "fdatasync"):
+        monkeypatch.setattr(os, name, note_sync)
+    tool("export", out)
+
+    written = [path for path in out.rglob("*") if path.name != LOCK_FILE]
+    assert [path for path in written if state_of(path) not in synced[True]] == []
+    assert synced[True][0] == (out.stat().st_ino, {EXPORT_MARKER, LOCK_FILE})
+    assert synced[False][-2:] == [state_of(out), state_of(tmp_path)]

@@ -2,15 +2,21 @@
 
 import asyncio
 from contextlib import closing
+from unittest.mock import AsyncMock
+from uuid import uuid4
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
+from ottla.cluster.errors import StoreError
+from ottla.cluster.schema import HALTED, IMPORTING
 from ottla.cluster.store import ObjectStore
-from ottla.cluster.tools import salvage
+from ottla.cluster.tools import check, importer, salvage
 from tests.cluster.brokers import Cluster
-from tests.cluster.tools.harness import contents, serve
+from tests.cluster.tools.harness import contents, fill, serve
+from tests.support.batches import batch
 from tests.support.transactions import KIP_98, WireProducer, committed, find_coordinators, retrying
+from tests.support.wire import produce_request
 
 LARGE = 300_000
 """Too large for the database. Three such records fill a segment of 1 MiB."""
@@ -64,6 +70,7 @@ def test_a_salvage_that_another_has_replaced_commits_nothing(
     monkeypatch.setattr(salvage._Salvage, "upload", upload_while_fenced)
     assert "has replaced this one" in tool("accept-loss", "--yes", code=1)
     assert sql("select max(sealed_end) from partition") == "0"
+    assert sql("select state from cluster") == HALTED
 
 
 def test_an_object_that_a_listing_omits_is_not_given_up(tmp_path, tool, sql, cluster_settings, monkeypatch):
@@ -137,6 +144,8 @@ def test_a_lost_segment_keeps_its_abort_markers(tmp_path, tool, objects, cluster
     tool("import", tmp_path / "source")
     objects("segment")[1].unlink()
     assert ranges(tool("accept-loss", "--yes")) == [(3, 6)]
+    ((*_, records, _),) = serve(tmp_path / "cache", contents, cluster_settings).values()
+    assert [offset for offset, *_ in records] == [0, 1, 2, 4, 7, 8]
     assert serve(tmp_path / "cache", read_committed, cluster_settings) == [7, 99]
 
 
@@ -175,3 +184,90 @@ def test_coordinators_load_logs_that_have_lost_rows(tmp_path, tool, sql, cluster
     assert damaged == {"t-0", "__consumer_offsets-0", "__transaction_state-0"}
     assert not tool("check", "--deep")["findings"]
     assert serve(tmp_path / "cache", commit_offsets, cluster_settings) == 2
+
+
+def test_several_partitions_are_salvaged_in_parts_and_no_other_is_changed(
+    tmp_path, tool, sql, objects, cluster_settings, monkeypatch
+):
+    async def write(broker):
+        for topic in "tu":
+            await broker.create(topic, partitions=2)
+        await broker.append("u", b"0")
+        await broker.append("t", b"0", partition=1)
+        for topic, number in (("t", 0), ("u", 1)):
+            for value in numbered([number, 2, 3]):
+                await broker.append(topic, value, partition=number)
+
+    serve(tmp_path / "source", write)
+    tool("import", tmp_path / "source")
+    serve(tmp_path / "cache", contents, cluster_settings)  # without a claim, all objects would be held
+    corrupt = objects("segment")
+    for path in corrupt:
+        flip(path, LARGE + 1000)
+    unknown = corrupt[0].parents[1] / uuid4().hex / "0"  # as of a lease that a restored database has lost
+    unknown.parent.mkdir()
+    unknown.write_bytes(b"records")
+    monkeypatch.setattr(salvage, "PART_BYTES", LARGE // 2)
+
+    assert ranges(tool("accept-loss", "--yes", "--deep")) == [(1, 1), (1, 1)]
+
+    assert not tool("check", "--deep")["findings"]
+    logs = serve(tmp_path / "cache", contents, cluster_settings)
+    kept = {(topic, number): [int(value) for *_, value in log[3]] for (_, topic, _, number), log in logs.items()}
+    assert kept == {("t", 0): [0, 3], ("t", 1): [0], ("u", 0): [0], ("u", 1): [1, 3]}
+    held = sql("select object_key from garbage where since > now() + '6 days'").split()
+    assert {tmp_path / "store" / key for key in held} == {*corrupt, unknown}
+
+
+def test_a_salvaged_tail_keeps_its_part_of_shared_rows_and_its_producers(tmp_path, tool, objects, cluster_settings):
+    async def produce(broker, value, producer_id):
+        batches = {number: batch(value + b"%d" % number, producer=(producer_id, 0, 0)) for number in range(2)}
+        (topic,) = (await broker.request(produce_request({"t": batches}), 12)).responses
+        return [row.base_offset for row in topic.partition_responses]
+
+    async def write_sealed(broker):
+        await broker.create("t", partitions=2)
+        await produce(broker, values[0], 0)
+
+    async def write_all(broker):
+        await contents(broker)  # waits until both partitions are loaded
+        return [await produce(broker, value, number) for number, value in enumerate(values)], await contents(broker)
+
+    values = [b"sealed", b"inline", bytes(LARGE), bytes(LARGE)]
+    serve(tmp_path / "source", write_sealed)
+    tool("import", tmp_path / "source")
+    _, before = serve(tmp_path / "cache", write_all, cluster_settings)
+    objects("wal")[-1].unlink()
+    values.pop()
+
+    assert ranges(tool("accept-loss", "--yes")) == [(3, 3), (3, 3)]
+
+    retried, after = serve(tmp_path / "cache", write_all, cluster_settings)
+    assert retried == [[0, 0], [1, 1], [2, 2]]
+    assert [log[3] for log in after.values()] == [log[3][:3] for log in before.values()]
+
+
+def test_a_segment_that_cannot_be_read_for_now_is_not_given_up(tmp_path, tool, sql, monkeypatch):
+    serve(tmp_path / "source", fill)
+    tool("import", tmp_path / "source")
+    monkeypatch.setattr(check, "download_block", AsyncMock(side_effect=StoreError("the store is down")))
+    assert "the store is down" in tool("accept-loss", "--yes", "--deep", code=3)
+    assert sql("select count(*) from garbage") == "0"
+
+
+def test_an_incomplete_import_is_not_accepted_as_a_loss(tmp_path, tool, sql, monkeypatch):
+    serve(tmp_path / "source", fill)
+    monkeypatch.setattr(importer, "upload_segment", AsyncMock(side_effect=StoreError("the store is down")))
+    tool("import", tmp_path / "source", code=3)
+    assert IMPORTING in tool("accept-loss", "--yes", code=1)
+    assert sql("select state from cluster") == IMPORTING
+
+
+def test_a_corrupt_tail_is_found_without_a_deep_check(tmp_path, tool, objects, cluster_settings):
+    async def write(broker):
+        await broker.create("t")
+        await broker.append("t", bytes(LARGE))
+
+    serve(tmp_path / "cache", write, cluster_settings)
+    flip(objects("wal")[0], 1000)
+    assert ranges(tool("accept-loss", "--yes")) == [(0, 0)]
