@@ -5,10 +5,14 @@ import asyncio
 import pytest
 
 from ottla.client import ShareConsumer, ShareRecord
+from ottla.client.errors import LockLost
 from ottla.client.share import locks as locks_module
 from ottla.client.share.locks import Locks, RecordLock
+from ottla.client.share.records import read_acquired
+from ottla.protocol.messages.share_fetch import AcquiredRecords, PartitionData
 from ottla.testing import ManualClock
 from tests.client.share_conformance import WAIT_MS, Jobs
+from tests.support.batches import batch
 from tests.support.share import SETTINGS
 
 pytestmark = pytest.mark.ottla(SETTINGS)
@@ -92,3 +96,81 @@ def test_records_that_were_never_acknowledged_are_reported(clock, caplog):
     clock.advance(30)
     assert locks.due_for_renewal() == []
     assert "2 were not acknowledged" in caplog.text
+
+
+def test_an_expired_lock_or_an_earlier_delivery_is_not_held(clock):
+    locks = acquire(clock, [2, 1])
+    (record,) = locks.take(1)
+    assert locks.find(record) and not locks.find(record._replace(delivery_count=1))
+    clock.advance(30)
+    assert not locks.find(record) and locks.take(1) == []
+
+
+def test_an_acknowledgement_that_the_broker_refuses_fails_and_takes_no_other_with_it(ottla_broker):
+    async def run():
+        async with ShareConsumer(jobs.address, group="jobs") as consumer:
+            await consumer.subscribe("jobs")
+            records = []
+            for _ in range(2):  # only the broker's clock moves, past the end of the first lock
+                records.append(await consumer.next_record(WAIT_MS))
+                ottla_broker.advance(16)
+            return await asyncio.gather(*map(consumer.accept, records), return_exceptions=True)
+
+    jobs = Jobs(ottla_broker.address, "jobs", "ab", {"share.record.lock.duration.ms": "30000"})
+    expired, held = asyncio.run(run())
+    assert isinstance(expired, LockLost) and held is None
+    assert jobs.lag() == [1]
+
+
+def test_acknowledgements_that_are_sent_together_keep_their_kinds_and_offsets(ottla_broker):
+    async def run():
+        async with ShareConsumer(jobs.address, group="jobs") as consumer:
+            await consumer.subscribe("jobs")
+            a, _, c, d = await consumer.next_batch(WAIT_MS)
+            await asyncio.gather(consumer.accept(a, c), consumer.release(d))
+
+    jobs = Jobs(ottla_broker.address, "jobs", "abcd")
+    asyncio.run(run())
+    assert jobs.lag() == [2]
+
+
+def test_only_the_acquired_records_of_a_batch_are_delivered():
+    spans = [AcquiredRecords(first_offset=offset, last_offset=offset, delivery_count=1) for offset in (1, 3)]
+    row = PartitionData(records=memoryview(batch(*[b"v"] * 5)), acquired_records=spans)
+    acquired = read_acquired("t", row)
+    assert ([one.offset for one in acquired.records], acquired.gaps) == ([1, 3], [])
+
+
+def test_the_offsets_of_a_corrupt_batch_are_not_acknowledged_as_gaps():
+    span = AcquiredRecords(first_offset=0, last_offset=1, delivery_count=1)
+    data = bytes(batch(b"first", b"second")).replace(b"first", b"FIRST")
+    acquired = read_acquired("t", PartitionData(records=memoryview(data), acquired_records=[span]))
+    assert (acquired.records, acquired.gaps, acquired.corrupt) == ([], [], [range(2)])
+
+
+def test_a_block_that_raises_does_not_accept_its_record(ottla_broker):
+    jobs = Jobs(ottla_broker.address, "jobs", ["a"])
+    with jobs.consumer() as consumer:
+        with pytest.raises(RuntimeError), consumer.processing(consumer.next_record(WAIT_MS)):
+            raise RuntimeError
+        assert jobs.lag() == [1]
+
+
+def test_the_records_behind_one_that_cannot_be_deserialized_are_delivered_next(ottla_broker):
+    async def run():
+        async with ShareConsumer(jobs.address, group="jobs", value_deserializer=int) as consumer:
+            await consumer.subscribe("jobs")
+            with pytest.raises(ValueError, match="offset 0"):
+                await consumer.next_batch(WAIT_MS)
+            return await consumer.next_batch(0)
+
+    jobs = Jobs(ottla_broker.address, "jobs", "x12")
+    assert [(one.value, one.delivery_count) for one in asyncio.run(run())] == [(1, 1), (2, 1)]
+
+
+def test_a_blocking_consumer_also_keeps_the_records_behind_one_that_cannot_be_deserialized(ottla_broker):
+    with Jobs(ottla_broker.address, "jobs", "0x2").consumer(value_deserializer=int) as consumer:
+        assert [one.value for one in consumer.next_batch(WAIT_MS)] == [0]
+        with pytest.raises(ValueError, match="offset 1"):
+            consumer.next_batch(0)
+        assert [one.value for one in consumer.next_batch(0)] == [2]

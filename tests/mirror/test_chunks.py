@@ -7,8 +7,10 @@ from contextlib import aclosing
 import pytest
 
 from ottla.client import sync
+from ottla.client.admin.configs import ConfigResource
 from ottla.errors import GroupAuthorizationFailed
 from ottla.mirror import comparison, copier, groups, holes, lane, producer_ids, promotion, resume, side
+from ottla.mirror import settings as mirror_settings
 from ottla.mirror.model import wall_ms
 from ottla.model import TopicPartition
 from ottla.protocol.mirror import CopiedPartition
@@ -25,7 +27,7 @@ def small_chunks(monkeypatch):
         "PARTITIONS_PER_CHECK": (copier, comparison, resume),
         "PARTITIONS_PER_REQUEST": (side, promotion, producer_ids),
         "PARTITIONS_AT_ONCE": (holes,),
-        "TOPICS_PER_REQUEST": (side,),
+        "TOPICS_PER_REQUEST": (side, mirror_settings),
         "GROUPS_AT_ONCE": (groups,),
     }
     for name, modules in sizes.items():
@@ -139,3 +141,14 @@ def test_a_run_ends_only_when_the_target_has_confirmed_its_last_batch(orders, mo
     monkeypatch.setattr(side.Side, "send", refuse_the_last_once)
     orders.copy()
     assert (values(orders.target), refusals) == ([b"a", b"b", b"c"], [])
+
+
+def test_every_chunk_of_topics_gets_its_settings(pair):
+    topics = ["logs", "metrics", "orders"]
+    for topic in topics:
+        pair.source.create_topic(topic, 1)
+    pair.copy()
+    with sync.Admin(pair.source.address) as admin:
+        admin.alter_configs({ConfigResource.topic(topic): {"retention.ms": "-1"} for topic in topics})
+    pair.copy()
+    assert [settings(pair.target, topic)["retention.ms"] for topic in topics] == ["-1"] * 3

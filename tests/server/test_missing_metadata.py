@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import shutil
+import sys
 import tarfile
 from pathlib import Path
 from random import Random
@@ -330,3 +331,29 @@ def test_a_missing_end_of_kafkas_log_is_found_by_its_producer_snapshot(tmp_path)
     assert tool(data, "verify")[0] == 1
     assert tool(data, "repair", "--cut-metadata")[0] == 0
     assert start(data)
+
+
+def test_a_corrupt_snapshot_does_not_stand_in_for_the_log_below_it(data):
+    flip(latest_snapshot(data), -5)
+    segment(data, "a").unlink()
+    before = contents(data / METADATA)
+    assert (tool(data, "repair")[0], contents(data / METADATA)) == (1, before)
+    assert "on are lost" in tool(data, "verify")[1][0]["problem"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems sync with other calls")
+def test_a_cut_syncs_the_removal_of_each_segment_from_the_newest_on(data, monkeypatch):
+    c, d = segment(data, "c"), segment(data, "d")
+    segment(data, "b").unlink()
+    synced = []
+    monkeypatch.setattr(os, "fsync", lambda _: synced.append((c.exists(), d.exists())))
+    repair_partition(LocalFileSystem(), str(data / METADATA), cuts_metadata=True)
+    assert list(dict.fromkeys(synced)) == [(True, True), (True, False), (False, False)]
+
+
+def test_a_corrupt_last_batch_is_a_loss_even_if_nothing_shows_that_it_was_durable(data):
+    flip(segment(data, "d"), -5)
+    for name in (".kafka_cleanshutdown", ".ottla-metadata-checkpoint", f"{METADATA}/recovery-point"):
+        (data / name).unlink()
+    assert tool(data, "repair")[0] == 1
+    assert "on are lost" in tool(data, "verify")[1][0]["problem"]

@@ -10,7 +10,10 @@ from hypothesis import strategies as st
 
 from ottla.broker.metadata.topic_names import SHARE_GROUP_STATE_TOPIC
 from ottla.broker.runtime.share_state import ACKNOWLEDGED, ARCHIVING, StateRun, merge_runs
+from ottla.broker.share import shard
 from ottla.client.sync import Admin
+from ottla.errors import CoordinatorLoadInProgress, NotCoordinator
+from ottla.protocol.internal.framing import decode_share_record
 from ottla.testing import EmbeddedBroker
 from ottla.testing.clock import ManualClock
 from tests.broker.kafka_directories import DIRECTORIES, expectation
@@ -253,3 +256,30 @@ def test_groups_that_kafka_stored_are_described_as_kafka_did(case, tmp_path):
                 key: (value["start_offset"], value.get("lag")) if value else (None, None)
                 for key, value in groups[name]["share_offsets"].items()
             }
+
+
+@pytest.mark.parametrize("unknown", ["type", "version"])
+def test_state_that_a_newer_release_wrote_is_not_skipped(tmp_path, monkeypatch, unknown):
+    def decode_as_newer(key, value):
+        if unknown == "type":
+            return decode_share_record(b"\0\x63" + key[2:], value)
+        return decode_share_record(key, b"\0\x63" + value[2:])
+
+    async def run():
+        async with open_broker(settings) as broker:
+            queue = await Queue.create(broker)
+            await queue.state("WRITE_SHARE_GROUP_STATE", [(2, 2, ACKNOWLEDGED, 1)], state_epoch=1)
+        monkeypatch.setattr(shard, "decode_share_record", decode_as_newer)
+        async with open_broker(settings) as queue.broker:
+
+            async def error_once_loaded():
+                code = (await queue.state("READ_SHARE_GROUP_STATE_SUMMARY")).error_code
+                return code != CoordinatorLoadInProgress.code and [code]
+
+            await until(error_once_loaded)
+            assert await error_once_loaded() == [NotCoordinator.code]
+            (problem,) = queue.broker.running.broker.health.problems()
+            assert "unknown record type or version" in problem.message
+
+    settings = SETTINGS | {"log.dirs": str(tmp_path)}
+    asyncio.run(run())
