@@ -7,6 +7,7 @@ import pytest
 
 from ottla.cli.serve import read_config, serve_parser
 from ottla.cli.serve_check import check_settings
+from ottla.cluster.services import read_urls
 from ottla.config.values import ConfigError
 from ottla.server import Server, StartError
 from tests.support.process import command, refused
@@ -58,3 +59,11 @@ def test_a_check_connects_to_neither_service_and_warns_of_an_ambiguous_url(tmp_p
             server.accept()
     assert code == 0 and "ottla.cluster.database is ambiguous" in log, log
     assert not (tmp_path / "cache").exists()
+
+
+def test_a_driver_that_uses_its_loop_differently_passes_the_check(monkeypatch):
+    async def connect(url, *, loop, **options):
+        await loop.getaddrinfo("localhost", 1)
+
+    monkeypatch.setattr("asyncpg.connect", connect)
+    assert asyncio.run(read_urls(VALID, "database"))[-1] == ""

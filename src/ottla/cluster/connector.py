@@ -83,7 +83,8 @@ class _OfflineLoop:
     async def create_connection(self, factory: object, host: str, port: int, **options: object) -> NoReturn:
         raise _WouldConnect if 0 <= port <= 0xFFFF else OverflowError
 
-    async def create_unix_connection(self, *arguments: object) -> NoReturn:
+    def __getattr__(self, name: str) -> NoReturn:
+        """Any other use ends the check too, so that a later asyncpg cannot keep a broker from starting."""
         raise _WouldConnect
 
 
