@@ -1,6 +1,7 @@
 """A copy of the database may use the store only in place of a stopped original."""
 
 import asyncio
+import json
 import shutil
 from contextlib import closing
 from dataclasses import replace
@@ -174,6 +175,8 @@ async def test_the_database_of_running_brokers_is_refused_with_a_copy_of_the_sto
     await nodes.start(2, {STORE: alias.as_uri()})
 
     nodes.limits["claim_seconds"] = 0.3
+    expired = json.loads((copy / CLAIM_KEY).read_text()) | {"valid_ms": 0}  # or each refusal waits as long as a report
+    (copy / CLAIM_KEY).write_text(json.dumps(expired))
     nodes.services[STORE] = copy.as_uri()
     with pytest.raises(ClusterError, match="only a copy of the store"):
         await nodes.accept_loss()
