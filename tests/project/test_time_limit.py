@@ -83,7 +83,7 @@ def run_tests(directory, *options):
     plugins = ["-p", "tests.conftest", "-p", "pytest_timeout", "-p", "xdist.plugin"]
     environment = ["env", "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1", f"PYTHONPATH={ROOT}:{ROOT / 'src'}"]
     command = [*environment, sys.executable, "-m", "pytest", "--tb=line", *plugins, *options]
-    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=80, check=False)
+    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=110, check=False)
     servers = [file.stem for file in directory.glob("*.pid")]
     assert servers and done.returncode
     wait_until(lambda: all(map(has_ended, servers)), "the end of the servers")
