@@ -28,7 +28,7 @@ def end(parent, test):
         with suppress(ProcessLookupError):
             os.kill(process_id, signal.SIGKILL)
     os.kill(parent, signal.SIGABRT)  # pytest's fault handler prints the stacks
-    time.sleep(2)
+    time.sleep(2)  # for that output; a process that ignores the signal is then killed
     if os.getppid() == parent:
         os.kill(parent, signal.SIGKILL)
 
