@@ -237,7 +237,7 @@ def test_a_union_of_models_is_written_with_a_union_of_records(topic, union, firs
         (Paid | Refunded, ["null", BRANCHES[0]], REFUNDED, "Refunded cannot be stored as shop.Paid"),
         (Paid | Refunded, BRANCHES[0], REFUNDED, "Refunded cannot be stored as shop.Paid"),
         (Refunded, [avro("Other", CENTS), avro("Refunded", CENTS, KIND)], REFUNDED, "kind: the field is missing"),
-        (Paid | Refunded, BRANCHES, {"cents": 5}, "fits Paid and Refunded equally"),
+        (Cash | Refunded, BRANCHES, {"cents": 5}, "fits Cash and Refunded equally"),
         (Tagged, [avro("Paid", KIND, CENTS), avro("Lost")], Repayment(cents=5), "stored as shop.Paid"),
         (Tagged, [avro("A", with_default("paid"), CENTS), avro("B")], Repayment(cents=5), "stored as shop.A"),
     ],
@@ -486,12 +486,32 @@ class ByUuid(BaseModel):
     id: UUID
 
 
-def test_a_value_that_either_model_could_have_written_is_refused(topic):
-    model = entry(ByText | ByUuid)
-    encode = topic.encoding(model)
-    assert topic.read(model, encode(model(event=ByText(id="a")))).event == ByText(id="a")
-    with pytest.raises(InvalidValue, match="fits ByText and ByUuid equally"):
-        topic.read(model, encode(model(event=ByUuid(id=UUID(int=1)))))
+class Checked(BaseModel):
+    cents: int
+
+    @model_validator(mode="after")
+    def is_positive(self):
+        assert self.cents > 0
+        return self
+
+
+@pytest.mark.parametrize(
+    ("special", "other"),
+    [
+        (ByUuid(id=UUID(int=1)), ByText(id="a")),
+        (Paid(cents=5), Refunded(cents=0)),
+        (Checked(cents=5), Refunded(cents=0)),
+    ],
+    ids=["type", "constraint", "validator"],
+)
+def test_a_field_with_a_fallback_keeps_its_order_as_in_0_8_0_and_warns_once(topic, caplog, special, other):
+    model = entry(type(special) | type(other))
+    encode, deserializer = topic.encoding(model), RegistryDeserializer(topic.registry, into=model)
+    records = [encode(model(event=event)) for event in (other, special, special)]
+    asyncio.run(deserializer.prepare(records[0]))
+    caplog.clear()
+    assert [deserializer.prepared(record)(record).event for record in records] == [other, special, special]
+    assert ["equally, and is taken for the first" in message for message in caplog.messages] == [True]
 
 
 @pytest.mark.parametrize("union", [Payment | Event, Event | Payment], ids=["last", "first"])

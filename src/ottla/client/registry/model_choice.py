@@ -7,6 +7,7 @@ a `Refunded` as a `Paid` with the same fields. So its result is compared with th
 2. Otherwise the name of the record's schema, branch or message decides. If the writer had no choice of type, the name
    rules out no model that says more about the record: a field's only type `Address` may hold a `FullAddress`.
 3. Otherwise one model must fit better than all others, or the record is refused. A `Literal` fits better than a `str`.
+   If a field's models ask different things of the record, their order may be meant. The first stays, with a warning.
 
 Where Pydantic chose another model, the right instance replaces that part of the record, which is validated again.
 Everywhere else the program's validators see the record as it is.
@@ -24,6 +25,7 @@ from pydantic import ValidationError
 from pydantic_core import PydanticSerializationError, SchemaValidator, from_json, to_json, to_jsonable_python
 
 from ottla.client.registry.model_places import Model, Outline, Place, without_root
+from ottla.inputs.doubts import Doubts
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue
 from ottla.schemas.named import BranchRecord, branch_record, is_named
@@ -38,6 +40,7 @@ class ModelValidator:
         self._label = label
         self._root = outline.root
         self._validator = validator
+        self._doubts = Doubts()
         self.has_unions = bool(self._root.unions)
         self._trusts_pydantic = all(place.has_discriminator or place.requires_tags for place in self._root.unions)
 
@@ -75,7 +78,7 @@ class ModelValidator:
         raise _mismatch(error, ()).public(self._label) from error
 
     def _corrected(self, data: Any, result: Any, *, is_json: bool) -> Any:
-        review = _Review(is_json)
+        review = _Review(is_json, self._doubts)
         try:
             corrected = review.corrected(self._root, data, result, ())
             return result if corrected is data else review.instance(self._validator, corrected, ())
@@ -88,8 +91,9 @@ class ModelValidator:
 class _Review:
     """Walks a record beside the result of its validation, which is None where there is none."""
 
-    def __init__(self, is_json: bool) -> None:
+    def __init__(self, is_json: bool, doubts: Doubts) -> None:
         self._is_json = is_json
+        self._doubts = doubts
 
     def corrected(self, place: Place, data: Any, result: Any, path: Path) -> Any:
         """Return `data` itself if the result is right, and otherwise a copy that holds the right instances."""
@@ -158,7 +162,9 @@ class _Review:
         if len(best) > 1:
             names = " and ".join(model.cls.__name__ for model in best)
             remedy = 'give each model a Literal field that tells it apart, or set union_mode="left_to_right"'
-            raise Mismatch(f"the value fits {names} equally; {remedy}", path)
+            if place.has_own_schemas or all(model.asks_the_same(best[0], data) for model in best[1:]):
+                raise Mismatch(f"the value fits {names} equally; {remedy}", path)
+            self._doubts.report(f"a value fits {names} equally, and is taken for the first; {remedy}")
         return best[0] if best else None
 
     def _best_fits(self, place: Place, models: Sequence[Model], data: dict[str, Any]) -> list[Model]:

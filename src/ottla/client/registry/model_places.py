@@ -232,6 +232,14 @@ class Model:
             if key in self.fields
         )
 
+    def asks_the_same(self, other: Model, keys: Iterable[str]) -> bool:
+        """Return whether both models give these keys the same types and constraints, and neither has a validator."""
+        decorators = [getattr(model.cls, "__pydantic_decorators__", None) for model in (self, other)]
+        if any(each.model_validators for each in decorators if each is not None):
+            return False
+        shared = self.fields.keys() & other.fields.keys() & set(keys)
+        return all(self.fields[key].schema == other.fields[key].schema for key in shared)
+
     def has_exactly(self, keys: Iterable[str]) -> bool:
         """Return whether a record has all of the model's fields, and no others."""
         given = {
