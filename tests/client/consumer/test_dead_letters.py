@@ -429,6 +429,7 @@ def after(cause, error):
         (after(ConnectionRefusedError(), KeyError()), True, None),
         (json.JSONDecodeError("a proxy's error page", "", 0), True, None),
         (RuntimeError("the database is down"), True, None),
+        (LookupError("the customer has not arrived yet"), True, None),
     ],
     ids=repr,
 )

@@ -33,9 +33,9 @@ class DeadLetters:
     Any other failure, also one to store the record, is retried for ever. The delay doubles from 0.1 s to 30 s. With
     `until_end`, an error that shows a bug, such as `AttributeError`, is raised after `api_timeout_ms`.
 
-    The errors that show a bug are Python's own `AttributeError`, `TypeError`, `NameError`, `LookupError`, `ValueError`,
-    `ArithmeticError`, `AssertionError`, `ImportError`, `SyntaxError`, `NotImplementedError` and `RecursionError`. A
-    library's error, or one that follows from any other error, may be an outage.
+    The errors that show a bug are Python's own `AttributeError`, `TypeError`, `NameError`, `KeyError`, `IndexError`,
+    `ValueError`, `ArithmeticError`, `AssertionError`, `ImportError`, `SyntaxError`, `NotImplementedError` and
+    `RecursionError`. A library's error, the program's own, or one that follows from any other error may be an outage.
 
     A deserializer's error is retried if the network, a file or a missing module caused it. So are the errors of
     confluent-kafka, httpx, requests, aiohttp and urllib, except for an unknown schema and HTTP 400, 404 and 422. For an
