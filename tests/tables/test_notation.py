@@ -140,5 +140,25 @@ def test_a_format_that_cannot_give_a_time_is_refused(text):
         checked_formats([text])
 
 
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ("%m/%d/%Y %H:%M %p", "%p .* needs %I"),  # 8:26 PM would be in the morning
+        ("%m/%d/%Y %I:%M", "%I .* needs %p"),  # 12:30 would be at night
+        ("%d.%M.%Y", "the month is %m"),  # each date would be in January
+        ("%Y-W%W", "needs a day"),  # each week would be the first
+        ("%d/%m/%Y %T", "%T .* not supported"),  # later versions of Python read it, and the time would be dropped
+    ],
+)
+def test_a_format_that_would_drop_a_part_of_the_time_is_refused(text, problem):
+    with pytest.raises(ValueError, match=problem):
+        checked_formats([text])
+
+
+@pytest.mark.parametrize("text", ["%Y-W%W-%u", "%G-W%V-%u", "%Y%j", "%b %Y", "%x %X.%f", "%c", "%I %p", "%Y%m%d%H"])
+def test_a_format_with_all_that_its_directives_need_is_accepted(text):
+    assert checked_formats([text]) == (text,)
+
+
 def test_a_format_may_say_that_numbers_are_not_padded():
     assert checked_formats(["%-d.%-m.%Y %%-"]) == ("%d.%m.%Y %%-",)

@@ -19,6 +19,19 @@ _DIRECTIVE: Final = re.compile(r"%(.)")
 _YEAR: Final = frozenset("YyGcx")
 _WITHIN_YEAR: Final = frozenset("mbBdjUWV")
 _HOUR: Final = frozenset("HIcX")
+_PORTABLE: Final = frozenset("aAbBcdfGHIjmMpSuUVwWxXyYz%")
+"""The directives of Python 3.11. Later versions add some, such as `%T`, which the sets above lack."""
+_DAY: Final = "aAuwdj"
+_PARTNERS: Final = {
+    "p": ("I", "%I for the hour"),
+    "I": ("p", "%p for AM and PM"),
+    "M": ("HI", "an hour, since it is the minute; the month is %m"),
+    "S": ("M", "%M"),
+    "f": ("ScX", "%S"),
+    "U": (_DAY, "a day"),
+    "W": (_DAY, "a day"),
+}
+"""`strptime` ignores or misreads each of these unless the format also has one of its partners."""
 _NO_NUMBER: Final = "?"
 
 
@@ -75,8 +88,13 @@ def checked_formats(formats: Iterable[str]) -> tuple[str, ...]:
         if "Z" in directives:
             raise ValueError(f"%Z in {one!r} would drop the zone; use %z for an offset, or the letters UTC")
         is_time_of_day = directives & _HOUR and not directives & _WITHIN_YEAR
+        if unknown := directives - _PORTABLE:
+            raise ValueError(f"%{min(unknown)} in {one!r} is not supported; spell it out, as in %Y-%m-%d %H:%M:%S")
         if not ((directives & _YEAR or is_time_of_day) and _is_valid(one)):
             raise ValueError(f"expected a format of strptime with a year or just a time, such as %d.%m.%Y, got {one!r}")
+        for directive, (partners, needed) in _PARTNERS.items():
+            if directive in directives and directives.isdisjoint(partners):
+                raise ValueError(f"%{directive} in {one!r} needs {needed}")
     return checked
 
 
