@@ -90,6 +90,8 @@ def test_the_option_fits_the_values_outside_the_sample_too(ask, warned):
         ["1,5", "1.5"],
         ["1,5", "many"],
         ["01234", "1"],
+        ["+49301234", "+1555"],
+        ["+1.5", "more"],
         ["1.2.10", "1.10.10"],
         ["May", "June"],
         ["Mon 8:00"],
@@ -102,6 +104,15 @@ def test_the_option_fits_the_values_outside_the_sample_too(ask, warned):
 def test_text_that_no_option_fits_draws_no_warning(ask, warned, texts):
     ask(topic_of(texts), "select max(x) from t", infer_types=True)
     assert warned == []
+
+
+@pytest.mark.parametrize("infer_types", [None, True])
+@pytest.mark.parametrize("texts", [["+3.2", "-1.0", "+12", "NA"], ["+3", "-1", "+12"], ["009.50", "00012", ""]])
+def test_numbers_with_a_plus_sign_or_leading_zeros_draw_the_warning(ask, warned, texts, infer_types):
+    topic, query = topic_of(texts), "select max(x) from t"
+    assert ask(topic, query, infer_types=infer_types) == [[max(texts)]]
+    assert ["add --type x=double" in one for one in warned] == [True]
+    assert (ask(topic, query, infer_types=infer_types, types={"x": pa.float64()}), warned) == ([[12]], [])
 
 
 @pytest.mark.parametrize("query", ["select sum(x) from t", "from t where x > 9"])

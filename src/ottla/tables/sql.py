@@ -44,7 +44,10 @@ _HINTS: Final = {
 }
 _NEEDS_MAP: Final = re.compile(r"\bMAP|map_|unnamed structs|Could not find key|must be a constant expression")
 """DuckDB's errors for a map's function on a struct, and for a key that a struct lacks or that the query computes."""
-_STILL_TEXT: Final = "One value that does not fit leaves a field text; find it with try_cast(NAME as TYPE) is null"
+_STILL_TEXT: Final = (
+    "One value that does not fit leaves a field text; find it with try_cast(NAME as TYPE) is null. "
+    "Numbers with a plus sign or a leading zero need --type"
+)
 _AS_TEXT: Final = ("uhugeint", "bignum", "bit", "time with time zone", "variant")
 """DuckDB's types that lose their value in Arrow."""
 
