@@ -235,6 +235,7 @@ def test_an_exported_csv_file_is_loaded_with_the_options_that_its_warning_names(
     ottla("export", "orders", "orders.csv")
     result = ottla("produce", "nested", "orders.csv", "--input", "csv", "--strict", "--quiet")
     assert (result.code, "the single column `value`" in result.err) == (0, True)
+    assert "repeat it with a new topic" in result.err
     options = result.err.partition(", add ")[2].partition(" (")[0].split()
     assert ottla("produce", "copy", "orders.csv", "--input", "csv", "--strict", "--quiet", *options) == (0, "", "")
     query = "select _key, id, item from %s"

@@ -22,6 +22,7 @@ def warn_of_record_columns(source: str, columns: Iterable[str], dropped: Sequenc
     with only_warning():
         doubt(
             f"{source} has columns that `ottla sql` uses for the record itself, so it will show each row as the single "
-            f"column `value`; to keep the columns, add {' '.join(options)} (only an unconverted Parquet file of "
-            "`ottla export` also restores headers, timestamps and tombstones)"
+            f"column `value`; to keep the columns, add {' '.join(options)} (this run still sends the rows, so repeat "
+            "it with a new topic; only an unconverted Parquet file of `ottla export` also restores headers, "
+            "timestamps and tombstones)"
         )
