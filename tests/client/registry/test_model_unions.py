@@ -334,6 +334,24 @@ def test_a_record_with_an_unknown_name_must_fit_one_model(topic):
             topic.read(union, encode({"cents": 5, "code": "a"}))
 
 
+@pytest.mark.parametrize("kind", ["AVRO", "PROTOBUF", "JSON"])
+def test_a_new_kind_of_event_that_fits_an_old_model_draws_a_warning(topic, kind, caplog):
+    text = {
+        "AVRO": json.dumps(avro("Refunded", CENTS)),
+        "PROTOBUF": 'syntax = "proto3"; message Refunded { int64 cents = 1; }',
+        "JSON": '{"title": "Refunded"}',
+    }[kind]
+    data = topic.encoding(Schema(text, kind))({"cents": 5})
+    shipped = create_model("Shipped", address=(str, ...))
+    for knowing in (Paid, Paid | Refunded, Charge | shipped):
+        topic.read(knowing, data)
+    assert not caplog.messages
+    deserializer = RegistryDeserializer(topic.registry, into=Paid | shipped)
+    asyncio.run(deserializer.prepare(data))
+    assert [deserializer.prepared(data)(data) for _ in range(2)] == [PAID, PAID]
+    assert ["Refunded is read as a Paid" in message for message in caplog.messages] == [True]
+
+
 @pytest.mark.parametrize("union", [Charge | Repayment, Tagged], ids=["plain", "discriminator"])
 def test_a_tag_outweighs_the_name_and_a_name_stands_in_for_the_tag(topic, union):
     """Earlier releases stored each tagged model as the first branch."""

@@ -26,9 +26,11 @@ from ottla.client.registry.model_choice import ModelValidator
 from ottla.client.registry.model_places import Outline, is_custom, parts_of
 from ottla.client.registry.model_records import RecordMaker
 from ottla.client.registry.model_types import models_of
-from ottla.inputs.doubts import doubt
+from ottla.inputs.doubts import Doubts, doubt
+from ottla.schemas.json_text import shortened
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue, ParsedSchema, SchemaType
+from ottla.schemas.named import BranchRecord, is_named
 
 OLDEST_PYDANTIC: Final = (2, 11)
 """The first release that can be asked to read a field by its name as well as by its alias."""
@@ -198,19 +200,39 @@ class ModelReader:
     """Makes instances of a model, or of a union of models, from records. Its methods raise `InvalidValue`."""
 
     def __init__(self, annotation: Any) -> None:
-        _, _, self._validator = _analysed(annotation)
+        self._label, outline, self._validator = _analysed(annotation)
+        root = outline.root
+        self._names = {name for model in root.models for name in model.names}
+        has_tags = any(model.literals for model in root.models)
+        self._relies_on_names = root.has_own_schemas and not (has_tags or root.has_discriminator or root.is_guarded)
+        self._doubts = Doubts()
         for model in models_of(annotation):
             _check_aliases(model)
             _check_bytes(model)
 
     def from_json(self, title: str | None, payload: bytes) -> Any:
         """Read the payload of a JSON Schema with this title."""
-        return self._validator.from_json(payload.removeprefix(codecs.BOM_UTF8), title)
+        instance = self._validator.from_json(payload.removeprefix(codecs.BOM_UTF8), title)
+        if self._relies_on_names and title:
+            self._check_name(title, instance)
+        return instance
 
     def with_schema(self, schema: ParsedSchema, payload: bytes) -> Any:
         """Read the payload of an Avro or Protobuf schema."""
         decode = schema.decode_named if self._validator.has_unions else schema.decode
-        return self._validator.from_python(decode(payload))
+        data = decode(payload)
+        instance = self._validator.from_python(data)
+        if self._relies_on_names and isinstance(data, BranchRecord):
+            self._check_name(data.name, instance)
+        return instance
+
+    def _check_name(self, name: str, instance: object) -> None:
+        """A record that is named like no model may be a new kind of event, which only happens to fit an old one."""
+        if not is_named(name, self._names):
+            self._doubts.report(
+                f"a record named {shortened(name)} is read as a {type(instance).__name__}, because no model of "
+                f"{self._label} has that name; add its model, or give one that name, as class name or title"
+            )
 
 
 def _analysed(annotation: Any) -> tuple[str, Outline, ModelValidator]:
