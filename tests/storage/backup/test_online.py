@@ -344,6 +344,17 @@ async def test_a_disk_that_fills_up_gets_its_expired_segments_back(world, client
 
 
 @simulated(BUSY)
+async def test_a_broker_that_has_no_room_for_its_answer_is_not_just_taken_for_another_program(world, client):
+    """The command runs as root, which may still write to the file system's reserve."""
+    await fill(client)
+    world.device.capacity_bytes = world.machine.disk.used_bytes()
+    with pytest.raises(BackupError, match=r"has not answered.*its disk may be full"):
+        await Backup(world).run()
+    assert not world.machine.logs.hold.is_active
+    world.device.heal()
+
+
+@simulated(BUSY)
 async def test_a_trim_in_jafkas_format_cannot_wait(world, client):
     partition = await fill(client, settings=JAFKA)
     _, task = await paused(world)

@@ -103,7 +103,8 @@ class HoldRequest:
                 self._check_running()
         raise BackupError(
             f"the process that uses {self._home} has not answered for {ANSWER_SECONDS} s; if it is a broker that is "
-            "starting, try again later, and if it is Kafka, a test broker or an earlier release, stop it first"
+            "starting, try again later, and if it is Kafka, a test broker or an earlier release, stop it first. "
+            "Otherwise see the broker's log; its disk may be full"
         )
 
     def _check_running(self) -> None:
