@@ -86,6 +86,23 @@ async def test_a_record_that_was_stored_twice_is_handled_once_but_a_reused_offse
     assert [await replayed(), await replayed()] == [[1, 1], []]
 
 
+@pytest.mark.parametrize("is_transactional", [False, True])
+@pytest.mark.parametrize("expired", [0, 1])
+@staged
+async def test_a_copy_stays_finished_when_retention_deletes_the_other_partition(script, expired, is_transactional):
+    """A crash has stored a record twice, and without a key it has gone to two partitions."""
+    await script.fill("dead", 0, partitions=2)
+    async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
+        for partition in (0, 1):
+            await producer.send("dead", b"tea", partition=partition, headers=letter_headers(1))
+    settings = ProducerSettings(transactional_id="replay")
+    async with Producer(PLAIN_ADDRESS, settings=settings, clock=script.loop) as producer:
+        assert await replay(Handler(), producer=producer if is_transactional else None) == (1, 0)
+    async with Admin(PLAIN_ADDRESS) as admin:
+        await admin.delete_records({("dead", expired): -1})
+    assert await replayed() == []
+
+
 @pytest.mark.parametrize("partition", [0, 1])
 @staged
 async def test_a_record_that_fails_again_after_its_replay_is_handled_again(script, partition):

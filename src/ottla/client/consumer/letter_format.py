@@ -10,7 +10,7 @@ import re
 from typing import Final
 
 from ottla.client.consumer.records import ConsumerRecord
-from ottla.records.record import Headers
+from ottla.records.record import Headers, Record
 
 HEADER_PREFIX: Final = "ottla.dead."
 ORIGIN: Final = HEADER_PREFIX + "origin"
@@ -30,12 +30,12 @@ def place_of(record: ConsumerRecord) -> str:
     return f"{record.topic}-{record.partition}@{record.offset}"
 
 
-def header_text(record: ConsumerRecord, name: str) -> str | None:
+def header_text(record: ConsumerRecord | Record, name: str) -> str | None:
     value = dict(record.headers).get(name)
     return None if value is None else value.decode(errors="backslashreplace")
 
 
-def is_letter(record: ConsumerRecord) -> bool:
+def is_letter(record: ConsumerRecord | Record) -> bool:
     return header_text(record, ORIGIN) is not None
 
 
@@ -64,7 +64,7 @@ def as_original(letter: ConsumerRecord) -> ConsumerRecord:
     return letter
 
 
-def letter_id(letter: ConsumerRecord) -> bytes:
+def letter_id(letter: ConsumerRecord | Record) -> bytes:
     """Identify a raw letter by its group and the record that failed.
 
     Its own offset would not do: a crash can store a record twice, and a copy of the topic may have other offsets.

@@ -33,8 +33,8 @@ QUIET_SECONDS: Final = 60.0
 class Receipts(Protocol):
     """How a replay notes that a dead letter is finished. Both methods take the raw letter."""
 
-    def receipt_of(self, letter: ConsumerRecord) -> NewRecord[bytes, bytes]:
-        """Return the record to write with the letter's outputs. Any thread may call this."""
+    def receipts_of(self, letter: ConsumerRecord) -> list[NewRecord[bytes, bytes]]:
+        """Return the records to write with the letter's outputs. Any thread may call this."""
 
     def note_stored(self, letter: ConsumerRecord) -> None:
         """Note that their transaction has committed."""
@@ -103,7 +103,7 @@ class OutputKeeper:
             mark_as_of_output(error)
             raise
         if self._receipts is not None:
-            records.append(self._writer.raw(self._receipts.receipt_of(job.record)))
+            records += map(self._writer.raw, self._receipts.receipts_of(job.record))
         job.outputs = records
 
     async def _prepare(self, outputs: Sequence[NewRecord]) -> None:

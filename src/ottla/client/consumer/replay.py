@@ -1,8 +1,8 @@
 """One call of `Consumer.replay`: handles the group's dead letters that have no receipt, and adds a receipt for each.
 
 A committed offset could not say that one letter is still bad while later ones are finished, and it expires after a
-week. A receipt follows its letter in the same partition, so retention never deletes it first. It also finishes the
-copies that a crash has stored before it, but no later letter: that record has been read, and has failed, once more.
+week. A receipt also finishes the copies that a crash has stored before it, but no later letter: that record has been
+read, and has failed, once more. Each partition that has a copy gets a receipt, so retention never deletes that first.
 
 The topic is read twice, by consumers that have no group and so disturb no worker. The first collects the receipts. It
 reads uncommitted records, or an open transaction would hide the receipts behind it, and their letters would be handled
@@ -105,6 +105,8 @@ class Replay:
         self._loop = asyncio.get_running_loop()
         self._owner = asyncio.current_task()
         self._receipts: dict[bytes, list[Receipt]] = {}
+        self._copies: dict[bytes, set[int]] = {}
+        """For the id of each letter, the partitions that have it."""
         self._claims: dict[bytes, Place] = {}
         """For the id of each letter that this replay handles, the copy that it has met first."""
         self._unfinished: dict[Place, bytes] = {}
@@ -191,6 +193,8 @@ class Replay:
                 if (letter_id := dict(record.headers).get(letter_format.REPLAYED)) is not None:
                     receipt = Receipt(batch.partition.partition, record.offset, record.timestamp)
                     self._receipts.setdefault(letter_id, []).append(receipt)
+                elif len(partitions) > 1 and letter_format.is_letter(record):
+                    self._copies.setdefault(letter_format.letter_id(record), set()).add(batch.partition.partition)
 
     async def _wait_for_transactions(self, partitions: list[TopicPartition]) -> None:
         """Wait until no open transaction hides a receipt that is in the topic now."""
@@ -229,10 +233,12 @@ class Replay:
         self._unfinished[place] = letter_id
         return True
 
-    def receipt_of(self, letter: ConsumerRecord) -> NewRecord[bytes, bytes]:
+    def receipts_of(self, letter: ConsumerRecord) -> list[NewRecord[bytes, bytes]]:
         """A compacted topic needs a key, and would drop a record without a value."""
         letter_id = self._unfinished[letter.partition, letter.offset]
-        return NewRecord(self._topic, b"", letter_id, letter.partition, [(letter_format.REPLAYED, letter_id)])
+        partitions = sorted({letter.partition, *self._copies.get(letter_id, ())})
+        headers = [(letter_format.REPLAYED, letter_id)]
+        return [NewRecord(self._topic, b"", letter_id, partition, headers) for partition in partitions]
 
     def _call(self, letter: ConsumerRecord) -> object:
         return self._options.handler(letter_format.as_original(letter))
@@ -259,9 +265,9 @@ class Replay:
 
     async def _store_receipt(self, letter: ConsumerRecord) -> None:
         """A failure ends the replay. Raising it here would retry the handler, whose work is done."""
-        topic, value, key, partition, headers, _ = self.receipt_of(letter)
         try:
-            await self._producer.send_and_wait(topic, value, key=key, partition=partition, headers=headers)
+            for topic, value, key, partition, headers, _ in self.receipts_of(letter):
+                await self._producer.send_and_wait(topic, value, key=key, partition=partition, headers=headers)
         except KafkaError as error:
             error.add_note(
                 f"while storing the receipt of dead letter {letter_format.place_of(letter)}; its handler has "
