@@ -449,7 +449,8 @@ KAFKA_BROKER_SETTINGS: Final = table(
     Setting("offsets.retention.check.interval.ms", LONG, 600_000, at_least(1), HIGH, READ_ONLY,
             doc="Interval in milliseconds between checks for committed offsets that have expired."),
     Setting("offsets.retention.minutes", INT, 10_080, at_least(1), HIGH, READ_ONLY,
-            doc="Minutes that committed offsets are kept once their group is empty."),
+            doc="Minutes that an empty group keeps its offsets: since it became empty for a classic group, and "
+                "otherwise since each commit."),
     Setting("offsets.topic.compression.codec", INT, 0, None, HIGH, READ_ONLY,
             doc="Compression codec of `__consumer_offsets`: 0 is none, 1 gzip, 2 snappy, 3 lz4, 4 zstd."),
     Setting("offsets.topic.num.partitions", INT, 50, at_least(1), HIGH, READ_ONLY,

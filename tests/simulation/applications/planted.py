@@ -45,7 +45,7 @@ PLANTED_IN_CLIENT = {
         "                await self._assigner.revoke(revoked)\n",
         6,
     ),
-    "commit_omits_unchanged_positions": Planted(COMMITS, "elif not only_changed:", "elif False:", 5),
+    "commit_omits_unchanged_positions": Planted(COMMITS, "elif not only_changed or", "elif", 5),
     # `process`
     "process_commits_its_position": Planted(PROCESSING, "if lowest_unfinished is None:", "if True:", 9),
     "process_keeps_its_read_ahead": Planted(PROCESSING, "state.rewind(offset)", "state.rewind(state.position)", 9),

@@ -22,7 +22,7 @@ from ottla.client.consumer.commit_limit import NOTHING, CommitFacts, commit_limi
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.gate import PollGate
-from ottla.client.group.membership import REMOVALS, Committed, GroupMembership, GroupSettings, Partitions
+from ottla.client.group.membership import CLASSIC, REMOVALS, Committed, GroupMembership, GroupSettings, Partitions
 from ottla.client.group.offsets import (
     NON_MEMBER,
     GroupMetadata,
@@ -61,6 +61,8 @@ PROCESS_COMMIT_SECONDS = 15.0
 """The wait for the commit at the end of `process`. The whole stop must fit in the 30 seconds that Kubernetes allows."""
 SECOND_TRY_SECONDS = 2.0
 """If that commit has failed, closing waits only this long."""
+RENEWAL_SECONDS = 600.0
+"""How often an unchanged offset is committed again, if it could otherwise expire."""
 REBALANCE_ERRORS = (*REMOVALS, RebalanceInProgress, StaleMemberEpoch)
 """A commit fails with these when the group has moved on, which is no fault."""
 
@@ -141,6 +143,8 @@ class Commits:
         self._committing: asyncio.Task[None] | None = None
         self._stored: dict[TopicPartition, OffsetAndMetadata] = {}
         """What the coordinator is known to have stored for each partition."""
+        self._renewed_at: dict[TopicPartition, float] = {}
+        """The loop time at which this consumer has last committed each partition."""
         self._commit_lock = asyncio.Lock()
         self._calls = 0
         """Counts the commits that a caller awaits. A background commit that was prepared before one is dropped."""
@@ -213,6 +217,16 @@ class Commits:
             state.saved_seek_count = state.seek_count
             if committed.metadata.startswith(finished_list.PREFIX):
                 state.finished_list = committed.offset, committed.metadata
+
+    def needs_renewal(self, partition: TopicPartition) -> bool:
+        """Return whether to commit a stored offset again, so that it outlasts the next time that the group is empty.
+
+        A classic group keeps its offsets for their retention once it is empty. In any other, that period begins at
+        each offset's commit. The age of an offset that another consumer has committed is unknown.
+        """
+        if partition not in self._stored or (self._is_subscribed and self._settings.group_protocol == CLASSIC):
+            return False
+        return asyncio.get_running_loop().time() - self._renewed_at.get(partition, -math.inf) >= RENEWAL_SECONDS
 
     def note_assign(self, *, keeps_own_offsets: bool) -> None:
         """Note that the application has assigned itself partitions."""
@@ -291,7 +305,7 @@ class Commits:
         """Note that a transaction has committed this offset."""
         self._stored[state.partition] = self.offset_in_transaction(state, offset)
         state.commit_outage = None
-        self.committed_at = asyncio.get_running_loop().time()
+        self.committed_at = self._renewed_at[state.partition] = asyncio.get_running_loop().time()
 
     def _is_left_to_transactions(self, state: PartitionState) -> bool:
         """Return whether `transform` runs, or the position has not moved since it ended.
@@ -593,7 +607,7 @@ class Commits:
                 self._stored[partition] = offsets[partition]
                 if (state := self._subscription.states.get(partition)) is not None:
                     state.commit_outage = None
-                self.committed_at = asyncio.get_running_loop().time()
+                self.committed_at = self._renewed_at[partition] = asyncio.get_running_loop().time()
                 self._last_commit_seconds = LAST_COMMIT_SECONDS
             is_still_owned = partition in states and states[partition] is self._subscription.states.get(partition)
             if isinstance(error, UnknownMemberId) and is_still_owned and membership is not None:
@@ -605,8 +619,8 @@ class Commits:
     ) -> Committed:
         """Return the positions to commit.
 
-        Automatic commits omit unchanged ones, so an idle member sends none. The application's own commit includes
-        them, because a previous owner's late commit may have replaced the stored offset.
+        Automatic commits omit unchanged ones, unless they need renewal. The application's own commit includes them,
+        because a previous owner's late commit may have replaced the stored offset.
         """
         positions = {}
         for partition in partitions:
@@ -624,7 +638,7 @@ class Commits:
             position = OffsetAndMetadata(offset, self._epoch_at(state, offset), metadata)
             if not self._is_stored(state, position):
                 positions[partition] = self._with_epoch(partition, position)
-            elif not only_changed:
+            elif not only_changed or self.needs_renewal(partition):
                 positions[partition] = self._stored[partition]  # keeps its metadata
         return positions
 

@@ -180,10 +180,12 @@ class Stage:
             return None
         jobs, next_offset = ([], None) if window is None else self._schedule.finished_run(window, limit)
         offset = state.position if next_offset is None else min(next_offset, state.position)
-        has_moved = (
-            commits is not None and next_offset is None and commits.stored_offset(state) not in (offset, NO_OFFSET)
-        )
-        return Share(state, jobs, offset) if jobs or has_moved else None
+        is_due = False
+        if commits is not None:
+            stored = commits.stored_offset(state)
+            has_moved = next_offset is None and stored not in (offset, NO_OFFSET)
+            is_due = has_moved or (stored == offset and commits.needs_renewal(state.partition))
+        return Share(state, jobs, offset) if jobs or is_due else None
 
     def _is_owned(self, share: Share) -> bool:
         return self._subscription.states.get(share.state.partition) is share.state

@@ -24,7 +24,7 @@ HELP: Final = {
     "problem": "1 if the consumer has a problem of this kind.",
     "in_contact": "1 unless the consumer is stopped or out of its group.",
     "seconds_since_contact": "Time since the group confirmed the membership, or else since a leader responded.",
-    "seconds_since_commit": "Time since the last successful commit. An idle consumer does not commit.",
+    "seconds_since_commit": "Time since the last successful commit. An idle consumer commits rarely or never.",
     "dead_letters_total": "Records that were stored in a dead-letter topic.",
     "lag": "Records that are not finished. Absent while the end of the partition is unknown.",
     "pending_records": "Records that are read and not finished.",
