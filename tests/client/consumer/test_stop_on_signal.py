@@ -110,7 +110,7 @@ def test_sigterm_also_stops_later_calls_while_ctrl_c_does_not(address, topic, nu
 def test_a_signal_stops_a_replay_after_its_running_handler(address, topic):
     def handle(record):
         signal.raise_signal(signal.SIGTERM)
-        wait_until(lambda: consumer._target._replay._is_stopping)
+        wait_until(lambda: consumer._target._letter_replay._is_stopping)
 
     policy = DeadLetters(f"{topic}.dead", bad=ZeroDivisionError)
     with sync.Consumer(address, auto_offset_reset="earliest") as consumer:

@@ -135,7 +135,7 @@ async def send(broker):
     await producer.send_and_wait("t", "first")
     broker.stop()
     await producer.send("t", "second")
-    while producer._last_error() is None:
+    while producer._delaying_error() is None:
         await asyncio.sleep(0.01)
 
 with EmbeddedBroker() as broker:

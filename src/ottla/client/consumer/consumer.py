@@ -131,8 +131,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         self._processing: Processing | None = None
         self._process_error: tuple[str, object] | None = None
         """The type of the error that has ended `process`, and the last reader then. A later poll sets another."""
-        self._replay: Replay | None = None
-        self._letters = LetterTally()
+        self._letter_replay: Replay | None = None
+        self._letter_tally = LetterTally()
         self._deferred_close: asyncio.Task[None] | None = None
 
     # ---- lifecycle
@@ -176,8 +176,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         self._deferred_close = self._deferred_close or asyncio.create_task(self._shut_down())
 
     def _stop_reading(self) -> None:
-        if self._replay is not None:
-            self._replay.request_stop()
+        if self._letter_replay is not None:
+            self._letter_replay.request_stop()
         if self._processing is None:
             self._poller.close()
         else:
@@ -711,14 +711,14 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             membership, contact = "none", since(self._fetcher.responded_at)
         else:
             membership, contact = group.standing, group.lease.seconds_since_renewal
-        return ConsumerStatus(membership, contact, committed, partitions, self._problems(now), self._letters.total)
+        return ConsumerStatus(membership, contact, committed, partitions, self._problems(now), self._letter_tally.total)
 
     def _problems(self, now: float) -> dict[str, str]:
         if self._process_error is not None and self._process_error[1] is self._poller.reader:
             return {"stopped": f"`process` has ended with {self._process_error[0]}"}
         if self._poller.is_closed:
             return {"stopped": "the consumer is closed"}
-        return find_problems(self._subscription, self._group, self._processing, self._letters, now)
+        return find_problems(self._subscription, self._group, self._processing, self._letter_tally, now)
 
     # ---- records
 
@@ -881,16 +881,16 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
     def _open_dead_letters(self, policy: DeadLetters) -> DeadLetterWriter:
         from ottla.client.consumer.dead_letter_writer import DeadLetterWriter  # imported lazily, with `process`
 
-        return DeadLetterWriter(policy, self._new_producer, _group_id_of(self), self._letters)
+        return DeadLetterWriter(policy, self._letter_producer, _group_id_of(self), self._letter_tally)
 
     @property
     def _is_in_replay(self) -> bool:
-        return self._replay is not None and self._replay.is_in_handler
+        return self._letter_replay is not None and self._letter_replay.is_in_handler
 
-    def _new_producer(self, *, settings: ProducerSettings) -> Producer:
+    def _letter_producer(self, *, settings: ProducerSettings) -> Producer:
         return Producer(self._bootstrap, settings=settings, cluster=self._cluster.settings, clock=self._clock)
 
-    def _new_reader(self, isolation_level: IsolationLevel) -> Reader:
+    def _letter_reader(self, isolation_level: IsolationLevel) -> Reader:
         """Return a consumer like this one that has no group, creates no topic, and starts at the beginning."""
         from ottla.client.consumer.replay import Reader
 
@@ -1045,7 +1045,7 @@ async def run_process(consumer: Consumer, options: ProcessOptions) -> BaseExcept
         deserializers=consumer._deserializers,
         max_bytes=consumer._settings.max_buffered_bytes,
         open_dead_letters=consumer._open_dead_letters,
-        letters=consumer._letters,
+        letters=consumer._letter_tally,
         api_timeout_ms=consumer._cluster.api_timeout_ms,
     )
     consumer._process_error = None
@@ -1087,13 +1087,15 @@ async def run_replay(consumer: Consumer, options: ProcessOptions) -> ReplayResul
     consumer._cluster.check_loop()
     if consumer._poller.is_closed:
         return ReplayResult(0, 0)
-    if consumer._replay is not None:
+    if consumer._letter_replay is not None:
         raise RuntimeError("`replay` is already running on this consumer; raise its concurrency instead")
-    replay = consumer._replay = Replay(options, _group_id_of(consumer), consumer._new_reader, consumer._new_producer)
+    replay = consumer._letter_replay = Replay(
+        options, _group_id_of(consumer), consumer._letter_reader, consumer._letter_producer
+    )
     try:
         error = await replay.run()
     finally:
-        consumer._replay = None
+        consumer._letter_replay = None
     if consumer._deferred_close is not None:
         await asyncio.shield(consumer._deferred_close)
     return replay.result if error is None else error
@@ -1103,8 +1105,8 @@ async def stop_process(consumer: Consumer) -> None:
     """Stop `process` and `replay` gracefully, if they are running."""
     if consumer._processing is not None:
         await consumer._processing.stop()
-    if consumer._replay is not None:
-        await consumer._replay.stop()
+    if consumer._letter_replay is not None:
+        await consumer._letter_replay.stop()
 
 
 async def stop_after_interruption(consumer: Consumer) -> None:

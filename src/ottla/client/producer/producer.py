@@ -205,7 +205,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
         self._at_exit = OpenProducer(
             count_pending=self._pending_count,
             count_settled=lambda: self.delivered_count + self.failed_count,
-            last_error=self._last_error,
+            last_error=self._delaying_error,
             log_failures=self._failures.log_unnoticed,
             is_transactional=self._transactions is not None,
         )
@@ -328,9 +328,9 @@ class Producer(Generic[SentKeyT, SentValueT]):
         return f"waiting for {awaited} ({self._obstacle()}); press Ctrl-C to stop waiting, which may {risk}"
 
     def _obstacle(self) -> str:
-        return self._cluster.limits.describe_obstacle(self._last_error())
+        return self._cluster.limits.describe_obstacle(self._delaying_error())
 
-    def _last_error(self) -> KafkaError | None:
+    def _delaying_error(self) -> KafkaError | None:
         """Return the error that holds up the oldest pending record, if there is one."""
         if not (batches := self._accumulator.unsettled):
             return None

@@ -147,9 +147,9 @@ class QueueingProducer(Producer):
             has_ended = await self._within_cleanup_time(self.flush())
         return None if has_ended else self._obstacle()
 
-    def _last_error(self) -> KafkaError | None:
+    def _delaying_error(self) -> KafkaError | None:
         lookup_errors = filter(None, map(self._cluster.topic_errors.get, self._backlogs))
-        return super()._last_error() or next(lookup_errors, None)
+        return super()._delaying_error() or next(lookup_errors, None)
 
     def _pending_count(self) -> int:
         return super()._pending_count() + len(self.inbox.records) + sum(map(len, self._backlogs.values()))

@@ -219,7 +219,7 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
         return await self._encodings.load((subject, self._count_resets()), partial(self._load_or_restore, subject))
 
     def _count_resets(self) -> int:
-        return self._registry._resets
+        return self._registry._resets if hasattr(self, "_registry") else 0  # a test's fake may skip the constructor
 
     async def _load_or_restore(self, subject: str) -> Encoding:
         """If a test broker's reset has removed a schema that was only looked up, register it again."""
@@ -432,7 +432,7 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
             self._decoders.put(schema_id, self._decoder(schema.type, parsed))
 
     def _latest_failure(self) -> Outage | None:
-        return self._registry._transport.latest_failure
+        return self._registry._transport.latest_failure if hasattr(self, "_registry") else None
 
     def _follow_resets(self) -> None:
         if self._resets != self._registry._resets:

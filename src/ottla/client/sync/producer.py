@@ -361,14 +361,14 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
 
     def flush(self) -> None:
         """Send all buffered records now and wait for their results. See `ottla.client.Producer.flush`."""
-        self._wait_for(self._target.flush)
+        self._run_with_notice(self._target.flush)
 
     def close(self) -> None:
         """Blocking form of `ottla.client.Producer.close`."""
         if self._loop.is_alive:
-            self._wait_for(self._target.close)
+            self._run_with_notice(self._target.close)
 
-    def _wait_for(self, work: Callable[[], Awaitable[None]]) -> None:
+    def _run_with_notice(self, work: Callable[[], Awaitable[None]]) -> None:
         """Run a call that explains a long wait if this thread is handling Ctrl-C, as in a `finally` block."""
         self._loop.run(async_producer.wait_notice(self._target).around(work, sys.exception()))
 
