@@ -203,6 +203,14 @@ def test_an_export_that_has_lost_its_metadata_does_not_send_edited_values_as_a_f
     assert (json.loads(value)["value"], json.loads(value)["_raw"]) == ("x", None)
 
 
+def test_another_tools_raw_bytes_are_not_removed_in_silence(load):
+    columns = {"_offset": [5], "id": [1]}
+    raw = [b'{"id": 1, "note": "only here"}']
+    result = load({**columns, "_raw": raw}, "--strict")
+    assert (result.code, result.err.count("_raw is sent as null")) == (0, 1)
+    assert "is sent as null" not in load({**columns, "raw": raw}).err
+
+
 def test_an_export_of_version_0_6_0_is_produced(ottla, ottla_broker):
     file = Path(__file__).parents[2] / "tables/exported-by-0.6.0.parquet"
     ottla("topics", "create", "t", "--config", "retention.ms=-1")

@@ -96,6 +96,12 @@ class ParquetInput:
             if part == "value" and (unfit := [at for at in edited if errors[at]]):
                 problem = "has an _error and was edited, so it is sent from its columns, without what did not fit them"
                 doubt(f"{source}, row {first + min(unfit)} {problem}", problem)
+            if edited and not self._is_export and name not in self._dropped:  # it may be another tool's column
+                with only_warning():
+                    doubt(
+                        f"{source}: {name} is sent as null where it differs from the decoded columns, as it does in an "
+                        "edited export; to send its bytes, rename the column"
+                    )
             if edited:
                 batch = _with_nulls(batch, [name, CHECK_COLUMNS[part], "_error"], edited)
         return batch
