@@ -17,8 +17,8 @@ def check_active(state: str) -> None:
     """Raise `ClusterError` unless brokers may run in this state of the cluster."""
     if state == HALTED:
         raise ClusterError(
-            "the cluster is halted because its database lost confirmed commits; restore them or accept the loss "
-            "(see docs/cluster/backup.md)"
+            "the cluster is halted because `ottla cluster accept-loss` has not finished, or because its database lost "
+            "confirmed commits; in that case restore them or accept the loss (see docs/cluster/backup.md)"
         )
     if state != ACTIVE:
         raise ClusterError(f"the cluster is {state}; brokers can run once that is complete")
