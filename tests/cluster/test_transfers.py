@@ -12,6 +12,7 @@ import pytest
 
 from ottla.cluster.errors import CorruptData, MissingObject, StoreError, StoreRefused, StoreSilent
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
+from ottla.cluster.services import open_services
 from ottla.cluster.store import PART_BYTES, ObjectStore
 from ottla.cluster.transfers import Lane
 from ottla.health.waits import BACKGROUND_SECONDS
@@ -357,3 +358,32 @@ def test_a_proxys_response_is_not_taken_for_a_lost_object(monkeypatch, range_sta
     bucket = bucket_at(monkeypatch, Forgetful, range_status=range_status, content=content, etag="1", reads=0)
     with bucket as (store, _), pytest.raises(kind, match=reason):
         asyncio.run(store.get_range("key", 0, 10))
+
+
+class MarkerOnly(Forgetful):
+    """Keeps the latest upload, and responds to `Range` with the right bytes and `range_status`."""
+
+    def do_PUT(self):
+        self.server.content = self.rfile.read(int(self.headers["content-length"]))
+        self.respond(200, b"", {})
+
+    def do_POST(self):
+        self.rfile.read(int(self.headers["content-length"]))
+        self.respond(200, b"<DeleteResult><Deleted><Key>probe</Key></Deleted></DeleteResult>", {})
+
+    def do_GET(self):
+        content = self.server.content
+        if not content:
+            self.respond(404, b"<Error><Code>NoSuchKey</Code></Error>", {})
+        elif "range" in self.headers:
+            self.respond(self.server.range_status, content[:1], {"content-range": f"bytes 0-0/{len(content)}"})
+        else:
+            self.respond(200, content, {})
+
+
+@pytest.mark.parametrize("range_status", [200, 206, 403])
+def test_a_store_that_cannot_return_records_is_named_before_it_has_any(monkeypatch, caplog, database_url, range_status):
+    """`rclone serve s3` 1.73 responds with 200. Any other failure may pass, and is left to the brokers' probes."""
+    with bucket_at(monkeypatch, MarkerOnly, range_status=range_status, content=b"", etag="1") as (_, server):
+        asyncio.run(open_services(database_url, f"s3://bucket?endpoint=http://127.0.0.1:{server.server_port}"))
+    assert ("its records cannot be read back" in caplog.text) == (range_status == 200)

@@ -98,6 +98,7 @@ async def open_services(
     finally:
         database.close()
     _require_marker(services)
+    await _warn_of_ignored_ranges(store)
     return services
 
 
@@ -173,6 +174,17 @@ async def _warn_of_ambiguities(session: DatabaseSession, store: Store, ambiguiti
     )
 
 
+async def _warn_of_ignored_ranges(store: Store) -> None:
+    """Leaders serve from their caches, so such a store seems to work until the first partition moves."""
+    if isinstance(store, ObjectStore) and await store.ignores_ranges(MARKER_KEY):
+        _log.warning(
+            "%s does not respond to the header Range with status 206, so its records cannot be read back, and "
+            "partitions will be unavailable after a restart or a leader change. Use another store, or correct the "
+            "proxy before it",
+            store.name,
+        )
+
+
 async def _find(session: DatabaseSession, database: Database, store: Store) -> Services | None:
     async with session.use() as connection:
         services = await _read_cluster(connection, database, store)  # the other kind of store is refused untouched
@@ -185,8 +197,8 @@ async def _find(session: DatabaseSession, database: Database, store: Store) -> S
         if not await restore_marker(services, session):
             raise ClusterError(
                 f"{store.name} is not the store of cluster {services.cluster_id}: it has no {MARKER_KEY}; check "
-                f"ottla.cluster.store or, if a lifecycle rule expired that object, put it back with the content "
-                f"{_marker(services).decode()}"
+                f"ottla.cluster.store and that no proxy responds with 404 in the store's place or, if a lifecycle rule "
+                f"expired that object, put it back with the content {_marker(services).decode()}"
             )
         marker = await _read_marker(store)
     if marker is not None and (services is None or marker != _marker(services)):

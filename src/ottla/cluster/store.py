@@ -223,6 +223,16 @@ class ObjectStore(Store):
         if self._folder is not None:
             self._marker = self._folder / key, content
 
+    async def ignores_ranges(self, key: str) -> bool:
+        """Return whether a bucket responds with status 200 instead of 206 if asked for part of this object."""
+        if self._folder is None:
+            try:
+                async with asyncio.timeout(self._request_seconds):
+                    await self._store.get_range_async(key, start=0, length=1)
+            except (BaseError, OSError) as error:
+                return "NotPartial" in str(error)
+        return False
+
     async def probe(self, key: str, size_bytes: int, seconds: float) -> None:
         async def send() -> None:
             async with self._request("put", key):
@@ -338,13 +348,13 @@ class ObjectStore(Store):
         except FileNotFoundError as error:
             if self._folder is not None or _NO_SUCH.search(str(error)):
                 raise
-            reason = "the server responded with 404, but not with NoSuchKey"
+            reason = "the server responded with 404, but not with NoSuchKey; does a proxy respond in the store's place?"
         except BaseError as error:
             if "NotPartial" not in str(error) or (await self._store.get_async(key)).meta["size"] == 0:
                 raise
-            reason = "the server ignored the header Range"
+            reason = "the server ignored the header Range; the store and any proxy must respond to it with status 206"
         self.failure_count += 1
-        raise StoreError(f"cannot get objects in {self.name}: {reason}; does a proxy respond in the store's place?")
+        raise StoreError(f"cannot get objects in {self.name}: {reason}")
 
     async def _download(self, key: str, position: int, size_bytes: int, wait: OutsideWait) -> memoryview:
         """An object that has timed out must deliver one byte before it gets another turn.
