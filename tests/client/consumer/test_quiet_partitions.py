@@ -5,11 +5,14 @@ Only a classic group's retention counts from the time at which it became empty. 
 
 import asyncio
 from contextlib import asynccontextmanager
+from unittest.mock import patch
 
 import pytest
 
-from ottla.client import Consumer, FetchSettings, GroupSettings, Producer, ProducerSettings
+from ottla.client import Admin, Consumer, FetchSettings, GroupSettings, OffsetAndMetadata, Producer, ProducerSettings
 from ottla.client.consumer.commits import RENEWAL_SECONDS
+from ottla.client.group.offsets import commit_offsets
+from ottla.errors import KafkaError
 from tests.client.consumer.processing import T0, committed, distinct, fill
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
@@ -65,3 +68,24 @@ async def test_an_offset_outlasts_a_restart_after_a_quiet_week(script, call):
         await asyncio.sleep(RENEWAL_SECONDS)
     await asyncio.sleep(CHECK_SECONDS)
     assert await committed() == [3]
+
+
+@staged
+async def test_a_renewal_that_fails_keeps_the_applications_metadata(script):
+    await fill(script, distinct(3))
+    async with script.consumer("consumer", enable_auto_commit=False) as consumer:
+        await consumer.assign([T0])
+        await consumer.commit({T0: OffsetAndMetadata(3, metadata="file 17")})
+    failures = [KafkaError("the response is lost")]
+
+    async def fail_once(*arguments):
+        if failures:
+            raise failures.pop()
+        return await commit_offsets(*arguments)
+
+    with patch("ottla.client.consumer.commits.commit_offsets", fail_once):
+        async with worker(script, "records"):
+            await asyncio.sleep(30)
+    assert not failures
+    async with Admin(PLAIN_ADDRESS) as admin:
+        assert (await admin.groups.committed("g"))[T0].metadata == "file 17"

@@ -228,6 +228,9 @@ class Commits:
             return False
         return asyncio.get_running_loop().time() - self._renewed_at.get(partition, -math.inf) >= RENEWAL_SECONDS
 
+    def _is_renewal(self, partition: TopicPartition, offset: OffsetAndMetadata) -> bool:
+        return self._is_subscribed and self._stored.get(partition) == offset and self.needs_renewal(partition)
+
     def note_assign(self, *, keeps_own_offsets: bool) -> None:
         """Note that the application has assigned itself partitions."""
         self._keeps_own_offsets |= keeps_own_offsets
@@ -599,7 +602,8 @@ class Commits:
         for partition in offsets:
             if partition in states and states[partition] is not self._subscription.states.get(partition):
                 raise RebalanceInProgress(f"cannot commit: {partition} has been taken from this consumer")
-            self._stored.pop(partition, None)  # unknown if the response is lost
+            if not self._is_renewal(partition, offsets[partition]):  # its next attempt needs the stored metadata
+                self._stored.pop(partition, None)  # unknown if the response is lost
         identity = NON_MEMBER if membership is None else self._member.identity
         results = await commit_offsets(self._link, offsets, identity, topic_ids)
         for partition, error in results.items():
