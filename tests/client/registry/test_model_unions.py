@@ -513,14 +513,45 @@ class Checked(BaseModel):
         return self
 
 
+class Initialized(BaseModel):
+    cents: int
+
+    def model_post_init(self, context):
+        assert self.cents > 0
+
+
+@dataclasses.dataclass
+class CheckedData:
+    cents: int
+
+    def __post_init__(self):
+        assert self.cents > 0
+
+
+class Short(BaseModel, str_max_length=1):
+    id: str
+
+
+class Closed(BaseModel, extra="forbid"):
+    cents: int
+
+
+class Extensible(BaseModel, extra="allow"):
+    cents: int
+
+
 @pytest.mark.parametrize(
     ("special", "other"),
     [
         (ByUuid(id=UUID(int=1)), ByText(id="a")),
         (Paid(cents=5), Refunded(cents=0)),
         (Checked(cents=5), Refunded(cents=0)),
+        (Initialized(cents=5), Refunded(cents=0)),
+        (CheckedData(cents=5), Refunded(cents=0)),
+        (Short(id="a"), ByText(id="abc")),
+        (Closed(cents=5), Extensible(cents=5, note="late")),
     ],
-    ids=["type", "constraint", "validator"],
+    ids=["type", "constraint", "validator", "post_init", "dataclass", "config", "extra"],
 )
 def test_a_field_with_a_fallback_keeps_its_order_as_in_0_8_0_and_warns_once(topic, caplog, special, other):
     model = entry(type(special) | type(other))

@@ -195,6 +195,8 @@ class Model:
         self._outline = outline
         self.cls: type = part["cls"]
         self.names = names_of(self.cls)
+        self._config = {name: value for name, value in part.get("config", {}).items() if name != "title"}
+        self._has_initializer = bool(part.get("post_init") or part.get("custom_init"))
         while "schema" in part:
             self._is_guarded |= _runs_first(part)
             part = part["schema"]
@@ -233,7 +235,9 @@ class Model:
         )
 
     def asks_the_same(self, other: Model, keys: Iterable[str]) -> bool:
-        """Return whether both models give these keys the same types and constraints, and neither has a validator."""
+        """Return whether both models give these keys the same types and constraints, and neither checks them itself."""
+        if self._config != other._config or self._has_initializer or other._has_initializer:
+            return False
         decorators = [getattr(model.cls, "__pydantic_decorators__", None) for model in (self, other)]
         if any(each.model_validators for each in decorators if each is not None):
             return False

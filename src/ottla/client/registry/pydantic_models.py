@@ -156,7 +156,7 @@ class ModelWriter:
                     if _field_types(first) == _field_types(second):
                         doubt(
                             f"in a {self._label}, JSON cannot tell a {first.__name__} from a {second.__name__}, so "
-                            "`into` refuses both; give each model a Literal field that tells it apart"
+                            "`into` may refuse both; give each model a Literal field that tells it apart"
                         )
 
 
