@@ -202,6 +202,15 @@ def test_numbers_keep_their_meaning_and_digits(ottla):
     assert "--schema FILE" in ottla("produce other -e", "{}").err
 
 
+@pytest.mark.parametrize(("mark", "amounts"), [(",", [1234, -12000]), (".", [1.234, "-12.000"])])
+def test_the_decimal_mark_decides_about_a_point_in_a_field_that_also_takes_text(ottla, tmp_path, mark, amounts):
+    amount = {"anyOf": [{"type": "number"}, {"type": "string"}]}  # Pydantic's schema for a Decimal
+    (schema := tmp_path / "amount.json").write_text(json.dumps({"type": "object", "properties": {"amount": amount}}))
+    rows = "amount;n\n1.234;1\n-12.000;2\n9,90;3\n007;4\n"
+    assert ottla(f"produce t -i csv --schema {schema} --decimal-mark {mark} --strict", rows).code == 0
+    assert [record["value"]["amount"] for record in decoded(ottla)] == [*amounts, "9,90", "007"]
+
+
 def test_decoded_json_copies_to_the_same_bytes(ottla, ottla_broker):
     ottla("produce t -k : --null - --key-schema text.avsc --schema text.avsc", 'ann:"\\"quoted\\""\n12:{}\nbob:-')
     guid = UUID(json.loads(ottla("schemas show t-value --json").out)["guid"])

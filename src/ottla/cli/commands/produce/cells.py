@@ -48,6 +48,8 @@ def convert(text: str, shape: Shape, numbers: Numbers) -> Any:
     if kinds in _ONLY_TEXT:
         return text
     if Kind.TEXT in kinds:
+        if Kind.NUMBER in kinds and numbers.decimal_mark == "," and "." in bare and _AMBIGUOUS.fullmatch(bare):
+            return _number(bare, kinds, numbers)  # as JSON or as text, `1.234` would be a thousandth of its value
         return _unless_text(text, kinds)
     if Kind.STRUCTURE in kinds and bare.startswith(("{", "[")):
         return load_value(bare)
