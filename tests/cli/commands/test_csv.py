@@ -57,6 +57,7 @@ def test_files_as_spreadsheets_save_them_give_the_same_records(load, monkeypatch
     ("data", "message", "sent"),
     [
         ('a,b\n1,"x\ny"\n3\n4,5\n', "line 4: 1 cell, but the header has 2 (a, b)", 1),
+        ("a;b;c\n1;2\n", "(a, b, c); add a ';' for each missing cell, or remove the line", 0),
         ("a,b\n1,2\n3,4,5\n", "line 3: 3 cells, but the header has 2", 1),
         ('a,b\n1,2\n3,"4\n5,6\n', "line 3: a quoted cell is never closed", 1),
         ('a,b\n1,"2\n3,"4"\n', "line 2: text follows a closing quote in line 3", 0),
@@ -138,6 +139,14 @@ def test_options_describe_what_the_file_does_not_show(load):
     words = "-i csv --skip-lines 1 --separator : --columns a,b --null - --encoding cp1252 --key-field B --key-field a"
     _, records = load("Orders\nü:-\n".encode("cp1252"), *words.split())
     assert records == [('{"B":null,"a":"ü"}', '{"a":"ü","b":null}')]
+
+
+@pytest.mark.parametrize(("title", "words", "lines"), [("", [], 1), ("Orders\n", ["--skip-lines", "1"], 2)])
+def test_the_advice_for_an_unnamed_column_loads_every_row(load, title, words, lines):
+    data = title + ",item\n0,tea\n1,cake\n"  # as pandas writes its index
+    assert f"--skip-lines {lines} --columns NAME,..." in load(data, "-i", "csv", *words)[0].err
+    result, records = load(data, "-i", "csv", "--strict", "--skip-lines", str(lines), "--columns", "n,item")
+    assert (result.code, [value for _, value in records]) == (0, ['{"n":"0","item":"tea"}', '{"n":"1","item":"cake"}'])
 
 
 def test_a_dropped_column_may_still_be_the_key(load):

@@ -152,7 +152,8 @@ class _Table:
         if not (is_empty_string or any(map(str.strip, cells))):
             return None
         if self._columns is None:
-            self._columns = _checked_names(cells, self._where())
+            replace = f", or replace the header with --skip-lines {self._number} --columns NAME,...; {_TITLE_HINT}"
+            self._columns = _checked_names(cells, self._where(), replace)
             if len(self._columns) == 1 and self._columns[0].startswith(("# ", "```")):
                 raise Refused(f"{self._where()} looks like a comment instead of the header; use --skip-lines")
             if any(map(_NUMBER.fullmatch, self._columns)):
@@ -161,10 +162,13 @@ class _Table:
             return None
         expected = len(self._columns)
         if len(cells) < expected or any(map(str.strip, cells[expected:])):
-            hint = f"; quote cells that contain {self._separator!r}, and {_TITLE_HINT}" * (len(cells) > expected)
+            if len(cells) < expected:
+                hint = f"add a {self._separator!r} for each missing cell, or remove the line if it is not a row"
+            else:
+                hint = f"quote cells that contain {self._separator!r}, and {_TITLE_HINT}"
             names = ", ".join(self._columns[:20])
             raise Refused(
-                f"{self._where()}: {count_text(len(cells), 'cell')}, but the header has {expected} ({names}){hint}"
+                f"{self._where()}: {count_text(len(cells), 'cell')}, but the header has {expected} ({names}); {hint}"
             )
         if expected == 1 and self._is_guessed and (found := re.search(r"[;\t]", _QUOTED.sub("", line))):
             raise Refused(f"{self._where()}: the header has no {found[0]!r}; set --separator, or {_TITLE_HINT}")
@@ -178,12 +182,12 @@ def _name(cell: str) -> str:
     return " ".join(cell.replace("\u200b", "").split())
 
 
-def _checked_names(cells: Sequence[str], where: str) -> list[str]:
+def _checked_names(cells: Sequence[str], where: str, other_remedies: str = "") -> list[str]:
     names = list(map(_name, cells))
     while names and not names[-1]:
         names.pop()  # a spreadsheet saves the empty columns that were ever formatted
     if not names or "" in names:
-        raise Refused(f"{where}: column {[*names, ''].index('') + 1} has no name; name it, or {_TITLE_HINT}")
+        raise Refused(f"{where}: column {[*names, ''].index('') + 1} has no name; name it{other_remedies}")
     for name, count in Counter(names).items():
         if count > 1:
             raise Refused(f"{where}: {count} columns are named {name!r}; rename them")
