@@ -63,6 +63,10 @@ class Group(Protocol):
     def is_empty(self) -> bool:
         """Whether the group has no members, so that it may be deleted and its offsets may expire."""
 
+    @property
+    def may_expire(self) -> bool:
+        """Whether the periodic check deletes the group once it has no offsets."""
+
     def is_subscribed_to(self, topic: str) -> bool:
         """Return whether a member subscribes to `topic`, whose offsets must then be retained."""
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Final, TypeVar
 
 from ottla.broker.groups.classic.rebalance import GroupServices
-from ottla.broker.groups.group import Group, GroupType, MemberClaim
+from ottla.broker.groups.group import Group, MemberClaim
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.offsets import (
     NO_EXPIRY,
@@ -261,8 +261,7 @@ class OffsetCommits:
     def _tombstones(self, group: Group, expired: Sequence[TopicPartition]) -> list[CoordinatorRecord]:
         offsets, group_id = self._shard.offsets, group.group_id
         records = [offset_tombstone(group_id, partition) for partition in expired]
-        may_expire = group.is_empty and group.group_type is not GroupType.SHARE
-        if may_expire and len(expired) == len(offsets.partitions_of(group_id)):
+        if group.may_expire and len(expired) == len(offsets.partitions_of(group_id)):
             records += group.tombstones()
         return records
 

@@ -510,6 +510,21 @@ def test_a_pending_member_id_expires_after_the_session_timeout(harness: GroupHar
     assert error_of(pending.join().joined) is UnknownMemberId
 
 
+@pytest.mark.parametrize("returns", [True, False])
+def test_a_new_group_does_not_expire_while_a_member_id_is_pending(harness: GroupHarness, returns: bool) -> None:
+    harness.advance(599)  # a second before the check for expired offsets
+    pending = harness.member(must_know_member_id=True).join()
+    harness.advance(2)
+    assert harness.states() == {"g": "Empty"}
+    if returns:
+        pending.join()
+        harness.advance(0)
+        assert (error_of(pending.joined), pending.joined.generation_id) == (None, 1)
+    else:
+        harness.advance(600)
+        assert harness.states() == {}
+
+
 def test_a_rebalance_waits_for_ids_that_were_given_out(harness: GroupHarness) -> None:
     (member,) = harness.stable_group(1, session_timeout_ms=60_000)
     pending = harness.member(must_know_member_id=True, session_timeout_ms=6_000).join()

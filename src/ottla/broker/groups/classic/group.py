@@ -205,6 +205,11 @@ class ClassicGroup:
         return self.state is ClassicState.EMPTY
 
     @property
+    def may_expire(self) -> bool:
+        """A new group is still empty between the two JoinGroup requests of its first member."""
+        return self.is_empty and not self.pending_joins
+
+    @property
     def uses_consumer_protocol(self) -> bool:
         return self.protocol_type == CONSUMER_PROTOCOL_TYPE
 

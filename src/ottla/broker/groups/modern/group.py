@@ -75,6 +75,10 @@ class ModernGroup(ABC, Generic[MemberT, TargetT]):
     def is_empty(self) -> bool:
         return not self.members
 
+    @property
+    def may_expire(self) -> bool:
+        return self.is_empty and self.group_type is not GroupType.SHARE
+
     def check_delete(self) -> None:
         if self.members:
             raise NonEmptyGroup(f"group {self.group_id} has members")
