@@ -194,6 +194,24 @@ async def test_the_starting_position_is_committed_before_the_first_handler(scrip
     assert (await numbers(), await committed()) == ([0, 1], [5])
 
 
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+@staged
+async def test_a_scheduled_stage_commits_the_start_of_a_partition_without_waiting_records(script, protocol):
+    async def run():
+        await transform(script, Copier(), consumer=new_consumer(protocol, auto_offset_reset="latest"))
+
+    await prepare(script, 3)
+    await run()
+    await script.append("t", 2)
+    async with Admin(PLAIN_ADDRESS) as admin:
+        await admin.grow_topic("t", 2)
+    await run()
+    assert await numbers() == [0, 1]
+    await script.append("t", 1, partition=1)
+    await run()
+    assert await numbers() == [0, 1, 0]
+
+
 @staged
 async def test_the_applications_commits_are_ignored_with_one_warning(script):
     class Listener(RebalanceListener):

@@ -59,6 +59,10 @@ class Transforming(Processing):
         self._stage.start()
         await self._resolve_doubts()
         await super()._read()
+        # A backlog saves starts only when it has a record. The next run would begin at a later end, and skip records.
+        while self._find_unsaved(None):
+            await self._save_starts()
+            await super()._read()  # a rebalance may have refused the commit
 
     async def _resolve_doubts(self) -> None:
         """If an earlier call has ended without the outcome of a commit, continue at the committed offsets."""
