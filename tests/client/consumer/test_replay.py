@@ -7,6 +7,7 @@ import pytest
 from ottla.client import Admin, Consumer, DeadLetters, Producer, ProducerSettings
 from ottla.client.admin.configs import ConfigResource
 from ottla.errors import MessageTooLarge
+from ottla.protocol.apis import ApiKey
 from tests.client.consumer.processing import T0, Handler, committed, distinct, fill, process, processing
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.process import Bug
@@ -215,6 +216,19 @@ async def test_a_stop_at_any_moment_repeats_no_letter(script):
         await consumer.close()
         await task
     assert (handler.started, script.sockets, script.warnings) == ([0, 1], [], [])
+
+
+@staged
+async def test_a_stop_in_an_outage_waits_for_a_receipt_only_until_the_drain_timeout(script):
+    await reject(script, 2)
+    script.stage.network.is_silent = lambda _, api_key: api_key == ApiKey.PRODUCE
+    consumer = member()
+    task = asyncio.create_task(consumer.replay(Handler(), POLICY, drain_timeout_ms=5000))
+    await asyncio.sleep(3)
+    async with asyncio.timeout(6):
+        await consumer.close()
+    assert (await task, script.sockets) == ((0, 1), [])
+    assert "abandoned 1 handlers" in script.warnings[0]
 
 
 @staged

@@ -18,7 +18,7 @@ import asyncio
 import inspect
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Final, NamedTuple, Protocol
 
 from ottla.client.consumer import letter_format
@@ -145,7 +145,7 @@ class Replay:
     async def run(self) -> BaseException | None:
         """Replay until the end, a stop or an error. Returns a handler's error, for the caller to raise."""
         try:
-            async with self._producer, self._letter_reader.consumer, self._receipt_reader.consumer:
+            async with self._storing_receipts(), self._letter_reader.consumer, self._receipt_reader.consumer:
                 return await self._replay()
         except ClientClosed:
             if not self._is_stopping:
@@ -154,6 +154,15 @@ class Replay:
         finally:
             self._is_stopping = True
             self._ended.set()
+
+    @asynccontextmanager
+    async def _storing_receipts(self) -> AsyncIterator[None]:
+        """Only abandoned handlers leave a receipt unsent, and in an outage a flush would wait two minutes for it."""
+        try:
+            await self._producer.start()
+            yield
+        finally:
+            await self._producer.abandon()
 
     async def _replay(self) -> BaseException | None:
         try:
