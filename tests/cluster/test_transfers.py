@@ -2,11 +2,14 @@
 
 import asyncio
 import selectors
+import ssl
 import threading
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
+from datetime import datetime, timedelta
 from hashlib import md5
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from types import SimpleNamespace
 
 import pytest
 
@@ -16,6 +19,7 @@ from ottla.cluster.services import open_services
 from ottla.cluster.store import PART_BYTES, ObjectStore
 from ottla.cluster.transfers import Lane
 from ottla.health.waits import BACKGROUND_SECONDS
+from ottla.security.tls import certificates
 
 MIB = 1 << 20
 PACKET_BYTES = 16 << 10
@@ -230,16 +234,19 @@ def test_a_cancelled_transfer_gives_up_its_place(turns):
 
 
 @contextmanager
-def bucket_at(monkeypatch, handler, **state):
+def bucket_at(monkeypatch, handler, tls=None, **state):
     """Yields a store and its server, which has `state` as attributes."""
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
         monkeypatch.setenv(name, "test")
     with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
         vars(server).update(state)
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
+        endpoint = f"{'https' if tls else 'http'}://127.0.0.1:{server.server_port}"
         threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
         limits = replace(COMMAND_LIMITS, retry_seconds=0)
         try:
-            yield ObjectStore(f"s3://bucket?endpoint=http://127.0.0.1:{server.server_port}", limits), server
+            yield ObjectStore(f"s3://bucket?endpoint={endpoint}", limits), server
         finally:
             server.shutdown()
 
@@ -290,6 +297,27 @@ def test_a_refusal_is_told_from_a_failure(monkeypatch, status, code, kind, reaso
     with bucket as (store, _), pytest.raises(StoreError, match=reason) as raised:
         asyncio.run(store.put("key", b"1"))
     assert raised.type is kind
+
+
+@pytest.mark.parametrize("reason", [None, "SSL_CERT_FILE", "has expired", "not valid yet", "does not name", "CA's own"])
+def test_a_private_ca_can_be_trusted_and_a_bad_certificate_is_explained(monkeypatch, tmp_path, reason):
+    authority = certificates.create_authority()
+    issuer = certificates.create_authority("Another CA") if reason == "SSL_CERT_FILE" else authority
+    if reason == "not valid yet":
+        later = SimpleNamespace(now=lambda zone: datetime.now(zone) + timedelta(days=3))
+        monkeypatch.setattr(certificates, "datetime", later)
+    host, days = "store.invalid" if reason == "does not name" else "127.0.0.1", -1 if reason == "has expired" else 1
+    served = authority if reason == "CA's own" else certificates.issue_certificate(issuer, "store", [host], days=days)
+    (tmp_path / "ca.pem").write_text(authority.certificate)
+    (tmp_path / "server.pem").write_text(served.pem)
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "server.pem")
+
+    outcome = pytest.raises(StoreError, match=f"certificate is not trusted.*{reason}") if reason else nullcontext()
+    with bucket_at(monkeypatch, BusyKey, tls, refusals=0) as (store, server), outcome:
+        asyncio.run(store.replace("claim", b"1"))
+    assert server.refusals == (0 if reason else -1)
 
 
 PAGE = b"<html><body>Down for maintenance</body></html>" * 40

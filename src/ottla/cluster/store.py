@@ -51,6 +51,7 @@ _TOO_LARGE: Final = (
     "the object is too large (413); remove the limit on the size of requests from the store or from a proxy before it, "
     "in nginx with client_max_body_size 0"
 )
+_UNTRUSTED: Final = "the server's certificate is not trusted"
 _REASONS: Final = {
     "NoSuchBucket": "the bucket does not exist",
     "InvalidAccessKeyId": "the access key is unknown; check AWS_ACCESS_KEY_ID",
@@ -63,7 +64,12 @@ _REASONS: Final = {
     "redirect without LOCATION": "the bucket is in another region; check AWS_REGION",
     "ConnectionRefused": "connection refused",
     "dns error": "the host name cannot be resolved",
-    "InvalidCertificate": "the server's certificate is not trusted",
+    "UnknownIssuer": f"{_UNTRUSTED}; name its CA's file in SSL_CERT_FILE, which is read at startup",
+    "ExpiredContext": f"{_UNTRUSTED}, because it has expired",
+    "NotValidYet": f"{_UNTRUSTED}, because it is not valid yet; check this host's clock",
+    "NotValidForName": f"{_UNTRUSTED}, because it does not name the endpoint's host",
+    "CaUsedAsEndEntity": f"{_UNTRUSTED}, because it is a CA's own; issue one for the server from that CA",
+    "InvalidCertificate": _UNTRUSTED,
     "TimedOut": "timed out",
 }
 """Fragments of obstore's messages. These are never shown whole, because S3 echoes keys and tokens in its errors."""
