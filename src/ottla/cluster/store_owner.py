@@ -90,7 +90,8 @@ async def rule_out_former_primary(services: Services, session: DatabaseSession) 
         if claim is not None and not await is_known(session, claim):
             raise DatabaseError(
                 f"{services.database.connector.current_name} is a former primary, or a copy that waits for a "
-                "synchronous standby; make the current primary reachable through ottla.cluster.database"
+                "synchronous standby; make the current primary reachable through ottla.cluster.database or, after a "
+                "restore, see docs/cluster/backup.md"
             )
 
 
