@@ -212,6 +212,26 @@ async def test_a_scheduled_stage_commits_the_start_of_a_partition_without_waitin
     assert await numbers() == [0, 1, 0]
 
 
+@pytest.mark.parametrize("ending", ["close", "error"])
+@staged
+async def test_a_scheduled_stage_that_stops_early_commits_the_start_of_an_added_partition(script, ending):
+    async def stop(_):
+        await asyncio.sleep(2)
+        if ending == "error":
+            raise BadOrder
+        await consumer.close()
+
+    await prepare(script, 0)
+    await transform(script, Copier(), consumer=new_consumer(auto_offset_reset="latest"))
+    await script.append("t", 3)
+    async with Admin(PLAIN_ADDRESS) as admin:
+        await admin.grow_topic("t", 2)
+    consumer = new_consumer(auto_offset_reset="latest")
+    with suppress(BadOrder):
+        await transform(script, stop, consumer=consumer)
+    assert await committed() == [1 if ending == "close" else 0, 0]
+
+
 @staged
 async def test_the_applications_commits_are_ignored_with_one_warning(script):
     class Listener(RebalanceListener):

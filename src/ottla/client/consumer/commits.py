@@ -475,6 +475,10 @@ class Commits:
             return []
         return [state for state in states if state.saved_seek_count != state.seek_count and state.has_position]
 
+    def lacks_start(self, state: PartitionState) -> bool:
+        """Return whether a partition has an unsaved start and no committed offset at all."""
+        return state.partition not in self._stored and bool(self.unsaved_starts([state]))
+
     async def save_starts(self, states: Sequence[PartitionState]) -> None:
         """Commit these partitions. Raises an error that may pass, and only logs one that will not."""
         seek_counts = {state: state.seek_count for state in states}

@@ -184,7 +184,8 @@ class Stage:
         if commits is not None:
             stored = commits.stored_offset(state)
             has_moved = next_offset is None and stored not in (offset, NO_OFFSET)
-            is_due = has_moved or (stored == offset and commits.needs_renewal(state.partition))
+            is_renewal = stored == offset and commits.needs_renewal(state.partition)
+            is_due = has_moved or is_renewal or commits.lacks_start(state)
         return Share(state, jobs, offset) if jobs or is_due else None
 
     def _is_owned(self, share: Share) -> bool:
