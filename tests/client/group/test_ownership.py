@@ -307,6 +307,27 @@ async def test_a_topic_that_grows_while_its_static_leader_restarts_is_read(scrip
             await admin.grow_topic("t", partitions + 1)
 
 
+@pytest.mark.parametrize("protocol", ["eager", "cooperative"])
+@staged
+async def test_a_static_members_scheduled_run_reads_the_partitions_that_were_added_since_the_last(script, protocol):
+    async def run():
+        async with script.consumer(protocol, group_instance_id="a", heartbeat_interval_ms=10_000) as consumer:
+            await consumer.subscribe(pattern="t.*")
+            return [(record.topic, record.partition) async for record in consumer.records(until_end=True)]
+
+    await script.fill("t", 1)
+    assert await run() == [("t", 0)]
+    await script.fill("t2", 1)
+    assert await run() == [("t2", 0)]
+    async with Admin(PLAIN_ADDRESS) as admin:
+        await admin.grow_topic("t", 2)
+    await script.append("t", 1, partition=1)
+    assert await run() == [("t", 1)]
+    began_at = script.loop.now
+    assert await run() == []
+    assert script.loop.now - began_at < 10  # it has not waited for a heartbeat
+
+
 @pytest.mark.parametrize("restarted", [0, 1], ids=["leader", "follower"])
 @staged
 async def test_a_static_member_that_restarts_while_it_should_revoke_leaves_no_orphan(script, restarted):

@@ -227,6 +227,9 @@ class ClassicMembership(GroupMembership):
         if unassigned.difference(*(_read_member(row, row.member_metadata).owned for row in group.members)):
             self._must_rejoin.set()
 
+    def possible_orphans(self) -> Sequence[TopicPartition]:
+        return self._all_partitions() if self._may_have_orphans else ()
+
     def _all_partitions(self) -> list[TopicPartition]:
         shapes = self._assigned_topics.items()
         return [TopicPartition(name, number) for name, shape in shapes if shape for number in range(shape.partitions)]

@@ -194,6 +194,10 @@ class GroupMembership(ABC):
         is_re2 = self._settings.group_protocol == CONSUMER
         return topic in self._topics or (self._pattern is not None and matches(self._pattern, topic, is_re2=is_re2))
 
+    def possible_orphans(self) -> Sequence[TopicPartition]:
+        """Return the partitions for which this member will start a rebalance if it finds them without an owner."""
+        return ()
+
     @abstractmethod
     async def _send_heartbeats(self) -> None:
         """Keep the session alive. Raises one of `REMOVALS`."""
