@@ -68,7 +68,7 @@ def test_files_as_spreadsheets_save_them_give_the_same_records(load, monkeypatch
         ("# Exported\n# today\na,b\n", "line 1 looks like a comment", 0),
         ("a,b\n1,2\nü,3\n".encode("cp1252"), "line 3: not valid Unicode text", 1),
         ("a,b\n1,2\n".encode("utf-16-le"), "looks like UTF-16", 0),
-        (b"PK\x03\x04\xff\n", "is a gzip or zip file", 0),
+        (b"PK\x03\x04\xff\n", "is a gzip or zip file; decompress it first, or save a spreadsheet as CSV", 0),
         ('a,b\n1,2\n3,"' + "x\n" * 600_000, "line 3, where a quoted cell starts: the input exceeds", 1),
     ],
     ids=lambda value: str(value)[:20],

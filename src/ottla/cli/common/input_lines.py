@@ -135,7 +135,10 @@ def _check_first_line(line: bytes, source: str, delimiter: bytes, *, expects_nul
             f"{source} looks like UTF-16 or UTF-32; save it as UTF-8, or set --encoding (utf-16, utf-16-le, binary)"
         )
     if line.startswith(_COMPRESSED):
-        raise Refused(f"{source} is a gzip or zip file; decompress it first, or use --encoding binary")
+        raise Refused(
+            f"{source} is a gzip or zip file; decompress it first, or save a spreadsheet as CSV "
+            "(if its lines are binary records, use --encoding binary)"
+        )
     if line.startswith(b"PAR1\x15"):
         doubt(f"{source} is a Parquet file, but is read as lines; `ottla produce` reads its rows with --input parquet")
     if delimiter == b"\n" and b"\r" in line.rstrip(b"\r"):
