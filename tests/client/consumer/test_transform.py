@@ -212,6 +212,17 @@ async def test_a_scheduled_stage_commits_the_start_of_a_partition_without_waitin
     assert await numbers() == [0, 1, 0]
 
 
+@staged
+async def test_a_scheduled_stage_has_committed_its_start_when_it_returns_during_an_outage_of_transactions(script):
+    await prepare(script, 3)
+    silence(script, ApiKey.TXN_OFFSET_COMMIT, 40)
+    await transform(script, Copier(), consumer=new_consumer(auto_offset_reset="latest"))
+    await script.append("t", 2)
+    await asyncio.sleep(40)
+    await transform(script, Copier(), consumer=new_consumer(auto_offset_reset="latest"))
+    assert await numbers() == [0, 1]
+
+
 @pytest.mark.parametrize("ending", ["close", "error"])
 @staged
 async def test_a_scheduled_stage_that_stops_early_commits_the_start_of_an_added_partition(script, ending):

@@ -59,7 +59,8 @@ class Transforming(Processing):
         self._stage.start()
         await self._resolve_doubts()
         await super()._read()
-        # A backlog saves starts only when it has a record. The next run would begin at a later end, and skip records.
+        # The stage commits starts too, but the end of the call gives up on a slow transaction with only a warning.
+        # The next run would then begin at a later end, and skip records.
         while self._find_unsaved(None):
             await self._save_starts()
             await super()._read()  # a rebalance may have refused the commit
