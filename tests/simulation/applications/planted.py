@@ -45,7 +45,7 @@ PLANTED_IN_CLIENT = {
         "                await self._assigner.revoke(revoked)\n",
         6,
     ),
-    "commit_omits_unchanged_positions": Planted(COMMITS, "elif not only_changed or", "elif", 5),
+    "commit_omits_unchanged_positions": Planted(COMMITS, "elif not only_changed or", "elif", 2),
     # `process`
     "process_commits_its_position": Planted(PROCESSING, "if lowest_unfinished is None:", "if True:", 9),
     "process_keeps_its_read_ahead": Planted(PROCESSING, "state.rewind(offset)", "state.rewind(state.position)", 9),
@@ -81,7 +81,7 @@ PLANTED_IN_CLIENT = {
     "seek_forgets_the_epochs": Planted(
         "client/consumer/subscription.py", "or not 0 <= offset <= self.fetch_offset:", "or True:", 18
     ),
-    "plain_commit_has_no_epoch": Planted(COMMITS, "len(info.replicas) < 2", "True", 6),
+    "plain_commit_has_no_epoch": Planted(COMMITS, "len(info.replicas) < 2", "True", 41),
     # The producer and the share consumer
     "refused_login_ends_a_producer": Planted(
         "client/producer/readiness.py", "self._on_refusal(error, node_id)", "self._give_up(error)", 1
