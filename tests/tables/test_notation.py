@@ -115,6 +115,11 @@ def test_numbers_with_a_plus_sign_or_leading_zeros_draw_the_warning(ask, warned,
     assert (ask(topic, query, infer_types=infer_types, types={"x": pa.float64()}), warned) == ([[12]], [])
 
 
+def test_signed_numbers_with_commas_also_need_the_decimal_mark(ask, warned):
+    ask(topic_of(["+3,2", "-1,0"]), "select max(x) from t")
+    assert ["--type x=double and --decimal-mark" in one for one in warned] == [True]
+
+
 @pytest.mark.parametrize("query", ["select sum(x) from t", "from t where x > 9"])
 def test_an_error_about_text_names_the_option(ask, query):
     with pytest.raises(TableError, match="add --infer-types --decimal-mark ','"):
@@ -157,6 +162,7 @@ def test_a_format_that_cannot_give_a_time_is_refused(text):
         ("%m/%d/%Y %H:%M %p", "%p .* needs %I"),  # 8:26 PM would be in the morning
         ("%m/%d/%Y %I:%M", "%I .* needs %p"),  # 12:30 would be at night
         ("%d.%M.%Y", "the month is %m"),  # each date would be in January
+        ("%Y-W%W-%d", "%d .* needs a month"),  # the week would be ignored
         ("%Y-W%W", "needs a day"),  # each week would be the first
         ("%d/%m/%Y %T", "%T .* not supported"),  # later versions of Python read it, and the time would be dropped
     ],

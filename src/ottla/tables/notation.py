@@ -28,6 +28,7 @@ _PARTNERS: Final = {
     "M": ("HI", "an hour, since it is the minute; the month is %m"),
     "S": ("M", "%M"),
     "f": ("ScX", "%S"),
+    "d": ("mbB", "a month"),
     "U": (_DAY, "a day"),
     "W": (_DAY, "a day"),
 }

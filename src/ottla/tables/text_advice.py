@@ -68,6 +68,8 @@ class TextAdvice:
             yield self._advice(paths, notations)
         if quantities:
             options = " ".join(f"--type {shlex.quote('.'.join(path) + '=double')}" for path in quantities)
+            if any(self._numerals[path].has_comma for path in quantities):
+                options += " and --decimal-mark"
             yield (
                 f"the query uses the numbers in {listed(quantities)} of {topic!r} as text, because some have a plus "
                 f"sign or a leading zero; add {options}"
@@ -92,12 +94,13 @@ class _Numerals:
 
     def __init__(self) -> None:
         self.are_all = True
-        self._is_kept_as_text = self._is_no_code = False
+        self.has_comma = self._is_kept_as_text = self._is_no_code = False
 
     def add(self, values: pa.Array) -> None:
         self.are_all = self.are_all and pc.match_substring_regex(values, _NUMERAL).false_count == 0
         if self.are_all:
             self._is_kept_as_text |= pc.match_substring_regex(values, _KEPT_AS_TEXT).true_count > 0
+            self.has_comma |= pc.match_substring(values, ",").true_count > 0
             self._is_no_code |= pc.match_substring_regex(values, _NO_CODE).true_count > 0
 
     @property
