@@ -11,7 +11,7 @@ from importlib.machinery import SourceFileLoader
 from tests.simulation.applications.planted import PLANTED_IN_CLIENT
 from tests.simulation.planted.catalog import PLANTED, SOURCE
 
-BROKER_SEEDS, CLIENT_SEEDS = range(1, 301), range(1, 101)
+BROKER_SEEDS, CLIENT_SEEDS = range(1, 101), range(1, 101)
 """Those of `.ci/run`."""
 MISTAKES = ("NameError", "AttributeError", "TypeError")
 """These show a badly planted fault rather than a good check."""
