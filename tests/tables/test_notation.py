@@ -163,6 +163,8 @@ def test_a_format_that_cannot_give_a_time_is_refused(text):
         ("%m/%d/%Y %I:%M", "%I .* needs %p"),  # 12:30 would be at night
         ("%d.%M.%Y", "the month is %m"),  # each date would be in January
         ("%Y-W%W-%d", "%d .* needs a month"),  # the week would be ignored
+        ("%Y-%m-%j", "%j .* use %d"),  # as in PHP; each date would be in January
+        ("%Y-%m-%u", "%u .* use %d"),  # each day would be the first
         ("%Y-W%W", "needs a day"),  # each week would be the first
         ("%d/%m/%Y %T", "%T .* not supported"),  # later versions of Python read it, and the time would be dropped
     ],

@@ -21,6 +21,7 @@ _WITHIN_YEAR: Final = frozenset("mbBdjUWV")
 _HOUR: Final = frozenset("HIcX")
 _PORTABLE: Final = frozenset("aAbBcdfGHIjmMpSuUVwWxXyYz%")
 """The directives of Python 3.11. Later versions add some, such as `%T`, which the sets above lack."""
+_MONTH: Final = "mbB"
 _DAY: Final = "aAuwdj"
 _PARTNERS: Final = {
     "p": ("I", "%I for the hour"),
@@ -28,7 +29,7 @@ _PARTNERS: Final = {
     "M": ("HI", "an hour, since it is the minute; the month is %m"),
     "S": ("M", "%M"),
     "f": ("ScX", "%S"),
-    "d": ("mbB", "a month"),
+    "d": (_MONTH, "a month"),
     "U": (_DAY, "a day"),
     "W": (_DAY, "a day"),
 }
@@ -96,6 +97,9 @@ def checked_formats(formats: Iterable[str]) -> tuple[str, ...]:
         for directive, (partners, needed) in _PARTNERS.items():
             if directive in directives and directives.isdisjoint(partners):
                 raise ValueError(f"%{directive} in {one!r} needs {needed}")
+        days = directives.intersection(_DAY)
+        if days and "d" not in days and directives.intersection(_MONTH):  # the day or the month would be ignored
+            raise ValueError(f"%{min(days)} in {one!r} is not the day of the month; use %d")
     return checked
 
 
