@@ -19,6 +19,7 @@ from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.progress import Progress, find_working_processes
 from ottla.cluster.schema import FORMAT_VERSION
 from ottla.health.waits import Waits
+from ottla.system.timeouts import timeout_after
 
 __all__ = ["Connection", "Database", "DatabaseSession"]
 
@@ -114,7 +115,7 @@ class Database:
             connection = await self.connect()
             try:
                 asked_at = time.monotonic()
-                async with asyncio.timeout(self.limits.ping_seconds):
+                async with timeout_after(self.limits.ping_seconds):
                     working = await find_working_processes(connection)
             finally:
                 connection.terminate()

@@ -22,6 +22,7 @@ from ottla.cluster.connector import LIMIT_MARK, SESSION_MARK
 from ottla.cluster.database import Connection, Database
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.limits import Limits
+from ottla.system.timeouts import timeout_after
 
 # A transaction that has locked or changed a row holds an exclusive lock on its own id. PostgreSQL counts a session as
 # idle in its transaction while it still sends the end of a result. `set_config` silences the warning about a session
@@ -79,5 +80,5 @@ async def ending_stalled_sessions(database: Database) -> AsyncIterator[None]:
     finally:
         ended.set_result(None)
         with suppress(TimeoutError):  # asyncpg may log an error if it is cancelled while it connects
-            async with asyncio.timeout(database.limits.watch_seconds):
+            async with timeout_after(database.limits.watch_seconds):
                 await watching

@@ -28,6 +28,7 @@ from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.transfers import Lane, Patience
 from ottla.health.waits import OutsideWait, Waits
 from ottla.storage.fs.files import LocalFileSystem
+from ottla.system.timeouts import timeout_after
 
 T = TypeVar("T")
 
@@ -129,7 +130,7 @@ class Store(ABC):
     @asynccontextmanager
     async def limit_if_silent(self, seconds: float) -> AsyncIterator[None]:
         """Raise `StoreSilent` after this long if a small request times out meanwhile. A slow store gets any time."""
-        limit = asyncio.timeout(None)
+        limit = timeout_after(None)
         try:
             async with limit:
                 self._limits_if_silent[limit] = asyncio.get_running_loop().time() + seconds
@@ -213,7 +214,7 @@ class ObjectStore(Store):
 
     async def within(self, request: Awaitable[T], seconds: float | None) -> T:
         try:
-            async with asyncio.timeout(seconds):
+            async with timeout_after(seconds):
                 return await request
         except TimeoutError:
             self.failure_count += 1
@@ -233,7 +234,7 @@ class ObjectStore(Store):
         """Return whether a bucket responds with status 200 instead of 206 if asked for part of this object."""
         if self._folder is None:
             try:
-                async with asyncio.timeout(self._request_seconds):
+                async with timeout_after(self._request_seconds):
                     await self._store.get_range_async(key, start=0, length=1)
             except (BaseError, OSError) as error:
                 return "NotPartial" in str(error)
@@ -248,7 +249,7 @@ class ObjectStore(Store):
         with suppress(MissingObject):
             await self.within(self._read(key), seconds)
         with suppress(StoreError, TimeoutError):  # no client waits for deletions
-            async with asyncio.timeout(seconds):
+            async with timeout_after(seconds):
                 await self.delete([key])
 
     async def put(self, key: str, data: bytes | AsyncIterator[bytes], *, is_awaited: bool = False) -> None:
@@ -368,7 +369,7 @@ class ObjectStore(Store):
         If the store hangs on that object, its ever longer attempts would otherwise hold up all other downloads.
         """
         if key in self._timed_out_keys:
-            async with asyncio.timeout(self._request_seconds):
+            async with timeout_after(self._request_seconds):
                 await self._read_range(key, position + size_bytes - 1, 1)
             self._timed_out_keys.discard(key)
         try:

@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager
 from typing import Final, NamedTuple
 
 from ottla.cluster.limits import MAX_TRANSFER_SECONDS
+from ottla.system.timeouts import timeout_after
 
 SMALL_BYTES: Final = 64 << 10
 """A smaller transfer never waits for its turn, and its duration says nothing about the link's speed."""
@@ -121,7 +122,7 @@ class Patience:
         if min_seconds is None:
             yield lambda: None
             return
-        loop, timeout = asyncio.get_running_loop(), asyncio.timeout(None)
+        loop, timeout = asyncio.get_running_loop(), timeout_after(None)
         advanced_at, longest_seconds = loop.time(), 0.0
 
         def advance() -> None:

@@ -22,6 +22,7 @@ from ottla.dialects.session import Dialect, Peer
 from ottla.dialects.stream import Stream
 from ottla.engine import Offload
 from ottla.system.system import allow_rebinding
+from ottla.system.timeouts import timeout_after
 
 DEFAULT_BACKLOG: Final = 1024
 ANY_ADDRESS: Final = ("", "::")
@@ -239,7 +240,7 @@ class ProtocolListener:
             else:
                 stream.session.finish()
         try:
-            async with asyncio.timeout(seconds):
+            async with timeout_after(seconds):
                 await self._all_closed.wait()
         except TimeoutError:
             await self.abort()

@@ -32,6 +32,7 @@ from ottla.mirror.resume import (
 from ottla.mirror.side import Side
 from ottla.mirror.survey import Conflict, Survey
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
+from ottla.system.timeouts import timeout_after
 
 NO_MIRROR: Final = (
     "it has no mirror; copy it with `ottla mirror run`, or leave it out with the copier's --topic or --exclude-topic"
@@ -118,7 +119,7 @@ async def compare(
     found.verdicts |= await _judge(source, target, busy, attempts, reads_batches=False)
     found.verdicts |= await _judge(source, target, [one for one in pairs if one.key.topic not in attended], attempts)
     with suppress(TimeoutError):
-        async with asyncio.timeout(ATTENDED_SECONDS):
+        async with timeout_after(ATTENDED_SECONDS):
             for chunk in chunks(busy, PARTITIONS_PER_CHECK):
                 verdicts = await _judge(source, target, chunk, 1)
                 found.verdicts |= {key: one for key, one in verdicts.items() if isinstance(one, Stop)}

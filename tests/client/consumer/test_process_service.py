@@ -12,9 +12,11 @@ import pytest
 from ottla.client import Admin, ClusterSettings, Consumer, FetchSettings, GroupSettings, Producer, ProducerSettings
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.consumer import unfinished
+from ottla.client.consumer.commits import PROCESS_COMMIT_SECONDS, SECOND_TRY_SECONDS
 from ottla.client.group import lease
 from ottla.errors import GroupAuthorizationFailed, KafkaError
 from ottla.model import IsolationLevel
+from ottla.protocol.apis import ApiKey
 from tests.client.consumer.processing import (
     FOREVER,
     PROTOCOLS,
@@ -141,6 +143,16 @@ async def test_a_start_at_the_end_is_committed_without_waiting_for_a_record(scri
     await fill(script, distinct(3), partitions=2)
     async with processing(script.consumer(protocol, reset="latest", auto_commit_interval_ms=FOREVER), Handler()):
         assert await committed() == [3, 3]
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+@staged
+async def test_a_scheduled_run_that_cannot_commit_its_start_raises(script, protocol):
+    """The next run would begin at a later end, so a normal return would hide skipped records."""
+    await fill(script, distinct(3))
+    script.stage.network.is_silent = lambda _, key: key == ApiKey.OFFSET_COMMIT
+    with pytest.raises(KafkaError, match="no response"):
+        await process(script.consumer(protocol, reset="latest"), Handler())
 
 
 @staged
@@ -295,3 +307,17 @@ def test_a_python_without_the_private_exit_flag_counts_as_exiting(monkeypatch):
     with monkeypatch.context() as patch:
         patch.delattr(threading, "_SHUTTING_DOWN")
         assert not unfinished.has_thread_finished()
+
+
+@staged
+async def test_a_cancelled_call_reports_each_last_commit_that_times_out(script):
+    await fill(script, distinct(3))
+    script.stage.network.is_silent = lambda _, key: key == ApiKey.OFFSET_COMMIT
+    consumer = script.consumer("eager", auto_commit_interval_ms=FOREVER)
+    task = asyncio.create_task(process(consumer, Handler({2: FOREVER})))
+    await asyncio.sleep(10)
+    task.cancel()
+    await asyncio.wait([task])
+    assert task.cancelled()
+    for seconds in (PROCESS_COMMIT_SECONDS, SECOND_TRY_SECONDS):
+        assert any(f"not confirmed within {seconds:.0f} s" in warning for warning in script.warnings)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, aclosing, asynccontextmanager, closing, contextmanager
@@ -38,6 +37,7 @@ from ottla.mirror.side import Side
 from ottla.mirror.status import IDLE, UNVERIFIED, PartitionStatus, check_status, read_status, selected_mirrors
 from ottla.mirror.survey import Mirror, reach_source
 from ottla.model import TopicPartition
+from ottla.system.timeouts import timeout_after
 
 LOST_SOURCE_SECONDS: Final = 5.0
 """How long `status` and `promote --force` wait for a source that may be lost."""
@@ -218,7 +218,7 @@ async def _check_status(
                 return [], DONE
             if source is None:
                 raise MirrorError("the source's address is unknown; name it with --source")
-            async with asyncio.timeout(LOST_SOURCE_SECONDS):
+            async with timeout_after(LOST_SOURCE_SECONDS):
                 await reach_source(source)
             rows, unmatched = await check_status(source, target, selection, Messages(say, warn))
         for problem in unmatched:
@@ -326,7 +326,7 @@ async def _why_lost(source: Side | None, *, is_forced: bool) -> str | None:
     try:
         if source is None:
             raise MirrorError("the source's address is unknown")
-        async with asyncio.timeout(LOST_SOURCE_SECONDS if is_forced else None):
+        async with timeout_after(LOST_SOURCE_SECONDS if is_forced else None):
             await reach_source(source)
     except (KafkaError, MirrorError, TimeoutError) as error:
         if is_forced:

@@ -38,6 +38,7 @@ from ottla.protocol.messages.describe_configs import (
     DescribeConfigsResource,
     DescribeConfigsResponse,
 )
+from ottla.system.timeouts import timeout_after
 
 FENCED_BROKERS_VERSION: Final = 2
 PROBE_TOPIC: Final = "ottla-ready-probe"
@@ -97,7 +98,7 @@ async def why_not_ready(bootstrap: str, timeout_seconds: float, socket: str | No
     """Probe the cluster, or a health socket, once. Returns the first failure, or None if it is ready."""
     steps: list[str] = []
     try:
-        async with asyncio.timeout(timeout_seconds):
+        async with timeout_after(timeout_seconds):
             error = await (_reported_failure(socket) if socket else _first_failure(bootstrap, timeout_seconds, steps))
     except TimeoutError:
         if not steps:

@@ -43,6 +43,7 @@ from ottla.protocol.messages.create_partitions import (
     CreatePartitionsResponse,
     CreatePartitionsTopic,
 )
+from ottla.system.timeouts import timeout_at
 
 API_TIMEOUT_MS: Final = 60_000
 """Kafka's default. Init services rely on it to wait for a broker that is still starting."""
@@ -105,7 +106,7 @@ async def _connect(admin: Admin) -> None:
     failure: KafkaError | None = None
     while True:
         try:
-            async with asyncio.timeout_at(None if failure is None else deadline):
+            async with timeout_at(None if failure is None else deadline):
                 await asyncio.sleep(0 if failure is None else RETRY_SECONDS)
                 return await admin.start()
         except (ClusterUnreachable, ConnectionLost) as error:

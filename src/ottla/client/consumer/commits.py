@@ -50,6 +50,7 @@ from ottla.errors import (
     UnknownTopicOrPartition,
 )
 from ottla.model import EARLIEST_TIMESTAMP, NO_OFFSET, ZERO_TOPIC_ID, TopicPartition
+from ottla.system.timeouts import timeout_after
 
 _log = client_logger(__name__)
 
@@ -503,7 +504,7 @@ class Commits:
         try:
             offsets = self._automatic(partitions)
             if offsets or self.auto_commits:  # an empty commit still waits for the one that is under way
-                async with asyncio.timeout(seconds):
+                async with timeout_after(seconds):
                     await self._commit_now(offsets)
         except TimeoutError:
             self._warn_uncommitted(RequestTimedOut(f"not confirmed within {seconds:.0f} s"))

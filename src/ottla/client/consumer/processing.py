@@ -37,6 +37,7 @@ from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage
 from ottla.errors import CorruptMessage, KafkaError
 from ottla.model import NO_OFFSET, TopicPartition
+from ottla.system.timeouts import timeout_after
 
 if TYPE_CHECKING:
     from ottla.client.consumer.dead_letter_writer import DeadLetterWriter
@@ -560,7 +561,7 @@ class Processing:
         """Wait for the running handlers of these windows, and abandon those that do not end in time."""
         self._schedule.close(windows)
         with suppress(TimeoutError):
-            async with asyncio.timeout(None if math.isinf(seconds) else seconds):
+            async with timeout_after(None if math.isinf(seconds) else seconds):
                 while self._schedule.running_in(windows):
                     self._progress.clear()
                     await self._progress.wait()

@@ -32,6 +32,7 @@ from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage, outage_from
 from ottla.errors import KafkaError, RebalanceInProgress, UnknownTopicOrPartition
 from ottla.model import NO_OFFSET
+from ottla.system.timeouts import timeout_after
 
 _log = client_logger(__name__)
 
@@ -128,7 +129,7 @@ class Stage:
         self._flushes += 1
         self.wake()
         try:
-            async with asyncio.timeout(seconds):
+            async with timeout_after(seconds):
                 while self._task is not None and not self._task.done() and self._has_work(states):
                     self._changed.clear()
                     await self._changed.wait()
@@ -155,7 +156,7 @@ class Stage:
         """After `stop`, abort an open transaction if that is quick. Readers of its partitions wait for its end."""
         if self._shares and not self._writer.is_in_doubt:
             with suppress(KafkaError, TimeoutError):
-                async with asyncio.timeout(ABORT_SECONDS):
+                async with timeout_after(ABORT_SECONDS):
                     await self._writer.settle()
 
     # ---- choosing the records

@@ -26,6 +26,7 @@ from ottla.errors import KafkaError
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
 from ottla.system.system import hosts_to_try
+from ottla.system.timeouts import timeout_after
 
 
 async def open_connection(
@@ -100,7 +101,7 @@ async def _connecting(address: str, settings: ConnectionSettings) -> AsyncIterat
     """Limit a lookup or the opening of a socket to `connect_timeout_ms`, and raise its errors as `ConnectionLost`."""
     seconds = settings.connect_timeout_ms / 1000
     try:
-        async with asyncio.timeout(seconds):
+        async with timeout_after(seconds):
             yield
     except TimeoutError:
         raise ConnectionLost(address, f"no connection within {seconds:g} s", seconds) from None

@@ -51,6 +51,7 @@ from ottla.clock import Clock, SystemClock
 from ottla.errors import KafkaError, RequestTimedOut, RetriableError
 from ottla.model import TopicPartition
 from ottla.records.compression import Codec, deflate
+from ottla.system.timeouts import timeout_after, timeout_at
 
 if TYPE_CHECKING:
     from ottla.client.producer.transactions import TransactionManager
@@ -596,7 +597,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
             self._accumulator.check_accepting()
             if self._router.is_routable(record):
                 try:
-                    async with asyncio.timeout_at(deadline):
+                    async with timeout_at(deadline):
                         await self._accumulator.wait_for_memory()
                 except TimeoutError:
                     raise self._buffer_full(record.topic) from None
@@ -636,7 +637,7 @@ async def _lookup_timeout(topic: str, patience_ms: float) -> AsyncIterator[None]
     """
     seconds = max(patience_ms / 1000 + 1, MIN_LOOKUP_SECONDS)
     try:
-        async with asyncio.timeout(seconds):
+        async with timeout_after(seconds):
             yield
     except TimeoutError:
         raise RequestTimedOut(f"topic {topic!r}: no metadata within {seconds:g} s; see max.block.ms") from None

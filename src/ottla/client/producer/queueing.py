@@ -23,6 +23,7 @@ from ottla.client.producer.inbox import Inbox, size_of
 from ottla.client.producer.producer import Producer
 from ottla.client.producer.router import OutgoingRecord
 from ottla.errors import InvalidTopicException, KafkaError, UnknownServerError
+from ottla.system.timeouts import timeout_after
 
 NO_TRANSACTION: Final = -1
 
@@ -61,7 +62,7 @@ class QueueingProducer(Producer):
         """Wait until the inbox may take this record. Raises `BufferFull`."""
         self._drain()
         try:
-            async with asyncio.timeout(self._settings.max_block_ms / 1000):
+            async with timeout_after(self._settings.max_block_ms / 1000):
                 while self._backlogs and self.inbox.backlog_bytes + size_of(record) > self._accumulator.free_bytes:
                     await self._accumulator.wait_for_memory()
         except TimeoutError:

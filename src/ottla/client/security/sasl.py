@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -19,6 +18,7 @@ from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, S
 from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
 from ottla.security.sasl import oauthbearer
 from ottla.security.sasl.scram import HASHES, ScramClient
+from ottla.system.timeouts import timeout_after
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +103,7 @@ class SaslOAuthBearer:
 
     async def _current_token(self, connection: Connection) -> str:
         try:
-            async with asyncio.timeout(connection.request_timeout_ms / 1000):
+            async with timeout_after(connection.request_timeout_ms / 1000):
                 token = await in_thread(self.token)
                 return token if isinstance(token, str) else await token
         except Exception as error:

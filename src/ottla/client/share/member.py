@@ -18,6 +18,7 @@ from ottla.client.share.session import PendingAcknowledgement, ShareSessionHandl
 from ottla.clock import real_monotonic
 from ottla.errors import KafkaError
 from ottla.model import AcknowledgeType, TopicPartition
+from ottla.system.timeouts import timeout_after
 
 TICK_SECONDS: Final = 0.2
 """How often leaders and locks are checked; a fraction of the shortest lock duration, which is one second."""
@@ -93,7 +94,7 @@ class ShareGroupMember:
         for session in self._sessions.values():
             session.close()
         with suppress(TimeoutError, KafkaError):
-            async with asyncio.timeout(CLOSE_SECONDS):
+            async with timeout_after(CLOSE_SECONDS):
                 await asyncio.gather(*self._tasks, *self._session_tasks, return_exceptions=True)
                 await self.membership.leave()
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator
@@ -15,6 +14,7 @@ from ottla.client.arguments.validation import hot_path
 from ottla.client.runtime.generics import Generic
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.loop_thread import LoopThread
+from ottla.system.timeouts import timeout_after
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -116,7 +116,7 @@ class Client(Facade[TargetT], ABC):
     async def _release(target: Any) -> None:
         """Close a dropped client as if an exception had left its `with` block, so no unfinished work is committed."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(RELEASE_SECONDS):
+            async with timeout_after(RELEASE_SECONDS):
                 await target.__aexit__(RuntimeError, RuntimeError("the client was dropped"), None)
 
     def __reduce__(self) -> NoReturn:

@@ -16,6 +16,7 @@ from ottla.cluster.database import DatabaseSession
 from ottla.cluster.errors import DatabaseError, DatabaseFull, ServiceError, StoreError, StoreFull, StoreRefused
 from ottla.cluster.services import Services, restore_marker
 from ottla.cluster.store_owner import Claimant, StoreClaim, verify_owner
+from ottla.system.timeouts import timeout_after
 
 PACKETS_PROBE_BYTES: Final = 16 << 10
 ENTRY_PROBE_BYTES: Final = 1 << 20
@@ -124,7 +125,7 @@ class Probes:
 
     async def cache(self) -> Failure | None:
         try:
-            async with asyncio.timeout(self._limits.probe_seconds):
+            async with timeout_after(self._limits.probe_seconds):
                 await asyncio.to_thread(self._probe_cache)
         except OSError as error:
             return Failure(f"cannot write to the cache: {str(error) or 'timed out'}")

@@ -31,6 +31,7 @@ from ottla.cluster.data.writer import LeaseWriter, WalRow
 from ottla.cluster.errors import StoreError
 from ottla.cluster.store import StoredObject
 from ottla.engine import Ticket
+from ottla.system.timeouts import timeout_after
 
 INLINE_BATCH_BYTES: Final = 256 << 10
 """A producer of larger batches has enough in flight to be fast through the store."""
@@ -211,7 +212,7 @@ class Committer:
         """
         if batches > 1 and seconds >= MIN_REFILL_SECONDS:
             with suppress(TimeoutError):
-                async with asyncio.timeout(seconds):
+                async with timeout_after(seconds):
                     while self._undecided_batches < batches and self._may_wait():
                         self._commit_wanted.clear()
                         await self._commit_wanted.wait()

@@ -20,6 +20,7 @@ from ottla.cli.common.pipes import blocking_descriptor, call_on_thread, wait_rea
 from ottla.model import TopicPartition
 from ottla.records.record import Record
 from ottla.system.system import IS_WINDOWS, writable_bytes
+from ottla.system.timeouts import timeout_after
 
 WRITE_SECONDS: Final = 0.2
 YIELD_SECONDS: Final = 0.01
@@ -95,7 +96,7 @@ class Printer:
                 await self._write_piece(batch)
         except asyncio.CancelledError:
             with suppress(TimeoutError):
-                async with asyncio.timeout(FINISH_SECONDS):
+                async with timeout_after(FINISH_SECONDS):
                     while batch.is_inside_record:
                         await self._write_piece(batch)
             raise

@@ -31,6 +31,7 @@ from ottla.inputs.times import format_time
 from ottla.model import TopicPartition
 from ottla.records.batch import HEADER_BYTES
 from ottla.records.record import Headers
+from ottla.system.timeouts import timeout_after
 
 AUTO_CREATE_TIMEOUT_MS: Final = 900
 STALL_SECONDS: Final = 5.0
@@ -282,7 +283,7 @@ class TopicSender:
         finishing = asyncio.create_task(finish())
         delivered = -1
         with wait_notice(self.producer), suppress(TimeoutError):
-            async with asyncio.timeout(DRAIN_SECONDS):
+            async with timeout_after(DRAIN_SECONDS):
                 while not finishing.done() and self.producer.delivered_count > delivered:
                     delivered = self.producer.delivered_count
                     await asyncio.wait([finishing], timeout=STALL_SECONDS)
