@@ -61,10 +61,15 @@ class DeadLetters:
         check_fields(self)
         subscribed_topics([self.topic])  # refuses an illegal name now, and not at the first bad record
 
-    def __setstate__(self, state: list[object]) -> None:
-        """A pickle of 0.8.0 ends before `retry_undecodable`."""
-        for field, value in zip(fields(self), [*state, False], strict=False):
-            object.__setattr__(self, field.name, value)
+
+def _set_state(policy: DeadLetters, state: list[object]) -> None:
+    """A pickle of 0.8.0 ends before `retry_undecodable`."""
+    for field, value in zip(fields(policy), [*state, False], strict=False):
+        object.__setattr__(policy, field.name, value)
+
+
+# In Python 3.11.2, `dataclass` would replace a method of this name.
+DeadLetters.__setstate__ = _set_state  # type: ignore[attr-defined]
 
 
 class ReplayResult(NamedTuple):
