@@ -17,7 +17,7 @@ MAX_INDENT: Final = 20
 VIEWS: Final = ("auto", "json", "text", "hex")
 
 _JSON_ESCAPE: Final = re.compile(r"\\\\|\\u(?i:d[89ab][0-9a-f]{2}(?-i:\\u)d[c-f][0-9a-f]{2}|[0-9a-f]{4})")
-_JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*+"|\{\s*\}|\[\s*\]|[][{},:]|[^][{},:"\s]+')
+_JSON_TOKEN: Final = re.compile(r'"(?>[^"\\]|\\.)*+"|\{\s*\}|\[\s*\]|[][{},:]|[^][{},:"\s]+')
 
 
 def number(value: float | None) -> str:

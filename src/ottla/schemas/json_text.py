@@ -16,7 +16,7 @@ from ottla.schemas.limits import MAX_DEPTH
 from ottla.schemas.model import InvalidSchema, InvalidValue
 
 # Unterminated strings and comments match too, so that no text is scanned twice.
-_STRING_OR_COMMENT: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?|//[^\n]*|/\*.*?(?:\*/|\Z)', re.DOTALL)
+_STRING_OR_COMMENT: Final = re.compile(r'"(?>[^"\\]++|\\.)*+"?|//[^\n]*|/\*.*?(?:\*/|\Z)', re.DOTALL)
 _ESCAPE_OR_SURROGATE: Final = re.compile(r"\\u00..|\\.|[\ud800-\udfff]")
 _NUMERAL: Final = re.compile(
     r"\s*+[+-]?((\d++\.?\d*+|\.\d++)(e[+-]?\d++)?|nan|inf|infinity)\s*+", re.ASCII | re.IGNORECASE

@@ -15,7 +15,7 @@ from ottla.search.matching import TextFilter
 from ottla.search.parts import as_integer
 
 OPERATOR: Final = r"(?:==|!=|<=|>=|[=<>~])"
-_COMPARISON: Final = re.compile(rf'((?:{QUOTED}|[^"=!<>~])++)({OPERATOR})(.*)', re.DOTALL)
+_COMPARISON: Final = re.compile(rf'((?>{QUOTED}|[^"=!<>~])++)({OPERATOR})(.*)', re.DOTALL)
 _LIKE_A_CONDITION: Final = re.compile(rf"[\s,;&|][\w.-]*+\s?{OPERATOR}")
 _KEYWORD: Final = re.compile(r"(?<![^\s)])(?i:and|or)(?![^\s(])|&&|\|\|")
 _PREFIX: Final = re.compile(r"(?i:not|where)\s")

@@ -23,10 +23,10 @@ Test = Callable[[Fields], bool]
 """It raises `Unexaminable` if it cannot tell."""
 
 _WORD: Final = r"(?:(?<=[\s)])(?i:and|or)(?=[\s(])|&&|\|\|)"
-_FIELD: Final = re.compile(rf'(?:{QUOTED}|[^"=!<>~])++{OPERATOR}')
+_FIELD: Final = re.compile(rf'(?>{QUOTED}|[^"=!<>~])++{OPERATOR}')
 # A backslash ends the search for a field, or each escaped quote would start another scan to the end of the text.
-_JOINER: Final = re.compile(rf'({_WORD})\s*+(?=!?(?:{QUOTED}|(?!{_WORD})[^"=!<>~\\])++{OPERATOR})')
-_GROUP_START: Final = re.compile(rf"\((?=(?:{QUOTED}|[^)=!<>~])*+[=!<>~])\s*+")  # unlike the field `(net) price`
+_JOINER: Final = re.compile(rf'({_WORD})\s*+(?=!?(?>{QUOTED}|(?!{_WORD})[^"=!<>~\\])++{OPERATOR})')
+_GROUP_START: Final = re.compile(rf"\((?=(?>{QUOTED}|[^)=!<>~])*+[=!<>~])\s*+")  # unlike the field `(net) price`
 _GROUP_END: Final = re.compile(rf"\)\s*+(?=[\s)]{{0,{2 * MAX_DEPTH}}}+(?:{_JOINER.pattern}|\Z))")
 _QUOTED_VALUE: Final = re.compile(rf"""\s*+(?:{QUOTED}|'[^']*+')""")
 _NEGATION: Final = re.compile(r"(?i:not)[\s(]|!")

@@ -21,10 +21,10 @@ MAX_COLUMNS: Final = 12
 MAX_OFFERED_NAME: Final = 200
 MAX_SECONDS: Final = 10.0
 """For the conditions on one record, which must fit in the time of one request."""
-QUOTED: Final = r'"(?:[^"\\]|\\.)*+"'
+QUOTED: Final = r'"(?>[^"\\]|\\.)*+"'
 NOT_DECODED: Final = "it seems to have a schema, and no registry was given to decode it"
 _STEP: Final = re.compile(rf'\[(\d{{1,9}})\]|\.({QUOTED})|\.([^."\[\]]+)')
-_COLUMN: Final = re.compile(rf"(?:{QUOTED}|[^,])++")
+_COLUMN: Final = re.compile(rf"(?>{QUOTED}|[^,])++")
 _PARTS: Final = ("key", "value", "headers")
 _JSON: Final = json.JSONDecoder(parse_float=Decimal, parse_int=Decimal, parse_constant=str)  # nothing is rounded
 

@@ -16,7 +16,7 @@ INTERNAL: Final = "Kafka internal"
 MAX_PARSED_VALUES: Final = 1_000_000
 """In one key, value or header. A compressed record of a few KB can hold many more, and each takes about 200 bytes."""
 CONTROL_CHARACTER: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
-_STRING_OR_MARK: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?|([,\[{])', re.DOTALL)
+_STRING_OR_MARK: Final = re.compile(r'"(?>[^"\\]++|\\.)*+"?|([,\[{])', re.DOTALL)
 
 
 @dataclass(slots=True)

@@ -21,7 +21,7 @@ from ottla.schemas.wire import unframe
 
 NO_SCHEMA_ID: Final = "it has no schema id"
 
-_STRING_OR_LAYOUT: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"|[,:]|\s+')
+_STRING_OR_LAYOUT: Final = re.compile(r'"(?>[^"\\]++|\\.)*+"|[,:]|\s+')
 
 
 class Decoded(NamedTuple):

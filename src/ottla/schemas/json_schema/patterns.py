@@ -14,8 +14,8 @@ from ottla.schemas.json_text import shortened, shown
 _MAX_LENGTH: Final = 16_384
 _MAX_MEMORY_BYTES: Final = 1 << 20
 _MAX_UNICODE_CLASSES: Final = 32  # RE2 expands them before its memory limit applies
-_TOKEN: Final = re.compile(r"\\.|\[(?:[^\]\\]++|\\.)*+\]?|[()|]", re.DOTALL)
-_CLOSED_CLASS: Final = re.compile(r"\[(?:[^\]\\]++|\\.)*+\]", re.DOTALL)
+_TOKEN: Final = re.compile(r"\\.|\[(?>[^\]\\]++|\\.)*+\]?|[()|]", re.DOTALL)
+_CLOSED_CLASS: Final = re.compile(r"\[(?>[^\]\\]++|\\.)*+\]", re.DOTALL)
 _ESCAPE: Final = re.compile(r"\\u([0-9a-fA-F]{4})|\\u\{([0-9a-fA-F]+)\}|\\.", re.DOTALL)
 
 

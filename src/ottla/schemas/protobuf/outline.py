@@ -11,7 +11,7 @@ from ottla.schemas.model import InvalidSchema
 
 # Unterminated comments and strings match too, so that no text is scanned twice.
 _TOKEN: Final = re.compile(
-    r"""//[^\n]* | /\*.*?(?:\*/|\Z) | "(?:[^"\\\n]|\\.)*+"? | '(?:[^'\\\n]|\\.)*+'? | \w+ | [^\s\w]""",
+    r"""//[^\n]* | /\*.*?(?:\*/|\Z) | "(?>[^"\\\n]|\\.)*+"? | '(?>[^'\\\n]|\\.)*+'? | \w+ | [^\s\w]""",
     re.VERBOSE | re.DOTALL | re.ASCII,
 )
 _MAP_ENTRY: Final = ["option", "map_entry", "=", "true", ";"]

@@ -18,7 +18,7 @@ from ottla.inputs.doubts import doubt
 SEPARATORS: Final = ",;\t|"
 
 _SEPARATOR_LINE: Final = re.compile(r'"?sep=(.)"?\1*', re.IGNORECASE)
-_QUOTED: Final = re.compile(r'(?<![^,;\t| ])"(?:[^"]++|"")*+(?:"|\Z)')
+_QUOTED: Final = re.compile(r'(?<![^,;\t| ])"(?>[^"]++|"")*+(?:"|\Z)')
 _NUMBER: Final = re.compile(r"-?\d+([.,]\d+)?")
 _TITLE_HINT: Final = "if a title precedes the header, use --skip-lines"
 
