@@ -11,7 +11,9 @@ from importlib.util import find_spec
 
 import pytest
 
-pytest_plugins = ["tests.windows.subset"] if sys.platform == "win32" else []
+pytest_plugins = ["tests.support.tar_filter"]
+if sys.platform == "win32":
+    pytest_plugins.append("tests.windows.subset")
 
 pytest.register_assert_rewrite(
     "tests.client.producer.send_conformance",

@@ -64,6 +64,7 @@ def run(directory, arguments, wrong_results):
     """Run pytest in a release's tree, and tell whether only the tests that `wrong_results` lists failed."""
     shutil.rmtree(directory / "src")  # nothing may import the release's own code
     shutil.copy(HERE / "release_conftest.py", directory / "conftest.py")
+    shutil.copy(ROOT / "tests/support/tar_filter.py", directory)
     (directory / "wrong_results.json").write_text(json.dumps(wrong_results))
     paths = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(map(os.path.abspath, paths))}

@@ -6,6 +6,8 @@ from functools import partial
 
 import pytest
 
+pytest_plugins = ["tar_filter"]
+
 WARNING = "ottla: warning: "
 NOT_RUN = "Not run: "
 

@@ -39,7 +39,7 @@ def serve(directory, work, settings=None, **options):
 
 def kafka_directories(case, folder):
     with tarfile.open(ROOT / f"tests/golden/directories/{case}.tar.gz") as archive:
-        archive.extractall(folder)
+        archive.extractall(folder, filter="fully_trusted")
     return ",".join(str(path) for path in sorted(folder.glob("kafka-logs*")) if "controller" not in path.name)
 
 
