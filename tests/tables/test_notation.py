@@ -120,6 +120,11 @@ def test_signed_numbers_with_commas_also_need_the_decimal_mark(ask, warned):
     assert ["--type x=double and --decimal-mark" in one for one in warned] == [True]
 
 
+def test_the_advice_omits_a_decimal_mark_that_was_given(ask, warned):
+    ask(topic_of(["+3,2", "-1,0"]), "select max(x) from t", infer_types=True, notation=Notation(","))
+    assert [("--type x=double" in one, "--decimal-mark" in one) for one in warned] == [(True, False)]
+
+
 @pytest.mark.parametrize("query", ["select sum(x) from t", "from t where x > 9"])
 def test_an_error_about_text_names_the_option(ask, query):
     with pytest.raises(TableError, match="add --infer-types --decimal-mark ','"):
@@ -164,7 +169,8 @@ def test_a_format_that_cannot_give_a_time_is_refused(text):
         ("%d.%M.%Y", "the month is %m"),  # each date would be in January
         ("%Y-W%W-%d", "%d .* needs a month"),  # the week would be ignored
         ("%Y-%m-%j", "%j .* use %d"),  # as in PHP; each date would be in January
-        ("%Y-%m-%u", "%u .* use %d"),  # each day would be the first
+        ("%Y-%m-%u", "%u .* the day is %d"),  # each day would be the first
+        ("%Y %a", "%a .* needs a week"),
         ("%Y-W%W", "needs a day"),  # each week would be the first
         ("%d/%m/%Y %T", "%T .* not supported"),  # later versions of Python read it, and the time would be dropped
     ],

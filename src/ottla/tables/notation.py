@@ -22,7 +22,8 @@ _HOUR: Final = frozenset("HIcX")
 _PORTABLE: Final = frozenset("aAbBcdfGHIjmMpSuUVwWxXyYz%")
 """The directives of Python 3.11. Later versions add some, such as `%T`, which the sets above lack."""
 _MONTH: Final = "mbB"
-_DAY: Final = "aAuwdj"
+_WEEKDAY: Final = "aAuw"
+_DAY: Final = _WEEKDAY + "dj"
 _PARTNERS: Final = {
     "p": ("I", "%I for the hour"),
     "I": ("p", "%p for AM and PM"),
@@ -32,6 +33,7 @@ _PARTNERS: Final = {
     "d": (_MONTH, "a month"),
     "U": (_DAY, "a day"),
     "W": (_DAY, "a day"),
+    **dict.fromkeys(_WEEKDAY, ("djUWVcx", "a week or a day of the month, since it is the weekday; the day is %d")),
 }
 """`strptime` ignores or misreads each of these unless the format also has one of its partners."""
 _NO_NUMBER: Final = "?"
@@ -97,9 +99,8 @@ def checked_formats(formats: Iterable[str]) -> tuple[str, ...]:
         for directive, (partners, needed) in _PARTNERS.items():
             if directive in directives and directives.isdisjoint(partners):
                 raise ValueError(f"%{directive} in {one!r} needs {needed}")
-        days = directives.intersection(_DAY)
-        if days and "d" not in days and directives.intersection(_MONTH):  # the day or the month would be ignored
-            raise ValueError(f"%{min(days)} in {one!r} is not the day of the month; use %d")
+        if "j" in directives and "d" not in directives and directives.intersection(_MONTH):  # it overrides the month
+            raise ValueError(f"%j in {one!r} is not the day of the month; use %d")
     return checked
 
 
