@@ -68,7 +68,7 @@ def run(directory, arguments, wrong_results):
     (directory / "wrong_results.json").write_text(json.dumps(wrong_results))
     paths = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(map(os.path.abspath, paths))}
-    command = [sys.executable, "-m", "pytest", "-q", *WITHOUT_PLUGINS, *arguments]
+    command = [sys.executable, "-m", "pytest", "-q", "-otmp_path_retention_policy=failed", *WITHOUT_PLUGINS, *arguments]
     status = subprocess.run(command, cwd=directory, env=environment, check=False).returncode
     return status in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED)
 
