@@ -237,7 +237,7 @@ class ObjectStore(Store):
                 async with timeout_after(self._request_seconds):
                     await self._store.get_range_async(key, start=0, length=1)
             except (BaseError, OSError) as error:
-                return "NotPartial" in str(error)
+                return "NotPartial" in str(error)  # it only serves a warning, so any other failure means no
         return False
 
     async def probe(self, key: str, size_bytes: int, seconds: float) -> None:
