@@ -2,7 +2,7 @@
 
 import asyncio
 import subprocess
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, nullcontext, suppress
 
 import pytest
 
@@ -27,6 +27,8 @@ UPGRADES = [
     for store in ("s3", "database")
     if store == "s3" or "database" in facts_of(release)["stored"]
 ]
+HANGING_RELEASES = ("0.2.0", "0.3.0")
+"""On Python 3.11, these sometimes hang on SIGTERM, because `asyncio.wait_for` swallows a cancellation."""
 COLLECT_AT_ONCE = {"ottla.cluster.delete.delay.ms": "0", "log.initial.task.delay.ms": "1000"}
 
 
@@ -160,10 +162,15 @@ def test_a_rolling_upgrade_under_load_loses_nothing(
                     where object_key like '%/' || replace(lease::text, '-', '') || '/%'"""
         wait_until(lambda: postgres.sql(sealed, database_url) == f"3|{NUMBERED_PARTITIONS}", "writes on every broker")
 
-    def replace(node, stop, source):
-        stop()
+    def restart(node, stop, source):
+        may_hang = node.source is not None and version in HANGING_RELEASES
+        with suppress(AssertionError) if may_hang else nullcontext():  # `stop` has then killed it
+            stop()
         node.source = source
         node.start()
+
+    def replace(node, stop, source):
+        restart(node, stop, source)
         wait_for_writes()
 
     store_url = request.getfixturevalue("seaweedfs").create_store() if store == "s3" else store
@@ -180,9 +187,7 @@ def test_a_rolling_upgrade_under_load_loses_nothing(
 
         if version == "0.5.0":
             hold_reserve(postgres, database_url, is_released=store == "database")
-        first.stop()
-        first.source = None
-        first.start()
+        restart(first, first.stop, None)
         assert applied_migrations(postgres, database_url) == set(MIGRATIONS)
         postgres.sql("drop function if exists refuse cascade", database_url)  # space is added
         wait_until(lambda: postgres.sql("select count(*) from ottla.reserve_state", database_url) == "0", "no limit")
