@@ -120,9 +120,10 @@ def test_signed_numbers_with_commas_also_need_the_decimal_mark(ask, warned):
     assert ["--type x=double and --decimal-mark" in one for one in warned] == [True]
 
 
-def test_the_advice_omits_a_decimal_mark_that_was_given(ask, warned):
-    ask(topic_of(["+3,2", "-1,0"]), "select max(x) from t", infer_types=True, notation=Notation(","))
-    assert [("--type x=double" in one, "--decimal-mark" in one) for one in warned] == [(True, False)]
+@pytest.mark.parametrize(("mark", "is_advised"), [(",", False), (".", True)])
+def test_the_advice_omits_the_decimal_mark_if_the_right_one_was_given(ask, warned, mark, is_advised):
+    ask(topic_of(["+3,2", "-1,0"]), "select max(x) from t", infer_types=True, notation=Notation(mark))
+    assert [("--type x=double" in one, "--decimal-mark" in one) for one in warned] == [(True, is_advised)]
 
 
 @pytest.mark.parametrize("query", ["select sum(x) from t", "from t where x > 9"])
@@ -180,7 +181,9 @@ def test_a_format_that_would_drop_a_part_of_the_time_is_refused(text, problem):
         checked_formats([text])
 
 
-@pytest.mark.parametrize("text", ["%Y-W%W-%u", "%G-W%V-%u", "%Y%j", "%b %Y", "%x %X.%f", "%c", "%I %p", "%Y%m%d%H"])
+@pytest.mark.parametrize(
+    "text", ["%Y-W%W-%u", "%G-W%V-%u", "%Y-%m W%W %u", "%Y%j", "%b %Y", "%x %X.%f", "%c", "%I %p", "%Y%m%d%H"]
+)
 def test_a_format_with_all_that_its_directives_need_is_accepted(text):
     assert checked_formats([text]) == (text,)
 
