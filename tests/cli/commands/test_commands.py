@@ -15,6 +15,7 @@ import pytest
 
 from ottla.testing.cluster import broker_in_thread
 from tests.cli.harness import DEAD, Ottla
+from tests.storage.logdir.golden import KEEP_TRANSACTIONS_OPEN
 from tests.support.polling import TIMEOUT_SECONDS
 from tools.reference.commands import leaf_commands
 
@@ -389,7 +390,7 @@ def test_until_end_stops_when_only_transaction_markers_remain(tmp_path: Path, is
         partitions = json.load(file)["topics"]["pay"]["partitions"]
     seen = "read_committed_offsets" if isolation else "records"
     expected = sum(len(partition[seen]) for partition in partitions.values())
-    settings = {"log.dirs": str(tmp_path / "kafka-logs"), "log.retention.ms": "-1"}
+    settings = {"log.dirs": str(tmp_path / "kafka-logs"), "log.retention.ms": "-1"} | KEEP_TRANSACTIONS_OPEN
     words = ("consume", "pay", "-u", "end", "-q", "--format", r"%p\n", *isolation)
     with broker_in_thread(settings) as running, start(*words, "-b", running.address) as process:
         try:

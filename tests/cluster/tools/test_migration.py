@@ -21,6 +21,7 @@ from ottla.storage.logdir.directory import EXPORT_MARKER, LOCK_FILE
 from tests.cluster.brokers import Node
 from tests.cluster.tools.harness import contents, files_of, fill, kafka_directories, serve
 from tests.interop.brokers import KafkaBroker
+from tests.storage.logdir.golden import KEEP_TRANSACTIONS_OPEN
 from tests.support.ports import free_ports
 from tests.support.wire import broker_at
 
@@ -69,7 +70,7 @@ def test_kafkas_directories_survive_import_and_export(case, tmp_path, tool, clus
     tool("import", *directories.split(","))
     assert files_of(tmp_path / "source") == files
     assert not tool("check", "--deep")["findings"]
-    settings = cluster_settings | {"node.id": "7"} | (AUTHORIZER if case == "metadata" else {})
+    settings = cluster_settings | KEEP_TRANSACTIONS_OPEN | {"node.id": "7"} | (AUTHORIZER if case == "metadata" else {})
     assert serve(tmp_path / "cache", contents, settings) == expected
 
     tool("export", tmp_path / "out", "--node-id", 5)
