@@ -19,11 +19,13 @@ from ottla.testing.cluster import broker_in_thread
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the simulation runs on Linux")
-@pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "paths",
     [
-        ["tests/storage/fs", "tests/server/test_server.py", "tests/server/test_data_directories.py"],
+        pytest.param(
+            ["tests/storage/fs", "tests/server/test_server.py", "tests/server/test_data_directories.py"],
+            marks=pytest.mark.timeout(600),
+        ),
         pytest.param(
             ["tests/storage", "tests/server", "tests/engine", "tests/test_commitlog.py"], marks=pytest.mark.soak
         ),
