@@ -72,13 +72,15 @@ class History:
         connection = self.broker.connect(self._maybe_crash)
         reader = CommittedReader(self.broker.connect(), ord(name) % PARTITIONS)
         try:
-            while self._is_running:
+            while True:
+                is_last = not self._is_running
                 with suppress(ApplicationCrash):
-                    producer = await self._start_producer(connection, name)
+                    producer = await self._start_producer(connection, name)  # aborts what a crash left open
+                    if is_last:
+                        return
                     while self._is_running:
                         producer = await self._transact(producer)
                         self.live_reads.update(await reader.read())
-            await self._start_producer(connection, name)  # aborts what a crash left open
         except KafkaError as error:
             self.violations.append(("stuck producer" if error.retriable else "unexpected error", f"{name}: {error!r}"))
 
