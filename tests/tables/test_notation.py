@@ -156,7 +156,7 @@ def test_a_notation_leaves_other_fields_as_they_were(fill, read):
         read(decimal_mark=",")
 
 
-@pytest.mark.parametrize("text", ["dd.MM.yyyy", "%d.%m.", "%b %d %H:%M", "%Y %Q", "%Y-%m-%m", "%Y %Z", "%Y%", ""])
+@pytest.mark.parametrize("text", ["dd.MM.yyyy", "%d.%m.", "%b %d %H:%M", "%Y %Q", "%Y-%m-%m", "%Y %Z", "%G", ""])
 def test_a_format_that_cannot_give_a_time_is_refused(text):
     with pytest.raises(ValueError, match=re.escape(repr(text))):
         checked_formats([text])
