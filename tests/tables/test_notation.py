@@ -120,10 +120,12 @@ def test_signed_numbers_with_commas_also_need_the_decimal_mark(ask, warned):
     assert ["--type x=double and --decimal-mark" in one for one in warned] == [True]
 
 
-@pytest.mark.parametrize(("mark", "is_advised"), [(",", False), (".", True)])
-def test_the_advice_omits_the_decimal_mark_if_the_right_one_was_given(ask, warned, mark, is_advised):
-    ask(topic_of(["+3,2", "-1,0"]), "select max(x) from t", infer_types=True, notation=Notation(mark))
-    assert [("--type x=double" in one, "--decimal-mark" in one) for one in warned] == [(True, is_advised)]
+@pytest.mark.parametrize(("mark", "largest"), [(",", Decimal("1.234")), (".", 1234)])
+def test_the_advice_does_not_doubt_a_decimal_mark_that_was_given(ask, warned, mark, largest):
+    topic, query = topic_of(["+1,234", "-2,500"]), "select max(x) from t"
+    ask(topic, query, infer_types=True, notation=Notation(mark))
+    assert [("--type x=double" in one, "--decimal-mark" in one) for one in warned] == [(True, False)]
+    assert ask(topic, query, types={"x": pa.float64()}, notation=Notation(mark)) == [[largest]]
 
 
 @pytest.mark.parametrize("query", ["select sum(x) from t", "from t where x > 9"])

@@ -69,7 +69,7 @@ class TextAdvice:
         if quantities:
             options = " ".join(f"--type {shlex.quote('.'.join(path) + '=double')}" for path in quantities)
             has_comma = any(self._numerals[path].has_comma for path in quantities)
-            if has_comma and self._scan.options.notation.decimal_mark != ",":
+            if has_comma and not self._scan.options.notation.decimal_mark:
                 options += " and --decimal-mark"
             yield (
                 f"the query uses the numbers in {listed(quantities)} of {topic!r} as text, because some have a plus "
