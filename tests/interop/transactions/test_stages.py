@@ -44,15 +44,6 @@ def running(kind, folder):
         yield broker
 
 
-def crash(broker):
-    """Kafka is only restarted. After a kill, a single node of 4.4 ends the open transactions without their markers."""
-    if isinstance(broker, KafkaBroker):
-        broker.stop()
-    else:
-        broker.kill()
-    broker.start()
-
-
 class Chain:
     """The workers of both stages, the writer of their input and the reader of their results."""
 
@@ -71,15 +62,17 @@ class Chain:
         self.reader.assign([TopicPartition(topic, index, 0) for topic in RESULTS for index in range(PARTITIONS)])
         self.writer = Producer(settings | {"enable.idempotence": True})
         self.is_fed = threading.Event()
+        self.feeding = threading.Lock()
         self.feeder = threading.Thread(target=self.feed)
         self.feeder.start()
         cleanup.callback(self.stop_feeding)
 
     def feed(self):
         while not self.is_fed.wait(0.02):
-            for number in range(self.sent, self.sent + PARTITIONS):
-                self.writer.produce("first", str(number), str(number % 32), partition=number % PARTITIONS)
-            self.sent += PARTITIONS
+            with self.feeding:
+                for number in range(self.sent, self.sent + PARTITIONS):
+                    self.writer.produce("first", str(number), str(number % 32), partition=number % PARTITIONS)
+                self.sent += PARTITIONS
 
     def stop_feeding(self):
         self.is_fed.set()
@@ -110,6 +103,19 @@ class Chain:
         self.catch_up()
         for process in paused:
             process.send_signal(signal.SIGCONT)
+
+    def crash(self):
+        """Kafka is only restarted, and between transactions.
+
+        A single node of 4.4 may complete a transaction without its markers, after a kill and also during a shutdown.
+        """
+        if isinstance(self.broker, KafkaBroker):
+            with self.feeding:
+                self.catch_up()
+                self.broker.stop()
+        else:
+            self.broker.kill()
+        self.broker.start()
 
     def expected(self, count):
         middle = [number for number in range(count) if number % BAD_MULTIPLES["middle"]]
@@ -179,11 +185,11 @@ def test_a_chain_writes_each_result_once(tmp_path, kind, protocol, transaction_v
             lambda: chain.start(2),
             lambda: (chain.stop(1, signal.SIGKILL), chain.start(1)),
             lambda: chain.pause(2),
-            lambda: crash(broker),
+            chain.crash,
             lambda: chain.start(3),
             lambda: chain.stop(2, signal.SIGTERM),
             lambda: chain.pause(1),
-            lambda: crash(broker),
+            chain.crash,
             lambda: chain.stop(3, signal.SIGKILL),
         ]
         for step in steps:
