@@ -96,6 +96,8 @@ def test_a_member_with_a_stalled_reader_rebalances_and_commits_what_it_wrote(ott
     assert ottla("consume", "other", "-g", name, "-n", "1").out == "other\n"
     for _ in range(2):
         read_until(process.stderr, b"reading")
+    # The other member's departure starts one more rebalance, in which the last commit may fail.
+    wait_until(lambda: "Stable" in ottla("groups", "describe", name).out, "the end of the rebalance")
     assert signal_until_exit(process, number) == 128 + number
     first = process.stdout.read()
     assert "Empty" in ottla("groups", "describe", name).out
