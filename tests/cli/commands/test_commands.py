@@ -2,24 +2,20 @@
 
 from __future__ import annotations
 
-import gzip
 import json
 import os
 import signal
 import subprocess
 import sys
-import tarfile
 from pathlib import Path
 
 import pytest
 
 from ottla.testing.cluster import broker_in_thread
 from tests.cli.harness import DEAD, Ottla
-from tests.storage.logdir.golden import KEEP_TRANSACTIONS_OPEN
+from tests.storage.logdir.golden import KEEP_TRANSACTIONS_OPEN, expectation, unpack
 from tests.support.polling import TIMEOUT_SECONDS
 from tools.reference.commands import leaf_commands
-
-DIRECTORIES = Path(__file__).parents[2] / "golden" / "directories"
 
 
 def test_a_topic_from_creation_to_deletion(ottla: Ottla) -> None:
@@ -384,13 +380,11 @@ def test_an_interrupted_consume_prints_its_positions(ottla: Ottla, address: str)
 @pytest.mark.parametrize("isolation", [(), ("--committed",)])
 def test_until_end_stops_when_only_transaction_markers_remain(tmp_path: Path, isolation: tuple[str, ...]) -> None:
     """Nothing that a consumer gets stands between the last records and the end of these partitions."""
-    with tarfile.open(DIRECTORIES / "transactions.tar.gz") as archive:
-        archive.extractall(tmp_path, filter="fully_trusted")
-    with gzip.open(DIRECTORIES / "transactions.json.gz", "rt", encoding="utf-8") as file:
-        partitions = json.load(file)["topics"]["pay"]["partitions"]
+    (directory,) = unpack("transactions", tmp_path)
+    partitions = expectation("transactions")["topics"]["pay"]["partitions"]
     seen = "read_committed_offsets" if isolation else "records"
     expected = sum(len(partition[seen]) for partition in partitions.values())
-    settings = {"log.dirs": str(tmp_path / "kafka-logs"), "log.retention.ms": "-1"} | KEEP_TRANSACTIONS_OPEN
+    settings = {"log.dirs": str(directory), "log.retention.ms": "-1"} | KEEP_TRANSACTIONS_OPEN
     words = ("consume", "pay", "-u", "end", "-q", "--format", r"%p\n", *isolation)
     with broker_in_thread(settings) as running, start(*words, "-b", running.address) as process:
         try:
