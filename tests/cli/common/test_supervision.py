@@ -18,6 +18,18 @@ from tests.support.process import started
 
 SIGNALS = [signal.SIGTERM, signal.SIGHUP]
 LINES = b"".join(b"%099d\n" % number for number in range(3000))
+SIGNALLED_AT_REVOCATION = """
+import signal
+from ottla.cli.commands.consume.group import GroupReader
+from ottla.cli.main import main
+
+async def signal_and_revoke(reader, partitions, on_revoked=GroupReader.on_revoked):
+    signal.raise_signal(signal.SIGTERM)
+    await on_revoked(reader, partitions)
+
+GroupReader.on_revoked = signal_and_revoke
+main()
+"""
 
 
 @pytest.fixture(scope="module")
@@ -30,13 +42,13 @@ def address():
 def spawn(ottla):
     with ExitStack() as stack:
 
-        def start(words, stdin=subprocess.DEVNULL):
+        def start(words, stdin=subprocess.DEVNULL, program=("-m", "ottla")):
             # Undo an inherited nohup.
             previous = signal.signal(signal.SIGHUP, signal.SIG_DFL)
             stack.callback(signal.signal, signal.SIGHUP, previous)
             process = stack.enter_context(
                 subprocess.Popen(
-                    [sys.executable, "-m", "ottla", *words.split()],
+                    [sys.executable, *program, *words.split()],
                     stdin=stdin,
                     stdout=subprocess.PIPE,
                     stderr=subprocess.PIPE,
@@ -96,13 +108,22 @@ def test_a_member_with_a_stalled_reader_rebalances_and_commits_what_it_wrote(ott
     assert ottla("consume", "other", "-g", name, "-n", "1").out == "other\n"
     for _ in range(2):
         read_until(process.stderr, b"reading")
-    # The other member's departure starts one more rebalance, in which the last commit may fail.
-    wait_until(lambda: "Stable" in ottla("groups", "describe", name).out, "the end of the rebalance")
     assert signal_until_exit(process, number) == 128 + number
     first = process.stdout.read()
     assert "Empty" in ottla("groups", "describe", name).out
     rest = ottla("consume", name, "-g", name, "-n", str(3000 - first.count(b"\n"))).out
     assert first + rest.encode() == LINES
+
+
+def test_a_member_that_is_stopped_during_a_rebalance_commits_without_a_warning(ottla, spawn):
+    ottla("produce", "revoked", stdin=b"one\ntwo\n")
+    words = "consume revoked -g revoked -X heartbeat.interval.ms=100 -X auto.commit.interval.ms=600000"
+    process = spawn(words, program=("-c", SIGNALLED_AT_REVOCATION))
+    read_until(process.stdout, b"two")
+    successor = ottla("consume", "revoked", "-g", "revoked", "-u", "end")
+    assert (successor.code, successor.out) == (0, "")
+    _, messages = process.communicate(timeout=40)
+    assert (process.returncode, b"warning" in messages) == (143, False), messages
 
 
 def test_an_idle_consumer_ends_with_its_reader(ottla, spawn):

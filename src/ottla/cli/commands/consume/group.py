@@ -95,6 +95,7 @@ class GroupReader(RebalanceListener):
         self._pending: PendingBatch | None = None
         self._positions: dict[TopicPartition, int] = {}
         self._uncommitted: dict[TopicPartition, int] = {}
+        self._committing = asyncio.Lock()
 
     async def run(self, topics: Sequence[str]) -> int:
         """Read until the count or the end is reached, or the task is cancelled; then commit and leave the group."""
@@ -194,12 +195,14 @@ class GroupReader(RebalanceListener):
                 self._pending = None
 
     async def _commit(self) -> None:
-        for partition in self._drained():
-            self._advance(partition, self._consumer.known_position(partition))
-        offsets = dict(self._uncommitted)
-        if offsets and self._group.enable_auto_commit:
-            await self._consumer.commit(offsets)
-            self._uncommitted = dict(self._uncommitted.items() - offsets.items())
+        # `on_revoked` goes on after a signal. Repeating its offsets would fail, as their partitions are gone by then.
+        async with self._committing:
+            for partition in self._drained():
+                self._advance(partition, self._consumer.known_position(partition))
+            offsets = dict(self._uncommitted)
+            if offsets and self._group.enable_auto_commit:
+                await self._consumer.commit(offsets)
+                self._uncommitted = dict(self._uncommitted.items() - offsets.items())
 
     async def _try_commit(self) -> None:
         """Commit, keeping the offsets for the next attempt during an outage or a rebalance."""
