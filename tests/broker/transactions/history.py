@@ -65,22 +65,20 @@ class History:
         return self
 
     def _maybe_crash(self):
-        if self.rng.random() < 0.4:
+        if self._is_running and self.rng.random() < 0.4:  # nothing would restart an application after the end
             raise ApplicationCrash
 
     async def _work(self, name):
         connection = self.broker.connect(self._maybe_crash)
         reader = CommittedReader(self.broker.connect(), ord(name) % PARTITIONS)
         try:
-            while True:
-                is_last = not self._is_running
+            while self._is_running:
                 with suppress(ApplicationCrash):
-                    producer = await self._start_producer(connection, name)  # aborts what a crash left open
-                    if is_last:
-                        return
+                    producer = await self._start_producer(connection, name)
                     while self._is_running:
                         producer = await self._transact(producer)
                         self.live_reads.update(await reader.read())
+            await self._start_producer(connection, name)  # aborts what a crash left open
         except KafkaError as error:
             self.violations.append(("stuck producer" if error.retriable else "unexpected error", f"{name}: {error!r}"))
 

@@ -10,7 +10,7 @@ from ottla.broker.transactions import shard, transitions
 from ottla.broker.transactions.state import Status
 from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC
 from tests.broker.transactions.harness import SETTINGS, Restartable, SimulatedBroker, simulate
-from tests.broker.transactions.history import COMMITTED, ApplicationCrash, History
+from tests.broker.transactions.history import COMMITTED, History
 from tests.support.process import started
 
 
@@ -84,20 +84,6 @@ def test_transactions_are_atomic(kind, seed):
     history = simulate(record(25, kind, seed))
     assert_atomic(history, 25)
     assert history.zombies
-
-
-def test_an_application_may_crash_in_its_last_start(monkeypatch):
-    start, crashed = History._start_producer, set()
-
-    async def crash_once_at_the_end(history, connection, name):
-        if not history._is_running and name not in crashed:
-            crashed.add(name)
-            raise ApplicationCrash
-        return await start(history, connection, name)
-
-    monkeypatch.setattr(History, "_start_producer", crash_once_at_the_end)
-    assert_atomic(simulate(record(2, SimulatedBroker, 0)), 2)
-    assert crashed == set("abcd")
 
 
 @pytest.mark.parametrize("flush_policy", ["fsync", "os"])
