@@ -44,7 +44,7 @@ jobs:
       - run: .ci/run
       - run: >-
           apt-get install -y --no-install-recommends wine wine64 podman runc netavark aardvark-dns iptables debootstrap
-          iproute2 nftables vde-switch vde-wirefilter
+          systemd-container iproute2 nftables vde-switch vde-wirefilter
       - run: make soak
       - if: always()
         uses: actions/upload-artifact@v4
