@@ -4,6 +4,8 @@ import asyncio
 from contextlib import suppress
 from functools import partial
 
+import asyncpg
+
 from ottla.cluster.data.sealer import DIRECT_SEAL_BYTES
 from ottla.cluster.errors import ClusterError
 from ottla.model import TopicPartition
@@ -136,7 +138,13 @@ async def takeover(scene):
     await scene.write()
     await scene.write(size_bytes=len(LARGE))
     yield
-    await scene.fetch("update ottla.lease set fenced = true where node_id = 2")
+    fence = "update ottla.lease set fenced = true where node_id = 2"
+    try:
+        await scene.fetch(fence)
+    except (OSError, asyncpg.PostgresError, asyncpg.InterfaceError):
+        # A fault at one of the victim's periodic messages can stop the primary during this statement.
+        await scene.wait(scene.has_struck.is_set, "the fence failed without a fault")
+        await scene.fetch(fence)
     await scene.wait(lambda: scene.victim.led(TOPIC) or scene.has_struck.is_set(), "no broker took over")
 
 
