@@ -101,6 +101,8 @@ class Chain:
             process.send_signal(signal.SIGSTOP)
         time.sleep(TRANSACTION_SECONDS)  # real processes and brokers have no clock to move
         self.catch_up()
+        # With KIP-98, a worker that woke while Kafka aborts its transaction would stop as if it had a successor.
+        self.wait_for_transactions([f"{target}-{number}" for target in SOURCES])
         for process in paused:
             process.send_signal(signal.SIGCONT)
 
@@ -112,10 +114,21 @@ class Chain:
         if isinstance(self.broker, KafkaBroker):
             with self.feeding:
                 self.catch_up()
+                self.wait_for_transactions([f"{target}-{number}" for target, number in self.workers])
                 self.broker.stop()
         else:
             self.broker.kill()
         self.broker.start()
+
+    def wait_for_transactions(self, names):
+        """Wait until none of these workers has an unfinished transaction."""
+
+        def have_ended():
+            unfinished = admin.transactions.list_transactions(states=["Ongoing", "PrepareCommit", "PrepareAbort"])
+            return not any(one.transactional_id in names for one in unfinished)
+
+        with sync.Admin(self.address) as admin:
+            wait_until(have_ended, f"the end of the transactions of {names}", seconds=PATIENCE_SECONDS)
 
     def expected(self, count):
         middle = [number for number in range(count) if number % BAD_MULTIPLES["middle"]]
