@@ -10,6 +10,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from ottla.client import sync
 from ottla.commitlog import check_log
 from ottla.testing.cluster import broker_in_thread
 from tests.support.polling import wait_until
@@ -115,15 +116,21 @@ def test_a_member_with_a_stalled_reader_rebalances_and_commits_what_it_wrote(ott
     assert first + rest.encode() == LINES
 
 
-def test_a_member_that_is_stopped_during_a_rebalance_commits_without_a_warning(ottla, spawn):
-    ottla("produce", "revoked", stdin=b"one\ntwo\n")
-    words = "consume revoked -g revoked -X heartbeat.interval.ms=100 -X auto.commit.interval.ms=600000"
-    process = spawn(words, program=("-c", SIGNALLED_AT_REVOCATION))
+@pytest.mark.parametrize("error", [None, "UNKNOWN_MEMBER_ID", "NOT_COORDINATOR", "GROUP_AUTHORIZATION_FAILED"])
+def test_a_member_that_is_stopped_during_a_rebalance_fails_only_if_its_commit_does(ottla, ottla_broker, spawn, error):
+    ottla("produce", "t", "-b", ottla_broker.address, stdin=b"one\ntwo\n")
+    member = f"consume t -g g -b {ottla_broker.address}"
+    settings = "-X heartbeat.interval.ms=100 -X auto.commit.interval.ms=600000 -X default.api.timeout.ms=5000"
+    process = spawn(f"{member} {settings}", program=("-c", SIGNALLED_AT_REVOCATION))
     read_until(process.stdout, b"two")
-    successor = ottla("consume", "revoked", "-g", "revoked", "-u", "end")
-    assert (successor.code, successor.out) == (0, "")
+    if error:
+        ottla_broker.faults.error("OffsetCommit", error, times=None)
+    spawn(member)
     _, messages = process.communicate(timeout=40)
-    assert (process.returncode, b"warning" in messages) == (143, False), messages
+    assert process.returncode in ((1, 3) if error else (143,)), messages  # 3 if the last retry times out
+    assert (b"not committed" in messages) == bool(error), messages
+    with sync.Admin(ottla_broker.address) as admin:
+        assert [one.offset for one in admin.groups.committed("g").values()] == ([] if error else [2])
 
 
 def test_an_idle_consumer_ends_with_its_reader(ottla, spawn):

@@ -59,6 +59,10 @@ class _StoppedClock:
         return real_monotonic()
 
 
+def _warn_uncommitted(error: KafkaError) -> None:
+    warn(f"offsets were not committed, so records may be read again: {describe_error(error)}")
+
+
 class GroupReader(RebalanceListener):
     """One run of the command as a group member."""
 
@@ -96,6 +100,7 @@ class GroupReader(RebalanceListener):
         self._positions: dict[TopicPartition, int] = {}
         self._uncommitted: dict[TopicPartition, int] = {}
         self._committing = asyncio.Lock()
+        self._revocation_error: KafkaError | None = None
 
     async def run(self, topics: Sequence[str]) -> int:
         """Read until the count or the end is reached, or the task is cancelled; then commit and leave the group."""
@@ -209,30 +214,45 @@ class GroupReader(RebalanceListener):
         try:
             await self._commit()
         except _REBALANCE_ERRORS as error:
-            warn(f"offsets were not committed, so records may be read again: {describe_error(error)}")
+            _warn_uncommitted(error)
         except KafkaError as error:
             if not error.retriable:
                 raise
             self._outages.report(error)
 
     async def _commit_last(self) -> None:
+        """Commit, and raise if that fails, or if the commit of a revocation that is under way does."""
+        earlier_error = self._revocation_error
         try:
             await self._commit()
         except KafkaError:
             warn("the last offsets were not committed, so the group will read those records again")
             self._uncommitted.clear()  # do not wait for another attempt while leaving
             raise
+        if self._revocation_error is not None and self._revocation_error is not earlier_error:
+            raise self._revocation_error
 
     async def on_assigned(self, partitions: Sequence[TopicPartition]) -> None:
         if not self._is_quiet and partitions:
             say("reading " + ", ".join(map(str, sorted(partitions))))
 
     async def on_revoked(self, partitions: Sequence[TopicPartition]) -> None:
-        await self._try_commit()
-        await self.on_lost(partitions)
+        try:
+            await self._commit()
+        except KafkaError as error:
+            self._revocation_error = error
+            _warn_uncommitted(error)  # even in an outage, since these offsets get no further attempt
+            await self.on_lost(partitions)
+            if not error.retriable and not isinstance(error, _REBALANCE_ERRORS):
+                raise
+        else:
+            await self.on_lost(partitions)
 
     async def on_lost(self, partitions: Sequence[TopicPartition]) -> None:
-        """Drop unwritten records of these partitions; their next owner reads them."""
+        """Drop unwritten records of these partitions; their next owner reads them.
+
+        This must not suspend: while a partition is still assigned, a commit would take the dropped records for written.
+        """
         self._received = deque(batch for batch in self._received if batch.partition not in partitions)
         if self._pending is not None and self._pending.partition in partitions:
             self._pending = None
