@@ -36,7 +36,7 @@ LONG_VALUE_BYTES = 160
 
 
 def expectation(case: str) -> dict[str, Any]:
-    with gzip.open(GOLDEN / "directories" / f"{case}.json.gz", "rt") as file:
+    with gzip.open(GOLDEN / "directories" / f"{case}.json.gz", "rt", encoding="utf-8") as file:
         found: dict[str, Any] = json.load(file)
     return found
 
