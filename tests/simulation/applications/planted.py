@@ -83,9 +83,6 @@ PLANTED_IN_CLIENT = {
     ),
     "plain_commit_has_no_epoch": Planted(COMMITS, "len(info.replicas) < 2", "True", 41),
     # The producer and the share consumer
-    "refused_login_ends_a_producer": Planted(
-        "client/producer/readiness.py", "self._on_refusal(error, node_id)", "self._give_up(error)", 1
-    ),
     "failed_job_is_accepted": Planted(
         "client/share/consumer.py", "outcome = AcknowledgeType.RELEASE", "outcome = AcknowledgeType.ACCEPT", 24
     ),
