@@ -12,8 +12,10 @@ from functools import partial
 
 import pytest
 
+from ottla.cli.commands.consume.group import GroupReader
 from ottla.client import Admin, Consumer, GroupSettings, OffsetAndMetadata, TopicPartition
 from ottla.client.admin.groups import GroupDescription
+from ottla.client.consumer.commits import STALE_EPOCH_ATTEMPTS
 from ottla.testing.cluster import broker_in_thread
 from tests.cli.harness import Ottla
 
@@ -91,6 +93,22 @@ def test_reading_until_the_end_outlasts_only_a_short_outage_of_the_group(ottla, 
 
     assert (failed.code, failed.out, read.code, read.out) == (1, "", 0, "a\n")
     assert "COORDINATOR_NOT_AVAILABLE" in failed.err
+
+
+def test_the_last_commit_makes_up_for_the_failed_one_of_a_partial_revocation(ottla, ottla_broker, monkeypatch):
+    read, revocations = GroupReader._read, []
+
+    async def end_during_a_revocation(reader):
+        await read(reader)
+        revocations.append(asyncio.create_task(reader.on_revoked([TopicPartition("idle", 0)])))
+        await asyncio.sleep(0)
+
+    monkeypatch.setattr(GroupReader, "_read", end_during_a_revocation)
+    ottla_broker.produce("t", b"a")
+    ottla_broker.faults.error("OffsetCommit", "REBALANCE_IN_PROGRESS", times=STALE_EPOCH_ATTEMPTS)
+    result = ottla("consume", "t", "-b", ottla_broker.address, "-g", "g", "-n", "1", "-X", "retry.backoff.max.ms=100")
+
+    assert (result.code, committed(ottla_broker.address, "g")) == (0, {0: 1})
 
 
 def test_a_group_reads_exactly_between_two_times(ottla: Ottla, address: str) -> None:

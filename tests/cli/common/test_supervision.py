@@ -20,15 +20,23 @@ from tests.support.process import started
 SIGNALS = [signal.SIGTERM, signal.SIGHUP]
 LINES = b"".join(b"%099d\n" % number for number in range(3000))
 SIGNALLED_AT_REVOCATION = """
-import signal
+import asyncio, signal
 from ottla.cli.commands.consume.group import GroupReader
 from ottla.cli.main import main
 
+is_stopping = asyncio.Event()
+
 async def signal_and_revoke(reader, partitions, on_revoked=GroupReader.on_revoked):
     signal.raise_signal(signal.SIGTERM)
+    await is_stopping.wait()
     await on_revoked(reader, partitions)
 
-GroupReader.on_revoked = signal_and_revoke
+async def commit_during_the_revocation(reader, commit_last=GroupReader._commit_last):
+    is_stopping.set()
+    await asyncio.sleep(0)  # the revocation's commit starts, but cannot have its response yet
+    await commit_last(reader)
+
+GroupReader.on_revoked, GroupReader._commit_last = signal_and_revoke, commit_during_the_revocation
 main()
 """
 
@@ -131,6 +139,19 @@ def test_a_member_that_is_stopped_during_a_rebalance_fails_only_if_its_commit_do
     assert (b"not committed" in messages) == bool(error), messages
     with sync.Admin(ottla_broker.address) as admin:
         assert [one.offset for one in admin.groups.committed("g").values()] == ([] if error else [2])
+
+
+def test_a_failed_commit_of_an_earlier_rebalance_does_not_fail_the_stop(ottla, ottla_broker, spawn):
+    ottla("produce", "t", "-b", ottla_broker.address, stdin=b"one\ntwo\n")
+    ottla("topics", "create", "other", "-b", ottla_broker.address)
+    options = f"-g g -b {ottla_broker.address} -X heartbeat.interval.ms=100 -X auto.commit.interval.ms=600000"
+    process = spawn(f"consume t {options} -X retry.backoff.max.ms=100")
+    read_until(process.stdout, b"two")
+    with ottla_broker.faults.error("OffsetCommit", "REBALANCE_IN_PROGRESS", times=None):
+        spawn(f"consume other {options}")
+        read_until(process.stderr, b"not committed")
+    read_until(process.stdout, b"two")
+    assert signal_until_exit(process, signal.SIGTERM) == 143
 
 
 def test_an_idle_consumer_ends_with_its_reader(ottla, spawn):

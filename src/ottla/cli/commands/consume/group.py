@@ -240,8 +240,9 @@ class GroupReader(RebalanceListener):
         try:
             await self._commit()
         except KafkaError as error:
-            self._revocation_error = error
-            _warn_uncommitted(error)  # even in an outage, since these offsets get no further attempt
+            if any(partition in self._uncommitted for partition in partitions):
+                self._revocation_error = error
+            _warn_uncommitted(error)  # even in an outage, since revoked partitions get no further attempt
             await self.on_lost(partitions)
             if not error.retriable and not isinstance(error, _REBALANCE_ERRORS):
                 raise
