@@ -95,20 +95,31 @@ def test_reading_until_the_end_outlasts_only_a_short_outage_of_the_group(ottla, 
     assert "COORDINATOR_NOT_AVAILABLE" in failed.err
 
 
-def test_the_last_commit_makes_up_for_the_failed_one_of_a_partial_revocation(ottla, ottla_broker, monkeypatch):
+@pytest.mark.parametrize(("revoked", "outcome"), [([0], (0, {0: 1, 1: 2})), ([0, 1], (1, {0: 1, 1: 1}))])
+def test_the_last_commit_makes_up_for_a_revocations_failed_one_unless_offsets_were_dropped(
+    ottla, ottla_broker, monkeypatch, revoked, outcome
+):
     read, revocations = GroupReader._read, []
 
     async def end_during_a_revocation(reader):
         await read(reader)
-        revocations.append(asyncio.create_task(reader.on_revoked([TopicPartition("idle", 0)])))
+        await reader._commit()
+        ottla_broker.produce("t", b"uncommitted", partition=1)
+        reader._limit += 1
+        await read(reader)
+        ottla_broker.faults.error("OffsetCommit", "REBALANCE_IN_PROGRESS", times=STALE_EPOCH_ATTEMPTS)
+        partitions = [TopicPartition("t", number) for number in revoked]
+        revocations.append(asyncio.create_task(reader._consumer._group.revoke(partitions)))
         await asyncio.sleep(0)
 
     monkeypatch.setattr(GroupReader, "_read", end_during_a_revocation)
-    ottla_broker.produce("t", b"a")
-    ottla_broker.faults.error("OffsetCommit", "REBALANCE_IN_PROGRESS", times=STALE_EPOCH_ATTEMPTS)
-    result = ottla("consume", "t", "-b", ottla_broker.address, "-g", "g", "-n", "1", "-X", "retry.backoff.max.ms=100")
+    ottla_broker.create_topic("t", partitions=2)
+    for partition in (0, 1):
+        ottla_broker.produce("t", b"committed", partition=partition)
+    settings = ("-X", "retry.backoff.max.ms=100", "-X", "auto.commit.interval.ms=600000")
+    result = ottla("consume", "t", "-b", ottla_broker.address, "-g", "g", "-n", "2", *settings)
 
-    assert (result.code, committed(ottla_broker.address, "g")) == (0, {0: 1})
+    assert (result.code, committed(ottla_broker.address, "g")) == outcome
 
 
 def test_a_group_reads_exactly_between_two_times(ottla: Ottla, address: str) -> None:

@@ -221,7 +221,7 @@ class GroupReader(RebalanceListener):
             self._outages.report(error)
 
     async def _commit_last(self) -> None:
-        """Commit, and raise if that fails, or if the commit of a revocation that is under way does."""
+        """Commit, and raise if that fails, or if a revocation that is under way drops uncommitted offsets."""
         earlier_error = self._revocation_error
         try:
             await self._commit()
