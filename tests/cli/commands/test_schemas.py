@@ -202,13 +202,37 @@ def test_numbers_keep_their_meaning_and_digits(ottla):
     assert "--schema FILE" in ottla("produce other -e", "{}").err
 
 
-@pytest.mark.parametrize(("mark", "amounts"), [(",", [1234, -12000]), (".", [1.234, "-12.000"])])
-def test_the_decimal_mark_decides_about_a_point_in_a_field_that_also_takes_text(ottla, tmp_path, mark, amounts):
+@pytest.fixture
+def amounts_schema(tmp_path):
     amount = {"anyOf": [{"type": "number"}, {"type": "string"}]}  # Pydantic's schema for a Decimal
-    (schema := tmp_path / "amount.json").write_text(json.dumps({"type": "object", "properties": {"amount": amount}}))
+    path = tmp_path / "amounts.json"
+    path.write_text(json.dumps({"type": "object", "properties": {"amount": amount, "tax": amount}}))
+    return path
+
+
+@pytest.mark.parametrize(("mark", "amounts"), [(",", [1234, -12000]), (".", [1.234, "-12.000"])])
+def test_the_decimal_mark_decides_about_a_point_in_a_field_that_also_takes_text(ottla, amounts_schema, mark, amounts):
     rows = "amount;n\n1.234;1\n-12.000;2\n9,90;3\n007;4\n"
-    assert ottla(f"produce t -i csv --schema {schema} --decimal-mark {mark} --strict", rows).code == 0
+    assert ottla(f"produce t -i csv --schema {amounts_schema} --decimal-mark {mark} --strict", rows).code == 0
     assert [record["value"]["amount"] for record in decoded(ottla)] == [*amounts, "9,90", "007"]
+
+
+@pytest.mark.parametrize("cells", ["1.799 0.999", "1.80 1.799", "-1.799 1234.567", "1,234.50 1.799", "1.5e3 1.799"])
+def test_a_point_that_marks_both_thousands_and_decimals_in_a_column_is_a_likely_mistake(ottla, amounts_schema, cells):
+    command = f"produce t -i csv --schema {amounts_schema} --decimal-mark ,"
+    rows = "amount;tax\n" + "".join(f"{cell};0\n" for cell in cells.split() * 2)
+
+    stopped = ottla(f"{command} --strict", rows)
+    assert (stopped.code, len(decoded(ottla))) == (1, 1)
+    assert all(repr(word) in stopped.err for word in ("amount", *cells.split()))
+
+    warned = ottla(f"{command} --no-strict", rows)
+    assert (warned.code, warned.err.count("decimal point"), len(decoded(ottla))) == (0, 1, 5)
+
+
+def test_columns_that_each_use_the_point_in_one_way_are_no_mistake(ottla, amounts_schema):
+    rows = "amount;tax\n1.799;0.19\n1.234,50;1.5\n1.234.567;7\nn.a.;19.99\n3.;0\n"
+    assert ottla(f"produce t -i csv --schema {amounts_schema} --decimal-mark , --strict", rows).code == 0
 
 
 def test_decoded_json_copies_to_the_same_bytes(ottla, ottla_broker):

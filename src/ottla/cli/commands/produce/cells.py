@@ -28,6 +28,7 @@ _NAMES: Final = {
 _PLAIN_NUMBER: Final = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,3})?", re.ASCII)
 _INTEGER: Final = re.compile(r"([+-]?\d{1,1000})(\.0*)?", re.ASCII)
 _AMBIGUOUS: Final = re.compile(r"[+-]?[1-9]\d{0,2}([.,])\d{3}")
+_DECIMAL_POINT: Final = re.compile(r"[+-]?[\d,]*\.\d+([eE][+-]?\d+)?", re.ASCII)
 _ONE_NAME: Final = re.compile(r'\{\s*"([^"]*)"\s*:')
 _PER_MS: Final = {Kind.MILLISECONDS: 1, Kind.MICROSECONDS: 10**3, Kind.NANOSECONDS: 10**6}
 _TIMESTAMPS: Final = Kind.MILLISECONDS | Kind.MICROSECONDS | Kind.NANOSECONDS
@@ -40,6 +41,34 @@ class Numbers(NamedTuple):
     separator: str = ","
 
 
+class PointUsage:
+    """Notices a column whose points are read both as separators of thousands and as decimal points.
+
+    That takes a field for numbers or text. One for numbers alone refuses a cell that contradicts the decimal mark.
+    """
+
+    def __init__(self) -> None:
+        self._thousands = self._decimals = ""
+
+    def add(self, text: str) -> str | None:
+        """Take a cell for which `has_contested_point` holds. Return the problem once both readings have occurred."""
+        if _AMBIGUOUS.fullmatch(text):
+            self._thousands = text
+        elif _DECIMAL_POINT.fullmatch(text):
+            self._decimals = text
+        if not (self._thousands and self._decimals):
+            return None
+        return (
+            f"--decimal-mark reads {shown(self._thousands)} as {self._thousands.replace('.', '')}, "
+            f"but {shown(self._decimals)} has a decimal point; use one decimal mark in all cells"
+        )
+
+
+def has_contested_point(text: str, kinds: Kind, numbers: Numbers) -> bool:
+    """Whether a cell has a point that marks thousands for the user, in a field that also takes JSON's spelling."""
+    return numbers.decimal_mark == "," and "." in text and Kind.TEXT in kinds and Kind.NUMBER in kinds
+
+
 def convert(text: str, shape: Shape, numbers: Numbers) -> Any:
     """Return text as a value of that shape. Raises `ValueError` or `Doubt`."""
     kinds, bare = shape.kinds, text.strip()
@@ -48,7 +77,7 @@ def convert(text: str, shape: Shape, numbers: Numbers) -> Any:
     if kinds in _ONLY_TEXT:
         return text
     if Kind.TEXT in kinds:
-        if Kind.NUMBER in kinds and numbers.decimal_mark == "," and "." in bare and _AMBIGUOUS.fullmatch(bare):
+        if has_contested_point(bare, kinds, numbers) and _AMBIGUOUS.fullmatch(bare):
             return _number(bare, kinds, numbers)  # as JSON or as text, `1.234` would be a thousandth of its value
         return _unless_text(text, kinds)
     if Kind.STRUCTURE in kinds and bare.startswith(("{", "[")):

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any, Final
 
-from ottla.cli.commands.produce.cells import Numbers, convert
+from ottla.cli.commands.produce.cells import Numbers, PointUsage, convert, has_contested_point
 from ottla.cli.commands.produce.csv_input import QuotedEmpty
 from ottla.cli.commands.produce.json_input import load_line
 from ottla.cli.commands.produce.options import SchemaChoice
@@ -43,6 +44,7 @@ class SchemaEncoder:
         self._problem = problem
         self._shape = shape
         self._numbers = Numbers(decimal_mark)
+        self._points: defaultdict[str | None, PointUsage] = defaultdict(PointUsage)
         self._by_spelling = {_spelling(name): name for name in shape.fields}
         self._is_timestamp = bool(shape.kinds & (Kind.MILLISECONDS | Kind.MICROSECONDS)) and not _takes_text(shape)
 
@@ -97,7 +99,10 @@ class SchemaEncoder:
 
     def _convert(self, text: str, shape: Shape, numbers: Numbers, column: str | None = None) -> Any:
         try:
-            return convert(text, shape, numbers)
+            value = convert(text, shape, numbers)
+            if has_contested_point(text, shape.kinds, numbers) and (problem := self._points[column].add(text.strip())):
+                raise Doubt(problem, value=value)
+            return value
         except Doubt as found:
             place = "" if column is None else f"column {shown(column)}: "
             doubt(f"{place}{found}", place or "cells")
