@@ -235,6 +235,14 @@ def test_columns_that_each_use_the_point_in_one_way_are_no_mistake(ottla, amount
     assert ottla(f"produce t -i csv --schema {amounts_schema} --decimal-mark , --strict", rows).code == 0
 
 
+@pytest.mark.parametrize("key_type", ["double", ["double", "string"]])
+def test_the_decimal_mark_does_not_apply_to_a_key_from_a_json_number(ottla, tmp_path, key_type):
+    (schema := tmp_path / "key.avsc").write_text(json.dumps(key_type))
+    lines = '{"a": 1.799}\n{"a": 0.5}\n{"a": "1.799"}\n'
+    assert ottla(f"produce t --key-field a --key-schema {schema} --decimal-mark , --strict", lines).code == 0
+    assert [record["key"] for record in decoded(ottla)] == [1.799, 0.5, 1799]
+
+
 def test_decoded_json_copies_to_the_same_bytes(ottla, ottla_broker):
     ottla("produce t -k : --null - --key-schema text.avsc --schema text.avsc", 'ann:"\\"quoted\\""\n12:{}\nbob:-')
     guid = UUID(json.loads(ottla("schemas show t-value --json").out)["guid"])

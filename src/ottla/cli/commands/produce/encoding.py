@@ -69,6 +69,10 @@ class SchemaEncoder:
         """Encode one cell as the whole key or value."""
         return self._encode(self._convert(text, self._shape, self._numbers._replace(separator=separator)))
 
+    def from_literal(self, text: str) -> bytes:
+        """Encode a JSON number or boolean as a cell. Its decimal mark is a point, whichever the user chose."""
+        return self._encode(self._convert(text, self._shape, Numbers(".")))
+
     def from_row(self, cells: Mapping[str, str | None], separator: str) -> bytes:
         """Encode a record whose fields are the cells. None is null."""
         if self.is_scalar and len(cells) == 1:

@@ -129,7 +129,9 @@ class Conversion:
         text = compact(chosen) if not is_bare else first if isinstance(first, str) else compact(first)
         if self.key_encoder is None:
             return text.encode()
-        return self.key_encoder.from_cell(text, ",") if self.key_encoder.is_scalar else self.key_encoder.from_json(text)
+        if not self.key_encoder.is_scalar:
+            return self.key_encoder.from_json(text)
+        return self.key_encoder.from_cell(text, ",") if isinstance(first, str) else self.key_encoder.from_literal(text)
 
     def _without_schema_headers(self, record: InputRecord) -> InputRecord:
         if record.headers:
