@@ -28,7 +28,7 @@ _NAMES: Final = {
 _PLAIN_NUMBER: Final = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,3})?", re.ASCII)
 _INTEGER: Final = re.compile(r"([+-]?\d{1,1000})(\.0*)?", re.ASCII)
 _AMBIGUOUS: Final = re.compile(r"[+-]?[1-9]\d{0,2}([.,])\d{3}")
-_DECIMAL_POINT: Final = re.compile(r"[+-]?[\d,]*\.\d+([eE][+-]?\d+)?", re.ASCII)
+_DECIMAL_POINT: Final = re.compile(r"[+-]?(0|[1-9]\d*)?\.\d+([eE][+-]?\d+)?", re.ASCII)
 _ONE_NAME: Final = re.compile(r'\{\s*"([^"]*)"\s*:')
 _PER_MS: Final = {Kind.MILLISECONDS: 1, Kind.MICROSECONDS: 10**3, Kind.NANOSECONDS: 10**6}
 _TIMESTAMPS: Final = Kind.MILLISECONDS | Kind.MICROSECONDS | Kind.NANOSECONDS
@@ -52,15 +52,17 @@ class PointUsage:
 
     def add(self, text: str) -> str | None:
         """Take a cell for which `has_contested_point` holds. Return the problem once both readings have occurred."""
+        plain = plain_numeral(text, ".") or ""
         if _AMBIGUOUS.fullmatch(text):
-            self._thousands = text
-        elif _DECIMAL_POINT.fullmatch(text):
+            self._thousands = self._thousands or text
+        elif _DECIMAL_POINT.fullmatch(plain) and not _AMBIGUOUS.fullmatch(plain):
             self._decimals = text
         if not (self._thousands and self._decimals):
             return None
         return (
             f"--decimal-mark reads {shown(self._thousands)} as {self._thousands.replace('.', '')}, "
-            f"but {shown(self._decimals)} has a decimal point; use one decimal mark in all cells"
+            f"but {shown(self._decimals)} has a decimal point; use one decimal mark in all cells, "
+            "and check the numbers that were already sent"
         )
 
 
