@@ -217,7 +217,7 @@ def test_the_decimal_mark_decides_about_a_point_in_a_field_that_also_takes_text(
     assert [record["value"]["amount"] for record in decoded(ottla)] == [*amounts, "9,90", "007"]
 
 
-@pytest.mark.parametrize("cells", ["1.799 0.999", "1.80 1.799", "-1.799 1234.567", "−1,234.5 1.799", "1.5e3 1.799"])
+@pytest.mark.parametrize("cells", ["1.799 0.999", "01.80 1.799", "-1.799 1234.567", "−1,234.5 1.799", "1.5e3 1.799"])
 def test_a_point_that_marks_both_thousands_and_decimals_in_a_column_is_a_likely_mistake(ottla, amounts_schema, cells):
     command = f"produce t -i csv --schema {amounts_schema} --decimal-mark ,"
     rows = "amount;tax\n" + "".join(f"{cell};0\n" for cell in cells.split() * 2)
@@ -231,7 +231,7 @@ def test_a_point_that_marks_both_thousands_and_decimals_in_a_column_is_a_likely_
 
 
 def test_columns_that_each_use_the_point_in_one_way_are_no_mistake(ottla, amounts_schema):
-    rows = "amount;tax\n1.799;0.19\n1.234,50;1.5\n1.234.567;7\nn.a.;19.99\n01.2026;0\n−1.799;0\n"
+    rows = "amount;tax\n1.799;0.19\n1.234,50;1.5\n1.234.567;7\nn.a.;19.99\n1.2.2026;0\n−1.799;0\n"
     assert ottla(f"produce t -i csv --schema {amounts_schema} --decimal-mark , --strict", rows).code == 0
 
 
