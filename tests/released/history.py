@@ -5,6 +5,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 COMMITS = {  # newest first
+    "0.9.0": "786d2c5751d5fe34eeed6ea1915b078ee5fb58c7",
     "0.8.0": "6c1a3e8b00773cb1a2a5accc2610345fdb85c7f3",
     "0.7.0": "5720947fa108614ad13062ea86815d16b9cb2873",
     "0.6.0": "37dabeb2ddc0bd1aea475f70ac5b71b93745b2d8",
