@@ -1,0 +1,51 @@
+"""Receipts and exports that a release has written mean the same to the current code."""
+
+import pyarrow as pa
+import pytest
+from pyarrow import parquet
+
+from ottla.client import sync
+from tests.cli.harness import Ottla
+from tests.released.client_formats import ARCHIVE, EXPORTED, POLICY, STILL_BAD
+from tests.released.snapshot import KEEP_RECORDS, RELEASES, unpack
+from tests.support.process import started
+
+
+@pytest.fixture(params=[one for one in RELEASES if (one / ARCHIVE).exists()], ids=lambda path: path.name)
+def stored(request, tmp_path):
+    unpack(request.param / ARCHIVE, tmp_path)
+    return tmp_path
+
+
+def test_a_replay_handles_only_the_letters_without_a_receipt(stored):
+    handled = []
+    with (
+        started(stored / "letters", KEEP_RECORDS) as broker,
+        sync.Consumer(broker.address, group="billing") as consumer,
+    ):
+        consumer.replay(handled.append, POLICY)
+    assert {(one.topic, one.key, one.value) for one in handled} == {("orders", *one) for one in STILL_BAD}
+
+
+@pytest.fixture
+def load(stored, ottla_broker, capsys, monkeypatch):
+    def load(table):
+        parquet.write_table(table, path := stored / "loaded.parquet")
+        ottla_broker.create_topic("copy", 1, configs={"retention.ms": -1})
+        result = Ottla(capsys, monkeypatch)("produce", "copy", str(path), "-i", "parquet", "-qb", ottla_broker.address)
+        return result, [(one.key, one.value) for one in ottla_broker.records("copy")]
+
+    return load
+
+
+def test_the_hashes_of_an_export_confirm_its_rows(stored, load):
+    table = parquet.read_table(stored / "people.parquet")
+    assert {"_raw_check", "_raw_key_check"} <= set(table.column_names)
+    assert load(table) == ((0, "", ""), EXPORTED)
+
+
+def test_the_hashes_of_an_export_show_an_edit(stored, load):
+    table = parquet.read_table(stored / "people.parquet")
+    for name in ("_key", "name"):
+        table = table.set_column(table.schema.get_field_index(name), name, pa.array(["x", "bob", "eve"]))
+    assert load(table)[1] == [(b"x", b'{"name":"x","n":null}'), *EXPORTED[1:]]
