@@ -24,6 +24,8 @@ WHEELS := build/wheels
 SOURCES := $(shell find src/ottla -type f -not -path '*/__pycache__/*')
 WORKERS ?= 2
 PYTEST := $(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal --durations=10
+# Tests are selected by their marks, which docs/development.md explains.
+UNIT := not (soak or suites or external)
 # `make test` leaves these out, and CI runs them. Most replay long histories, sweep faults or start many processes.
 SLOW_TESTS := behaviour bugs codecrafters fuzz released simulation broker/transactions/test_history.py cli/commands/test_faults.py \
 	cli/commands/test_tables.py cli/common/test_supervision.py client/reference client/test_sync_interruption.py \
@@ -101,13 +103,13 @@ cluster: $(INSTALLED) $(if $(filter s3,$(STORE)),$(SEAWEEDFS)) ## start PostgreS
 
 test: $(INSTALLED) ## run the unit tests on the installed build, except the slowest; needs only Python
 	@$(if $(SLOW_TESTS),echo "ottla: leaving out the slowest tests; make test-all runs them too")
-	@$(PYTEST) $(addprefix --ignore=tests/,$(SLOW_TESTS))
+	@$(PYTEST) -m '$(UNIT) and not slow' $(addprefix --ignore=tests/,$(SLOW_TESTS))
 
 test-all: $(INSTALLED) ## compile, and run all unit tests
-	@$(PYTEST)
+	@$(PYTEST) -m '$(UNIT)'
 
 test-pure: $(DEPENDENCIES) ## run all unit tests on the source, without building; TESTS selects some
-	@PYTHONPATH=$(CURDIR)/src $(PYTEST) $(TESTS)
+	@PYTHONPATH=$(CURDIR)/src $(PYTEST) $(or $(TESTS),-m '$(UNIT)')
 
 .PRECIOUS: .cache/python-%/bin/python
 .cache/python-%/bin/python:

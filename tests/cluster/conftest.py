@@ -2,7 +2,8 @@
 
 Tests that stop or promote a server start their own. A test that uses the fixture `database_store` always has its
 objects in the database, and one that uses `seaweedfs` in a bucket. The others can run on either: by default on the kind
-that `ON_DATABASE` selects, and with OTTLA_TEST_STORE=database or s3 on that.
+that `ON_DATABASE` selects, with OTTLA_TEST_STORE=database or s3 on that, and with `other` on the kind that is not their
+default.
 """
 
 from __future__ import annotations
@@ -15,8 +16,23 @@ from types import SimpleNamespace
 import pytest
 
 from tests.cluster.services import Postgres, isolated_seaweedfs
+from tests.support.needs import add_needs
 
 ON_DATABASE = ("control/test_membership.py", "control/test_share_groups.py", "test_mirror.py", "test_registry.py")
+
+
+def has_bucket(item):
+    """Tell whether the fixture `store_url` gives this test a bucket, rather than the database."""
+    if "database_store" in item.fixturenames:
+        return False
+    by_default = not item.path.as_posix().endswith(ON_DATABASE)
+    choices = {"": by_default, "other": not by_default, "s3": True, "database": False}
+    return "seaweedfs" in item.fixturenames or choices[os.environ.get("OTTLA_TEST_STORE", "")]
+
+
+def pytest_itemcollected(item):
+    if "store_url" in item.fixturenames and has_bucket(item):
+        add_needs(item, "seaweedfs")
 
 
 @pytest.fixture(scope="session")
@@ -45,11 +61,7 @@ def database_store():
 
 @pytest.fixture
 def store_url(request):
-    default = "database" if request.path.as_posix().endswith(ON_DATABASE) else "s3"
-    is_wanted = os.environ.get("OTTLA_TEST_STORE", default) == "database" and "seaweedfs" not in request.fixturenames
-    if is_wanted or "database_store" in request.fixturenames:
-        return "database"
-    return request.getfixturevalue("seaweedfs").create_store()
+    return request.getfixturevalue("seaweedfs").create_store() if has_bucket(request.node) else "database"
 
 
 @pytest.fixture

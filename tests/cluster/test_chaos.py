@@ -231,6 +231,8 @@ async def disconnecting(chaos, work):
             await connection.close()
 
 
+@pytest.mark.postgres
+@pytest.mark.seaweedfs
 @pytest.mark.parametrize(
     ("has_bucket", "faults", "rounds", "at_least"),
     [

@@ -25,6 +25,9 @@ def cluster(tmp_path, cluster_settings):
         yield started
 
 
+@pytest.mark.jvm
+@pytest.mark.go
+@pytest.mark.programs
 @pytest.mark.usefixtures("kafka_python_sockets")
 def test_every_client_reads_its_records_from_another_leader(cluster):
     rows, clients = rows_of(100), [kind(cluster.address) for kind in CLIENTS]
@@ -40,6 +43,7 @@ def test_every_client_reads_its_records_from_another_leader(cluster):
         assert client.consume(f"t{number}", len(rows)) == rows, client.name
 
 
+@pytest.mark.jvm
 def test_kafka_streams_is_exactly_once_through_a_failover_and_a_handover(cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(exactly_once, "NAMES", ("streams",))
     monkeypatch.setattr(exactly_once, "PARTITIONS", 3)

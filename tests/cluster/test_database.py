@@ -138,6 +138,7 @@ def test_libpq_parameters_are_accepted_but_cannot_weaken_commits(database_url):
     assert [show(url, name) for name in ("synchronous_commit", "application_name", "work_mem")] == ["on", "east", "9MB"]
 
 
+@pytest.mark.postgres
 def test_tls_verifies_the_name_of_each_host():
     with Postgres() as server:
         rest = f"{server.port}/postgres?sslmode=verify-full&sslrootcert={server.enable_tls()}"

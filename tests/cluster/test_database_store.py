@@ -107,6 +107,7 @@ def test_large_writes_commit_chunk_by_chunk_and_take_turns(database_url):
     run(database_url, scenario)
 
 
+@pytest.mark.postgres
 def test_uploads_that_wait_for_a_lost_standby_do_not_pile_up():
     async def scenario(store, sql):
         async def count(event):

@@ -50,7 +50,10 @@ def test_the_pages_commands_work(tmp_path, postgres, seaweedfs, database_url, cl
     assert serve(tmp_path / "exported", contents) == restored
 
 
-@pytest.mark.parametrize("options", [[], pytest.param(["--store", "s3"], marks=pytest.mark.soak)])
+@pytest.mark.postgres
+@pytest.mark.parametrize(
+    "options", [[], pytest.param(["--store", "s3"], marks=[pytest.mark.soak, pytest.mark.seaweedfs])]
+)
 def test_make_cluster_serves_and_leaves_nothing_behind(tmp_path, options):
     port = find_free_port(3)
     command = [sys.executable, "-m", "tests.cluster.local", "--port", str(port), *options]

@@ -14,6 +14,8 @@ from tests.cluster.control.harness import Nodes, clustered, until_reported
 from tests.cluster.services import Postgres
 from tests.support.polling import until
 
+pytestmark = pytest.mark.postgres
+
 DISK_BYTES = 120 << 20
 SMALL, LARGE = 16_000, 900_000
 

@@ -150,6 +150,7 @@ def hold_reserve(postgres, database_url, *, is_released):
         wait_until(lambda: postgres.sql("select pg_relation_size('ottla.reserve')", database_url) != "0", "the reserve")
 
 
+@pytest.mark.seaweedfs
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(("version", "store"), UPGRADES)
 def test_a_rolling_upgrade_under_load_loses_nothing(

@@ -13,8 +13,14 @@ from tests.cluster.brokers import Cluster
 from tests.cluster.services import Postgres, isolated_seaweedfs
 from tests.interop.brokers import Broker, BrokerProcess, make_broker
 from tests.interop.clients import CLIENTS, Client
+from tests.support.needs import PROGRAMS, add_needs
 
 LOG_SHOWN = 8000
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """These tests share their brokers and JVMs, and any of them can run on a cluster. So each gets every need."""
+    add_needs(item, *PROGRAMS)
 
 
 @pytest.fixture(scope="package", autouse=True)

@@ -119,9 +119,17 @@ class File:
 
 
 def _split(body):
-    """Yield the statements of a module without its branches for Windows, and with one name in each import."""
+    """Yield the statements of a module without its branches for Windows, and with one name in each import.
+
+    The mark `slow` is dropped, because a test that gains it has not changed, and CI still runs it.
+    """
     for node in body:
         match node:
+            case ast.Assign([ast.Name("pytestmark")], ast.Attribute(attr="slow")):
+                pass
+            case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
+                node.decorator_list = [one for one in node.decorator_list if getattr(one, "attr", "") != "slow"]
+                yield node
             case ast.If(test) if ast.unparse(test) == "sys.platform == 'win32'":
                 yield from _split(node.orelse)
             case ast.ImportFrom(module, names, level):

@@ -85,11 +85,12 @@ def test_only_tests_of_public_names_remain_and_their_files_still_import(tmp_path
     ("replacements", "is_run"),
     [
         ({"room": "topic", "first": "partition_of", "test_old_name": "test_new_name", "Text": "Prose"}, False),
+        ({"def test_old_name": "pytestmark = pytest.mark.slow\n    @pytest.mark.slow\n    def test_old_name"}, False),
         ({"== 0": "== 1"}, True),
         ({"room, 0": "room, 1"}, True),
         ({"ottla ping": "ottla ready"}, True),
     ],
-    ids=["renamed", "assertion", "helper", "page"],
+    ids=["renamed", "marked as slow", "assertion", "helper", "page"],
 )
 def test_a_test_is_left_out_only_if_a_later_tree_has_it_unchanged(tmp_path, replacements, is_run):
     source, page = ORIGINAL, PAGE

@@ -205,6 +205,7 @@ async def test_a_store_whose_claims_come_slowly_is_not_taken_for_a_copy(nodes):
     await check
 
 
+@pytest.mark.postgres
 def test_a_former_primary_is_not_taken_for_a_copy(tmp_path):
     async def scenario():
         url = old.create_database()

@@ -11,7 +11,7 @@ from tests.engine.conformance import Engine, EngineConformance
 from tests.support.polling import until
 
 
-@pytest.fixture(params=["bucket", "database"])
+@pytest.fixture(params=[pytest.param("bucket", marks=pytest.mark.seaweedfs), "database"])
 def store_url(request):
     return "database" if request.param == "database" else request.getfixturevalue("seaweedfs").create_store()
 

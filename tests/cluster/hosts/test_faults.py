@@ -13,7 +13,7 @@ from tests.cluster.hosts.site import bootstrap, running_site
 from tests.support.polling import wait_until
 from tests.support.wire import broker_at
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.soak, pytest.mark.postgres, pytest.mark.seaweedfs, pytest.mark.jvm, pytest.mark.timeout(600)]
 STALLED = "select true from pg_stat_activity where wait_event = 'ClientWrite'"
 
 

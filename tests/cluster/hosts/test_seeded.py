@@ -5,6 +5,9 @@ import pytest
 from tests.cluster.hosts.runs import checked_run
 
 
+@pytest.mark.postgres
+@pytest.mark.seaweedfs
+@pytest.mark.jvm
 @pytest.mark.soak
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("store", ["database", "s3"])

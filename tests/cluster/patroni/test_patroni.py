@@ -26,6 +26,7 @@ def allowed_connections():
     return int(re.search(r"\d+ or (\d+) for three brokers", (ROOT / "docs/cluster/README.md").read_text())[1])
 
 
+@pytest.mark.postgres
 @pytest.mark.soak
 @pytest.mark.timeout(1800)
 def test_no_record_is_lost_in_a_switchover_or_a_crash(tmp_path, request):

@@ -13,6 +13,8 @@ from tests.cluster.services import Postgres
 from tests.cluster.tools.harness import contents, fill, serve
 from tests.support.polling import until, wait_until
 
+pytestmark = pytest.mark.postgres
+
 DATABASE = "ottla.cluster.database"
 
 

@@ -119,6 +119,7 @@ def test_an_open_transaction_and_its_offsets_commit_after_moving_both_ways(tmp_p
         consumer.close()
 
 
+@pytest.mark.jvm
 def test_kafka_and_ottla_both_continue_an_export(tmp_path, tool, cluster_settings):
     async def write(broker):
         await fill(broker, **{"min.insync.replicas": "2"})
