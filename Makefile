@@ -37,7 +37,7 @@ SLOW_TESTS := behaviour bugs codecrafters fuzz released simulation broker/transa
 DEPENDENCY_TESTS := records security metrics/test_metrics.py metrics/test_limits.py broker/runtime/test_async_fsync.py \
 	cli/commands/test_commands.py $(patsubst %,console/test_%.py,access browsing export formats records sessions static_files)
 THREAD_TESTS := client/test_sync.py client/test_sync_concurrency.py client/test_lazy_producer.py client/producer/test_enqueue.py \
-	client/consumer/test_process_threads.py
+	client/worker/test_process_threads.py
 SEAWEEDFS := .cache/seaweedfs/bin/weed
 POSTGRESQL_18 := .cache/postgresql-18
 PATRONI := .cache/patroni/bin/patroni

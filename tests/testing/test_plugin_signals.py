@@ -2,7 +2,7 @@
 
 SUITE = """
 import signal
-from ottla.client.consumer.signals import stop_signals
+from ottla.client.worker.signals import stop_signals
 
 def count_stops(action):
     stops = []

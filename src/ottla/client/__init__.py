@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from ottla.client.admin.admin import Admin
     from ottla.client.config.properties import ClientProperties
     from ottla.client.consumer.consumer import Consumer
-    from ottla.client.consumer.dead_letters import DeadLetters, ReplayResult
-    from ottla.client.consumer.failures import FailedRecord, Retry, Skip
     from ottla.client.consumer.fetch_settings import FetchSettings
     from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
     from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
@@ -36,6 +34,8 @@ if TYPE_CHECKING:
     from ottla.client.share.consumer import ShareConsumer
     from ottla.client.share.records import ShareRecord
     from ottla.client.sync.metrics import ConsumerCollector
+    from ottla.client.worker.failures import FailedRecord, Retry, Skip
+    from ottla.client.worker.letters.policy import DeadLetters, ReplayResult
 
 __all__ = [
     "Admin",
@@ -90,10 +90,10 @@ _MODULES: Final = {
     "ConsumerPartitionStatus": "consumer.status",
     "ConsumerRecord": "consumer.records",
     "ConsumerStatus": "consumer.status",
-    "DeadLetters": "consumer.dead_letters",
+    "DeadLetters": "worker.letters.policy",
     "Delivery": "producer.delivery",
     "Deserializer": "serializers",
-    "FailedRecord": "consumer.failures",
+    "FailedRecord": "worker.failures",
     "FetchSettings": "consumer.fetch_settings",
     "GroupMetadata": "group.offsets",
     "GroupSettings": "group.membership",
@@ -107,12 +107,12 @@ _MODULES: Final = {
     "ProducerSettings": "producer.producer",
     "RebalanceListener": "group.membership",
     "RecordMetadata": "producer.delivery",
-    "ReplayResult": "consumer.dead_letters",
-    "Retry": "consumer.failures",
+    "ReplayResult": "worker.letters.policy",
+    "Retry": "worker.failures",
     "Serializer": "serializers",
     "ShareConsumer": "share.consumer",
     "ShareRecord": "share.records",
-    "Skip": "consumer.failures",
+    "Skip": "worker.failures",
     "TopicInfo": "network.metadata",
     "Written": "producer.delivery",
 }

@@ -268,7 +268,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 def pytest_runtest_logfinish() -> None:
     """A SIGTERM that a test has sent to its worker must not stop the workers of later tests."""
-    if (signals := sys.modules.get("ottla.client.consumer.signals")) is not None:
+    if (signals := sys.modules.get("ottla.client.worker.signals")) is not None:
         signals.stop_signals.forget_termination()
 
 

@@ -13,7 +13,7 @@ from ottla.client import Admin, Consumer, FetchSettings, GroupSettings, OffsetAn
 from ottla.client.consumer.commits import RENEWAL_SECONDS
 from ottla.client.group.offsets import commit_offsets
 from ottla.errors import KafkaError
-from tests.client.consumer.processing import T0, committed, distinct, fill
+from tests.client.worker.processing import T0, committed, distinct, fill
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
 

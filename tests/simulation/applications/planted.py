@@ -4,8 +4,8 @@ from tests.simulation.planted.catalog import Planted
 
 MEMBERSHIP, CLASSIC = "client/group/membership.py", "client/group/classic.py"
 GROUP, CONSUMER = "client/consumer/group_consumer.py", "client/consumer/consumer.py"
-PROCESSING, COMMITS = "client/consumer/processing.py", "client/consumer/commits.py"
-FINISHED_LIST, STAGE = "client/consumer/finished_list.py", "client/consumer/stage.py"
+PARTITIONS, COMMITS = "client/worker/partitions/", "client/consumer/commits.py"
+FINISHED_LIST, STAGE = "client/consumer/finished_list.py", "client/worker/stage/transactions.py"
 PLANTED_IN_CLIENT = {
     # Membership
     "no_heartbeats_in_a_rebalance": Planted(
@@ -47,12 +47,19 @@ PLANTED_IN_CLIENT = {
     ),
     "commit_omits_unchanged_positions": Planted(COMMITS, "elif not only_changed or", "elif", 2),
     # `process`
-    "process_commits_its_position": Planted(PROCESSING, "if lowest_unfinished is None:", "if True:", 9),
-    "process_keeps_its_read_ahead": Planted(PROCESSING, "state.rewind(offset)", "state.rewind(state.position)", 9),
+    "process_commits_its_position": Planted(PARTITIONS + "windows.py", "if lowest_unfinished is None:", "if True:", 9),
+    "process_keeps_its_read_ahead": Planted(
+        PARTITIONS + "source.py", "state.rewind(offset)", "state.rewind(state.position)", 9
+    ),
     "process_ignores_its_lease": Planted("client/group/lease.py", "not self.is_needed or", "True or", 12),
-    "process_commits_no_finished_list": Planted(PROCESSING, "offset), runs)", "offset), [])", 44),
+    "process_commits_no_finished_list": Planted(
+        PARTITIONS + "offset_commits.py",
+        "offset, finished_list.encode(self._place(state, offset), runs)",
+        'offset, ""',
+        44,
+    ),
     "process_skips_one_record_too_many": Planted(FINISHED_LIST, "runs[0].end <= offset", "runs[0].end < offset", 44),
-    "process_ignores_keys": Planted("client/consumer/schedule.py", "record.key if by_key else lane", "lane", 52),
+    "process_ignores_keys": Planted("client/worker/schedule.py", "record.key if by_key else lane", "lane", 52),
     "revocation_waits_for_no_handler": Planted(
         GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 37
     ),
@@ -60,7 +67,7 @@ PLANTED_IN_CLIENT = {
         CONSUMER, "state.position if self._processing is None else", "state.position if True else", 9
     ),
     "bad_record_is_skipped_unstored": Planted(
-        "client/consumer/dead_letter_writer.py", "await self._send(PLAIN, record, headers)", "pass", 44
+        "client/worker/letters/writer.py", "await self._send(PLAIN, record, headers)", "pass", 44
     ),
     # `transform`
     "offset_passes_an_unfinished_record": Planted(
@@ -69,7 +76,7 @@ PLANTED_IN_CLIENT = {
     "abort_counts_as_a_commit": Planted(STAGE, "if await self._settle():", "if await self._settle() or True:", 8),
     "commit_in_doubt_is_repeated": Planted(STAGE, "if await self._settle():", "if await self._settle() and False:", 23),
     "dead_letter_is_outside_the_transaction": Planted(
-        "client/consumer/transforming.py", "self._dead_letters.keeper = keeper", "pass", 40
+        "client/worker/assembly.py", "dead_letters.keep = keeper.keep_letter", "pass", 40
     ),
     "transform_also_commits_automatically": Planted(
         COMMITS, "return self._is_transforming and (", "return False and (", 8

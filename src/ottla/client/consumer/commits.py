@@ -106,7 +106,7 @@ class HandlerProgress(Protocol):
     def first_running(self, state: PartitionState, *, only_own: bool) -> int:
         """Return the offset of the first unfinished record if it is running, and otherwise `NO_OFFSET`."""
 
-    async def drain(self, partitions: Sequence[TopicPartition], max_seconds: float) -> None:
+    async def drain_revoked(self, partitions: Sequence[TopicPartition], max_seconds: float) -> None:
         """End the work on partitions that are being revoked."""
 
 

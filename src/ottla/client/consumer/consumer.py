@@ -28,15 +28,12 @@ from ottla.client.arguments.forms import (
     warn_of_doubtful_time,
 )
 from ottla.client.arguments.validation import checked_arguments, conform, hot_path
-from ottla.client.consumer.dead_letters import DeadLetters, ReplayResult
 from ottla.client.consumer.deserializing import Preparations, plain_deserializers
-from ottla.client.consumer.failures import FailedRecord
 from ottla.client.consumer.fetch_buffer import FetchBuffer
 from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetch_settings import FetchSettings
 from ottla.client.consumer.fetcher import Fetcher
 from ottla.client.consumer.health import find_problems, is_unreadable
-from ottla.client.consumer.letter_tally import LetterTally
 from ottla.client.consumer.poller import Poller, check_position
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
 from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
@@ -52,6 +49,9 @@ from ottla.client.requests.list_offsets import OffsetAndTimestamp, require_offse
 from ottla.client.runtime.generics import Generic
 from ottla.client.runtime.type_variables import NewKeyT, NewValueT, ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer, PreparedDeserializer
+from ottla.client.worker.failures import FailedRecord
+from ottla.client.worker.letters.policy import DeadLetters, ReplayResult
+from ottla.client.worker.letters.tally import LetterTally
 from ottla.clock import Clock, SystemClock
 from ottla.config.offset_reset import NO_RESET, OffsetReset
 from ottla.errors import KafkaError, OffsetOutOfRange
@@ -59,10 +59,12 @@ from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ZERO_TOPIC_ID, Iso
 from ottla.records.reading import NO_LIMIT
 
 if TYPE_CHECKING:
-    from ottla.client.consumer.dead_letter_writer import DeadLetterWriter
     from ottla.client.consumer.group_consumer import GroupConsumer
-    from ottla.client.consumer.processing import Processing, ProcessOptions
-    from ottla.client.consumer.replay import Reader, Replay
+    from ottla.client.worker.options import ProcessOptions
+    from ottla.client.worker.partitions.source import PartitionSource
+    from ottla.client.worker.replay import Reader, Replay
+    from ottla.client.worker.stage.output_keeper import Receipts
+    from ottla.client.worker.worker import Worker
 
 
 @checked_arguments
@@ -128,7 +130,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             preparations,
             needs_positions=fetching.auto_offset_reset == NO_RESET,
         )
-        self._processing: Processing | None = None
+        self._processing: PartitionSource | None = None
         self._process_error: tuple[str, object] | None = None
         """The type of the error that has ended `process`, and the last reader then. A later poll sets another."""
         self._letter_replay: Replay | None = None
@@ -181,7 +183,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         if self._processing is None:
             self._poller.close()
         else:
-            self._processing.request_stop()
+            self._processing.worker.request_stop()
 
     async def _shut_down(self) -> None:
         try:
@@ -262,7 +264,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         kept = set(wanted)
         removed = [state for partition, state in self._subscription.states.items() if partition not in kept]
         if self._processing is not None:
-            self._processing.drop(removed)
+            self._processing.windows.drop(removed)
         new = self._subscription.assign(wanted)
         for state in removed:
             self._collector.forget(state)
@@ -509,7 +511,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
 
     def _check_seek(self, states: Iterable[PartitionState]) -> None:
         if self._processing is not None:
-            self._processing.check_seek(states)
+            self._processing.windows.check_seek(states)
 
     def _before_seek(self, state: PartitionState) -> None:
         self._collector.forget(state)
@@ -541,7 +543,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
 
     def _reported_position(self, state: PartitionState) -> int:
         """Programs store the position to resume from it, so it must not include what `process` has only read ahead."""
-        return state.position if self._processing is None else self._processing.position(state)
+        return state.position if self._processing is None else self._processing.windows.position(state)
 
     @hot_path
     def known_position(self, partition: TopicPartition) -> int | None:
@@ -641,14 +643,14 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         for state in self._subscription.chosen(partitions):
             state.is_paused = False
             if self._processing is not None:
-                self._processing.resume(state)
+                self._processing.windows.resume(state)
         self._fetcher.kick_soon()
         self._buffer.wake()
 
     @property
     def paused(self) -> Sequence[TopicPartition]:
         """The paused partitions."""
-        held = () if self._processing is None else self._processing.held
+        held = () if self._processing is None else self._processing.windows.held
         return [one.partition for one in self._subscription.states.values() if one.is_paused and one not in held]
 
     @hot_path
@@ -686,7 +688,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         self._collector.recall()
         state = self._subscription.state(partition)
         lag = state.stable_lag if self._settings.isolation_level is IsolationLevel.READ_COMMITTED else state.lag
-        return lag if lag is None or self._processing is None else lag + self._processing.pending(state)[0]
+        return lag if lag is None or self._processing is None else lag + self._processing.windows.pending(state)[0]
 
     def status(self) -> ConsumerStatus:
         """Describe the consumer for a health check or for metrics, without sending a request.
@@ -703,7 +705,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
 
         partitions = {}
         for partition, state in self._subscription.states.items():
-            pending = (0, 0.0) if self._processing is None else self._processing.pending(state)
+            pending = (0, 0.0) if self._processing is None else self._processing.windows.pending(state)
             lag = None if is_unreadable(state) else self.lag(partition)
             partitions[partition] = ConsumerPartitionStatus(lag, *pending)
         committed = None if group is None else since(group.commits.committed_at)
@@ -718,7 +720,12 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             return {"stopped": f"`process` has ended with {self._process_error[0]}"}
         if self._poller.is_closed:
             return {"stopped": "the consumer is closed"}
-        return find_problems(self._subscription, self._group, self._processing, self._letter_tally, now)
+        source = self._processing
+        found = find_problems(self._subscription, self._group, () if source is None else source.windows.held, now)
+        if source is not None:
+            found |= source.problems()
+        found["dead_letters"] = self._letter_tally.describe_run()
+        return {kind: sentence for kind, sentence in found.items() if sentence is not None}
 
     # ---- records
 
@@ -767,7 +774,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             RuntimeError: `process` is already running, or something else has cancelled a handler.
             ValueError: `stop_on_signal` is used outside the main thread.
         """
-        from ottla.client.consumer.processing import ProcessOptions  # imported lazily, to keep startup fast
+        from ottla.client.worker.options import ProcessOptions  # imported lazily, to keep startup fast
 
         options = ProcessOptions(
             handler, concurrency, order, until_end, on_error, max_pending_records, drain_timeout_ms
@@ -816,7 +823,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             ValueError: The producer has no `transactional_id`, or the consumer has no `group` or an `isolation_level`
                 other than "read_committed".
         """
-        from ottla.client.consumer.processing import ProcessOptions  # imported lazily, to keep startup fast
+        from ottla.client.worker.options import ProcessOptions  # imported lazily, to keep startup fast
 
         options = ProcessOptions(
             handler, concurrency, order, until_end, on_error, max_pending_records, drain_timeout_ms, producer=producer
@@ -867,7 +874,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             KafkaError: The topic cannot be read, or a receipt cannot be stored.
             RuntimeError: `replay` is already running on this consumer.
         """
-        from ottla.client.consumer.processing import ProcessOptions  # imported lazily, to keep startup fast
+        from ottla.client.worker.options import ProcessOptions  # imported lazily, to keep startup fast
 
         options = ProcessOptions(
             handler, concurrency, order, True, dead_letters, max_pending_records, drain_timeout_ms, producer=producer
@@ -878,11 +885,6 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             raise outcome
         return outcome
 
-    def _open_dead_letters(self, policy: DeadLetters) -> DeadLetterWriter:
-        from ottla.client.consumer.dead_letter_writer import DeadLetterWriter  # imported lazily, with `process`
-
-        return DeadLetterWriter(policy, self._letter_producer, _group_id_of(self), self._letter_tally)
-
     @property
     def _is_in_replay(self) -> bool:
         return self._letter_replay is not None and self._letter_replay.is_in_handler
@@ -892,7 +894,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
 
     def _letter_reader(self, isolation_level: IsolationLevel) -> Reader:
         """Return a consumer like this one that has no group, creates no topic, and starts at the beginning."""
-        from ottla.client.consumer.replay import Reader
+        from ottla.client.worker.replay import Reader
 
         consumer = Consumer(
             self._bootstrap,
@@ -902,7 +904,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             cluster=replace(self._cluster.settings, allow_auto_create_topics=False),
             clock=self._clock,
         )
-        return Reader(consumer, partial(run_process, consumer), lambda: consumer._processing, consumer._close_soon)
+        return Reader(consumer, partial(run_process, consumer), partial(_worker_of, consumer), consumer._close_soon)
 
     @hot_path
     async def next_batch(
@@ -1023,10 +1025,16 @@ def _group_id_of(consumer: Consumer) -> str | None:
     return None if consumer._group_settings is None else consumer._group_settings.group_id
 
 
-async def run_process(consumer: Consumer, options: ProcessOptions) -> BaseException | None:
+def _worker_of(consumer: Consumer) -> Worker | None:
+    return None if consumer._processing is None else consumer._processing.worker
+
+
+async def run_process(
+    consumer: Consumer, options: ProcessOptions, receipts: Receipts | None = None
+) -> BaseException | None:
     """Run `process` for either consumer. It returns the error, since a coroutine cannot raise every kind unchanged."""
-    from ottla.client.consumer.processing import Processing
-    from ottla.client.consumer.transforming import Transforming
+    from ottla.client.worker.assembly import Host, assemble_for_partitions
+    from ottla.client.worker.partitions.windows import ConsumerParts
 
     consumer._cluster.check_loop()
     if consumer._poller.is_closed:  # a stop signal may precede the call
@@ -1035,22 +1043,20 @@ async def run_process(consumer: Consumer, options: ProcessOptions) -> BaseExcept
         raise RuntimeError("`process` is already running on this consumer; raise its concurrency instead")
     if consumer._group_settings is not None:
         consumer._require_group()
-    kind = Processing if options.producer is None else Transforming
-    consumer._processing = kind(
+    source = consumer._processing = assemble_for_partitions(
         options,
-        consumer._poller,
-        consumer._subscription,
-        consumer._collector,
-        consumer._fetcher,
+        Host(
+            _group_id_of(consumer), consumer._letter_producer, consumer._letter_tally, consumer._cluster.api_timeout_ms
+        ),
+        consumer,
+        ConsumerParts(consumer._poller, consumer._subscription, consumer._collector, consumer._fetcher),
         deserializers=consumer._deserializers,
         max_bytes=consumer._settings.max_buffered_bytes,
-        open_dead_letters=consumer._open_dead_letters,
-        letters=consumer._letter_tally,
-        api_timeout_ms=consumer._cluster.api_timeout_ms,
+        receipts=receipts,
     )
     consumer._process_error = None
     try:
-        error = await consumer._processing.run(consumer)
+        error = await source.worker.run(source)
     finally:
         consumer._processing = None
     if error is not None:
@@ -1082,7 +1088,7 @@ async def run_transform(consumer: Consumer, options: ProcessOptions) -> BaseExce
 
 async def run_replay(consumer: Consumer, options: ProcessOptions) -> ReplayResult | BaseException:
     """Run `replay` for either consumer. Like `run_process`, it returns a handler's error."""
-    from ottla.client.consumer.replay import Replay
+    from ottla.client.worker.replay import Replay
 
     consumer._cluster.check_loop()
     if consumer._poller.is_closed:
@@ -1104,7 +1110,7 @@ async def run_replay(consumer: Consumer, options: ProcessOptions) -> ReplayResul
 async def stop_process(consumer: Consumer) -> None:
     """Stop `process` and `replay` gracefully, if they are running."""
     if consumer._processing is not None:
-        await consumer._processing.stop()
+        await consumer._processing.worker.stop()
     if consumer._letter_replay is not None:
         await consumer._letter_replay.stop()
 
@@ -1124,7 +1130,7 @@ def _describe_stop() -> str:
 
 def closing_on_signal(consumer: Consumer, loop: asyncio.AbstractEventLoop) -> AbstractContextManager[None]:
     """Return a block in which a stop signal closes a consumer that runs on `loop`. Use it on the main thread."""
-    from ottla.client.consumer.signals import stop_signals
+    from ottla.client.worker.signals import stop_signals
 
     notice = WaitNotice(_describe_stop)
 

@@ -2,43 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import TYPE_CHECKING
 
-from ottla.client.consumer.letter_tally import LONG_RUN, LetterTally
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.runtime.outage import Outage
 from ottla.model import TopicPartition
 
 if TYPE_CHECKING:
     from ottla.client.consumer.group_consumer import GroupConsumer
-    from ottla.client.consumer.processing import Processing
 
 
 def find_problems(
-    subscription: Subscription,
-    group: GroupConsumer | None,
-    processing: Processing | None,
-    letters: LetterTally,
-    now: float,
-) -> dict[str, str]:
-    """Return a sentence for each kind of problem that a consumer has. `now` is the loop time."""
+    subscription: Subscription, group: GroupConsumer | None, held: Container[PartitionState], now: float
+) -> dict[str, str | None]:
+    """Return a sentence, or None, for each kind of problem that a consumer can have without a worker.
+
+    `held` are the partitions that a worker has paused although it wants their records. `now` is the loop time.
+    """
     states = subscription.states.values()
-    held = () if processing is None else processing.held
     wanted = [state for state in states if not state.is_paused or state in held]
     found = {"fetch": _describe("cannot read", {state.partition: state.read_outage for state in wanted}, now)}
     if group is not None:
         found["membership"] = group.describe_absence()
         outages = {state.partition: group.commits.outage_of(state) for state in states}
         found["commit"] = _describe("cannot commit", outages, now)
-    if processing is not None:
-        found["registry"] = processing.describe_registry_outage()
-        found["handler"] = processing.describe_failing_record()
-    if letters.run >= LONG_RUN:
-        found["dead_letters"] = f"the last {letters.run} records became dead letters, last with {letters.last_error}"
     if not states and (group is None or not group.is_subscribed):
         found["stopped"] = "the consumer has no subscription and no assignment"
-    return {kind: sentence for kind, sentence in found.items() if sentence is not None}
+    return found
 
 
 def is_unreadable(state: PartitionState) -> bool:

@@ -12,115 +12,20 @@ A lock therefore guards the state. Signals never interrupt those threads, so the
 
 from __future__ import annotations
 
-import math
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from heapq import heapify, heappop, heappush
 from itertools import groupby, islice
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Final
 
-from ottla.client.consumer.deserializing import Deserializers
-from ottla.client.consumer.finished_list import FinishedRun, Inheritance
+from ottla.client.consumer.finished_list import FinishedRun
 from ottla.client.consumer.records import ConsumerRecord
-from ottla.client.producer.router import OutgoingRecord
-from ottla.client.runtime.outage import Outage
+from ottla.client.worker.jobs import Intake, Job, JobWindow, size_of
 from ottla.model import TopicPartition
-from ottla.records.record import Headers
 
-ORDERS: Final = ("key", "partition", "none")
-OVERHEAD_BYTES: Final = 400
-"""The approximate size of a pending record's objects, and of each header's, without the data."""
 _RUN_KEY: Final = attrgetter("is_finished", "intake.leader_epoch")
-
-
-class Intake(NamedTuple):
-    """What the records that were read together have in common."""
-
-    deserializers: Deserializers | None
-    leader_epoch: int
-    read_at: float
-
-
-def _size_of(key: bytes | None, value: bytes | None, headers: Headers) -> int:
-    size = OVERHEAD_BYTES + len(key or b"") + len(value or b"")
-    for name, header_value in headers:
-        size += OVERHEAD_BYTES + len(name) + len(header_value or b"")
-    return size
-
-
-class Job:
-    """One record, from being read until all before it are finished too."""
-
-    __slots__ = (
-        "attempts",
-        "intake",
-        "is_blameless",
-        "is_dead_letter",
-        "is_finished",
-        "lane",
-        "next",
-        "number",
-        "outage",
-        "output_size",
-        "outputs",
-        "record",
-        "refusal",
-        "size",
-        "window",
-    )
-
-    def __init__(self, window: JobWindow, number: int, record: ConsumerRecord, lane: object, intake: Intake) -> None:
-        self.window = window
-        self.number = number
-        self.record = record
-        self.intake = intake
-        self.lane = lane
-        """None if the record need not wait for any other."""
-        self.next: Job | None = None
-        """The following record of the lane."""
-        self.attempts = 0
-        self.outage: Outage | None = None
-        """The failed attempts, once one has been followed by a retry."""
-        self.is_finished = False
-        self.outputs: Sequence[OutgoingRecord] = ()
-        """For `transform`, what its transaction writes."""
-        self.output_size = 0
-        self.is_dead_letter = False
-        self.refusal: Exception | None = None
-        """Why an output could not be written. The next attempt fails with this instead of running the handler."""
-        self.is_blameless = False
-        """Whether its error says nothing about it, and so ends the call whatever `on_error` would decide."""
-        self.size = _size_of(record.key, record.value, record.headers)
-
-
-class JobWindow:
-    """A partition's pending records: its oldest unfinished one, and all that were read after it."""
-
-    def __init__(self, partition: TopicPartition) -> None:
-        self.partition = partition
-        self.jobs: deque[Job] = deque()
-        self.size = self.unfinished = self.output_size = 0
-        self.inheritance = Inheritance()
-        self.discard_count: int | None = None
-        """The partition's count when its last records were added. It changes if the position jumps."""
-        self.last_before_jump = 0
-        """The number of the last record that was read before such a jump."""
-        self.lanes: dict[object, Job] = {}
-        """The last record of each lane."""
-        self.is_open = True
-        """False once no further record may start."""
-        self.is_abandoned = False
-        """True once the handlers that are still running no longer count."""
-        self.is_full = False
-        """Whether reading waits for room."""
-        self.parked: list[Job] | None = None
-        """While the application has paused the partition, the records that would be ready."""
-        self.deferred: list[Job] = []
-        """The records that would be ready, if the outputs that wait left room for theirs."""
-        self.reported_at = -math.inf
-        """When a stuck record was last logged."""
 
 
 class Schedule:
@@ -147,7 +52,7 @@ class Schedule:
         """How many partitions share `max_bytes`."""
         self._order = order
         self._max_records = max_records
-        self._max_bytes = max_bytes
+        self.max_bytes = max_bytes
         self._notify = notify
         self._is_owner = is_owner
         self._lock = threading.Lock()
@@ -229,7 +134,7 @@ class Schedule:
 
     def _exceeds(self, window: JobWindow, fraction: float) -> bool:
         """A partition may use more than its share of the bytes while the others leave them unused."""
-        max_bytes = self._max_bytes * fraction
+        max_bytes = self.max_bytes * fraction
         is_large = self._size >= max_bytes and window.size * self.partitions >= max_bytes
         return is_large or len(window.jobs) >= self._max_records * fraction
 
@@ -269,6 +174,10 @@ class Schedule:
         if jobs and jobs[0].number > window.last_before_jump:
             return jobs[0].record.offset
         return min((job.record.offset for job in jobs if self._keeps_finished or not job.is_finished), default=None)
+
+    def count_pending(self, window: JobWindow) -> int:
+        """For `transform`, a finished record is pending until it is released."""
+        return len(window.jobs) if self._keeps_finished else window.unfinished
 
     def first_running(self, window: JobWindow) -> Job | None:
         """Return the lowest unfinished record, if it is running."""
@@ -385,10 +294,10 @@ class Schedule:
         """Count the outputs of a record that has just finished."""
         window, size = job.window, 0
         for record in job.outputs:
-            size += _size_of(record.key, record.value, record.headers)
+            size += size_of(record.key, record.value, record.headers)
         job.output_size = size
         self._count_outputs(window, size)
-        if self._size >= self._max_bytes and self._exceeds(window, 1):
+        if self._size >= self.max_bytes and self._exceeds(window, 1):
             window.is_full = True
         if self._is_stage_waiting and window.jobs[0].is_finished:
             self._is_stage_waiting = False
@@ -397,7 +306,7 @@ class Schedule:
     def _must_defer(self, job: Job) -> bool:
         """Records that are read already may have far larger outputs. The first always starts, since all wait for it."""
         window = job.window
-        return window.output_size * self.partitions >= self._max_bytes and job is not window.jobs[0]
+        return window.output_size * self.partitions >= self.max_bytes and job is not window.jobs[0]
 
     def _resume_deferred(self, window: JobWindow) -> None:
         while window.deferred:
@@ -418,7 +327,7 @@ class Schedule:
                 job = self._retries.popleft() if self._was_retry else heappop(self._ready)[1]
                 if job.window.parked is not None:
                     job.window.parked.append(job)
-                elif self._output_size >= self._max_bytes and self._must_defer(job):
+                elif self._output_size >= self.max_bytes and self._must_defer(job):
                     job.window.deferred.append(job)
                 else:
                     job.attempts += 1

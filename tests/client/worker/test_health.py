@@ -12,7 +12,7 @@ from ottla.client.consumer import commits
 from ottla.client.sync import metrics
 from ottla.errors import GroupAuthorizationFailed
 from ottla.protocol.apis import ApiKey
-from tests.client.consumer.processing import FOREVER, PROTOCOLS, T0, Handler, distinct, fill, member, processing
+from tests.client.worker.processing import FOREVER, PROTOCOLS, T0, Handler, distinct, fill, member, processing
 from tests.simulation.applications.scripted import staged
 from tests.support.polling import until
 

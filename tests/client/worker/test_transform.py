@@ -38,7 +38,7 @@ from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import encode
 from ottla.protocol.messages.end_txn import EndTxnResponse
 from ottla.protocol.messages.offset_commit import OffsetCommitRequest
-from tests.client.consumer.processing import FOREVER, PROTOCOLS, T0, Handler, committed, distinct, fill
+from tests.client.worker.processing import FOREVER, PROTOCOLS, T0, Handler, committed, distinct, fill
 from tests.simulation.applications.members import PROTOCOLS as PROTOCOL_SETTINGS
 from tests.simulation.applications.network import PLAIN_ADDRESS, Socket
 from tests.simulation.applications.scripted import staged

@@ -21,7 +21,7 @@ from ottla.client.errors import NotAssigned
 from ottla.client.registry import RegistryUnavailable
 from ottla.client.serializers import PreparedDeserializer
 from ottla.errors import KafkaError
-from tests.client.consumer.processing import (
+from tests.client.worker.processing import (
     FOREVER,
     PROTOCOLS,
     T0,

@@ -21,20 +21,22 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Final, NamedTuple, Protocol
 
-from ottla.client.consumer import letter_format
-from ottla.client.consumer.dead_letters import DeadLetters, ReplayResult
-from ottla.client.consumer.processing import Processing, ProcessOptions
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
-from ottla.client.consumer.workers import is_undone
 from ottla.client.errors import ClientClosed
 from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.outputs import check_transactional
 from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.client.runtime.logs import client_logger
+from ottla.client.worker.attempts import is_undone
+from ottla.client.worker.letters import letter_format
+from ottla.client.worker.letters.policy import DeadLetters, ReplayResult
+from ottla.client.worker.options import ProcessOptions
+from ottla.client.worker.stage.output_keeper import Receipts
+from ottla.client.worker.worker import Worker
 from ottla.errors import KafkaError, RequestTimedOut, UnknownTopicOrPartition
 from ottla.model import IsolationLevel, TopicPartition
 
-_log = client_logger(__name__)
+_log = client_logger("ottla.client.consumer.replay")
 
 RECEIPT_SETTINGS: Final = ProducerSettings(linger_ms=0)
 OPEN_TRANSACTION_SECONDS: Final = 90.0
@@ -77,8 +79,8 @@ class Reader(NamedTuple):
     """A consumer, with the internal calls that run, inspect and stop its `process`."""
 
     consumer: ReadingConsumer
-    run_process: Callable[[ProcessOptions], Awaitable[BaseException | None]]
-    processing: Callable[[], Processing | None]
+    run_process: Callable[[ProcessOptions, Receipts | None], Awaitable[BaseException | None]]
+    worker: Callable[[], Worker | None]
     close_soon: Callable[[], None]
 
 
@@ -125,8 +127,8 @@ class Replay:
 
     @property
     def is_in_handler(self) -> bool:
-        processing = self._letter_reader.processing()
-        return processing is not None and processing.is_in_handler
+        worker = self._letter_reader.worker()
+        return worker is not None and worker.is_in_handler
 
     def request_stop(self) -> None:
         """Start no further letter."""
@@ -138,8 +140,8 @@ class Replay:
     async def stop(self) -> None:
         """Wait until the running handlers have ended and have their receipts. Cancelling this abandons them."""
         self.request_stop()
-        if (processing := self._letter_reader.processing()) is not None:
-            await processing.stop()
+        if (worker := self._letter_reader.worker()) is not None:
+            await worker.stop()
         await self._ended.wait()
 
     async def run(self) -> BaseException | None:
@@ -178,11 +180,11 @@ class Replay:
             await options.producer.start()  # aborts the transaction of a replay that was killed
             await self._wait_for_transactions(partitions)
             await self._read_receipts(self._letter_reader, partitions)
-            options = options._replace(handler=self._call, receipts=self)
+            options = options._replace(handler=self._call)
         await self._receipt_reader.consumer.close()
         await self._letter_reader.consumer.assign(partitions)
         self._letter_reader.consumer.seek_to_beginning()
-        error = await self._letter_reader.run_process(options)
+        error = await self._letter_reader.run_process(options, None if options.producer is None else self)
         if self._stranger is not None:
             _log.warning("the replay leaves out records that `DeadLetters` has not written, such as %s", self._stranger)
         if self._groups and self._group_id not in self._groups and not self._is_stopping:
@@ -262,8 +264,8 @@ class Replay:
 
     def _is_handler_cancelled(self) -> bool:
         """As in `process`, a handler that swallows its cancellation has not finished."""
-        task, processing = asyncio.current_task(), self._letter_reader.processing()
-        is_ending = processing is None or processing.is_stopping or bool(self._owner and self._owner.cancelling())
+        task, worker = asyncio.current_task(), self._letter_reader.worker()
+        is_ending = worker is None or worker.is_stopping or bool(self._owner and self._owner.cancelling())
         return is_ending and task is not None and task.cancelling() > 0
 
     def _handle_on_thread(self, letter: ConsumerRecord) -> object:

@@ -22,19 +22,20 @@ from contextlib import suppress
 from typing import Final, NamedTuple, Protocol
 
 from ottla.client.consumer.commits import PROCESS_COMMIT_SECONDS, Commits
-from ottla.client.consumer.schedule import Job, JobWindow, Schedule
 from ottla.client.consumer.subscription import PartitionState, Subscription
-from ottla.client.consumer.transaction_failures import Remedy, remedy_for
 from ottla.client.group.membership import wait_for_event
 from ottla.client.network.retry import Backoff
 from ottla.client.producer.outputs import OutputWriter
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage, outage_from
+from ottla.client.worker.jobs import Job, JobWindow
+from ottla.client.worker.schedule import Schedule
+from ottla.client.worker.stage.transaction_failures import Remedy, remedy_for
 from ottla.errors import KafkaError, RebalanceInProgress, UnknownTopicOrPartition
 from ottla.model import NO_OFFSET
 from ottla.system.timeouts import timeout_after
 
-_log = client_logger(__name__)
+_log = client_logger("ottla.client.consumer.stage")
 
 PAUSE_SECONDS: Final = 0.01
 """The time between two transactions in which records gather, unless something waits for the next one."""
@@ -107,7 +108,7 @@ class Stage:
         self._woken = asyncio.Event()
         self._changed = asyncio.Event()
 
-    # ---- called by `Processing`
+    # ---- called by the completion
 
     def start(self) -> None:
         self._task = self._loop.create_task(self._run())

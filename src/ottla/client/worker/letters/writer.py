@@ -1,4 +1,4 @@
-"""Applies `DeadLetters` during one call of `Consumer.process`: stores bad records, and delays the retries of others."""
+"""Applies `DeadLetters` during one call of `process`: stores bad records, and delays the retries of others."""
 
 from __future__ import annotations
 
@@ -7,27 +7,26 @@ import math
 import random
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Final, Protocol
 
-from ottla.client.consumer import letter_format
-from ottla.client.consumer.dead_letters import DeadLetters, ErrorTypes
-from ottla.client.consumer.failures import FailedRecord, Retry, Skip
-from ottla.client.consumer.letter_tally import LetterTally
-from ottla.client.consumer.output_keeper import OutputKeeper
-from ottla.client.consumer.outside_failures import causes, is_bug, is_outside_failure
 from ottla.client.consumer.records import ConsumerRecord, is_undecoded
 from ottla.client.errors import ClientClosed
 from ottla.client.group.membership import race
 from ottla.client.network.retry import Backoff
 from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.client.runtime.logs import client_logger
+from ottla.client.worker.failures import FailedRecord, Retry, Skip
+from ottla.client.worker.letters import letter_format
+from ottla.client.worker.letters.outside_failures import causes, is_bug, is_outside_failure
+from ottla.client.worker.letters.policy import DeadLetters, ErrorTypes
+from ottla.client.worker.letters.tally import LetterTally
 from ottla.config.values import INT32_MAX
 from ottla.errors import KafkaError, MessageTooLarge, RecordListTooLarge, UnknownTopicOrPartition
 from ottla.records.record import Headers
 
-_log = client_logger(__name__)
+_log = client_logger("ottla.client.consumer.dead_letter_writer")
 
 MAX_ERROR_CHARACTERS: Final = 1000
 """An error may quote the whole record, which would double its size."""
@@ -48,20 +47,27 @@ class ProducerFactory(Protocol):
 
 
 class DeadLetterWriter:
-    """Connects at the first bad record. `tally` counts the records that the topic has acknowledged."""
+    """Connects at the first bad record. `tally` counts the records that the topic has acknowledged.
+
+    A record is retried for at most `bug_seconds` while its errors show a bug.
+    """
 
     def __init__(
-        self, policy: DeadLetters, new_producer: ProducerFactory, group_id: str | None, tally: LetterTally
+        self,
+        policy: DeadLetters,
+        new_producer: ProducerFactory,
+        group_id: str | None,
+        tally: LetterTally,
+        bug_seconds: float,
     ) -> None:
-        self.bug_seconds = math.inf
-        """How long a record is retried while its errors show a bug."""
-        self.keeper: OutputKeeper | None = None
-        """For `transform`, where a letter waits for the transaction of its record."""
+        self.keep: Callable[[str, ConsumerRecord, Headers], Awaitable[None]] | None = None
+        """For `transform`, takes a letter's topic, record and headers, to write it in the record's transaction."""
         self.is_subscribed_to: Callable[[str], bool] = lambda _: False
         self._policy = policy
         self._new_producer = new_producer
         self._group_id = group_id
         self._tally = tally
+        self._bug_seconds = bug_seconds
         self._bugs_since: dict[str, float] = {}
         """For the place of each such record, the loop time of the first of those errors."""
         self._is_topic_missing = False
@@ -94,7 +100,7 @@ class DeadLetterWriter:
             await self._store(record, letter_format.letter_headers(record, topic, self._group_id, reason))
         except KafkaError as error:
             return self.note_unstored(record, error, failed.attempts)
-        self._tally.add(failed.error, is_stored=self.keeper is None)
+        self._tally.add(failed.error, is_stored=self.keep is None)
         self._warn(failed.error, "bad record %s is stored in %s: %r", origin, topic, reason)
         return Skip()
 
@@ -103,10 +109,10 @@ class DeadLetterWriter:
         origin, topic, remedy = letter_format.place_of(record), self._policy.topic, ""
         if isinstance(error, MessageTooLarge | RecordListTooLarge):
             remedy = "; raise that topic's max.message.bytes"
-            if self.keeper is not None:
+            if self.keep is not None:
                 remedy += " and the producer's max_request_size"
         self._warn(error, "cannot store bad record %s in %s, so it is retried: %s%s", origin, topic, error, remedy)
-        return Retry(round(1000 * self.delay_seconds(attempts)))
+        return Retry(round(1000 * retry_delay_seconds(attempts)))
 
     def count_stored(self, count: int) -> None:
         """Count the letters that a transaction has committed."""
@@ -117,23 +123,18 @@ class DeadLetterWriter:
         now = self._loop.time()
         since = self._bugs_since.pop(origin, now)
         seconds_left = math.inf
-        if math.isfinite(self.bug_seconds) and self._shows_bug(failed.error):
+        if math.isfinite(self._bug_seconds) and self._shows_bug(failed.error):
             self._bugs_since[origin] = since
-            seconds_left = since + self.bug_seconds - now
+            seconds_left = since + self._bug_seconds - now
         if seconds_left <= 0:
             failed.error.add_note(f"retried for {now - since:.0f} s; no outage causes this error, so the run ends")
             return None
         self._warn(failed.error, "record %s has failed and is retried: %r", origin, reason, has_traceback=True)
-        return Retry(math.ceil(1000 * min(self.delay_seconds(failed.attempts), seconds_left)))
+        return Retry(math.ceil(1000 * min(retry_delay_seconds(failed.attempts), seconds_left)))
 
     def decide_on_thread(self, failed: FailedRecord) -> Retry | Skip | None:
         """The `on_error` of the blocking consumer. No signal interrupts its threads, so they may wait for a future."""
         return asyncio.run_coroutine_threadsafe(self.decide(failed), self._loop).result()
-
-    @staticmethod
-    def delay_seconds(failures: int) -> float:
-        """Return the delay before the next attempt."""
-        return RETRY_BACKOFF.delay_seconds(failures, random.random)
 
     async def close(self) -> None:
         """Disconnect. Only abandoned records can still be on their way, and those are read again."""
@@ -150,8 +151,8 @@ class DeadLetterWriter:
     def _would_circulate(self, record: ConsumerRecord) -> bool:
         """A letter may pass down a chain of topics, but never returns to one.
 
-        Services that all read each other's topics would still store a copy for each order of those topics. They show
-        by reading their own topic too, and forward a letter only once.
+        If services read each other's dead letters, a record is stored along every route. So a consumer that reads its
+        own dead-letter topic never forwards a letter twice.
         """
         path, topic = letter_format.path_of(record), self._policy.topic
         return topic in path or (len(path) > 1 and self.is_subscribed_to(topic))
@@ -166,8 +167,8 @@ class DeadLetterWriter:
         return [one for one in causes(error) if id(one) not in self._earlier_errors]
 
     async def _store(self, record: ConsumerRecord, headers: Headers) -> None:
-        if self.keeper is not None:
-            await self.keeper.keep_letter(self._policy.topic, record, headers)
+        if self.keep is not None:
+            await self.keep(self._policy.topic, record, headers)
             return
         try:
             await self._send(PLAIN, record, headers)
@@ -207,6 +208,11 @@ class DeadLetterWriter:
         if not self._is_closed and now - self._warned_at.get(kind, -math.inf) >= QUIET_SECONDS:
             self._warned_at[kind] = now
             _log.warning(message, *arguments, exc_info=error if has_traceback else None)
+
+
+def retry_delay_seconds(failures: int) -> float:
+    """Return the delay before the next attempt."""
+    return RETRY_BACKOFF.delay_seconds(failures, random.random)
 
 
 def _consists_of(error: BaseException, types: ErrorTypes) -> bool:

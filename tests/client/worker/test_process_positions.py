@@ -7,7 +7,7 @@ import pytest
 
 from ottla.client import Admin, OffsetAndMetadata, Producer, ProducerSettings, RebalanceListener
 from ottla.errors import RebalanceInProgress
-from tests.client.consumer.processing import (
+from tests.client.worker.processing import (
     FOREVER,
     PROTOCOLS,
     T0,

@@ -12,8 +12,8 @@ from contextlib import nullcontext
 import pytest
 
 from ottla.client import Consumer, DeadLetters, TopicPartition, sync
-from ottla.client.consumer.signals import stop_signals
 from ottla.client.network import wait_notice
+from ottla.client.worker.signals import stop_signals
 from ottla.testing.cluster import broker_in_thread
 from tests.support.polling import until, wait_until
 
@@ -57,7 +57,7 @@ def outcome(address, topic, group=None):
 
 
 def is_stopping(consumer):
-    return consumer._processing._stopping.is_set()
+    return consumer._processing.worker.is_stopping
 
 
 @pytest.mark.parametrize("number", SIGNALS)

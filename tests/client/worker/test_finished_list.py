@@ -29,7 +29,7 @@ from ottla.client.consumer.finished_list import (
 )
 from ottla.errors import InvalidCommitOffsetSize, UnknownServerError
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel
-from tests.client.consumer.processing import (
+from tests.client.worker.processing import (
     FOREVER,
     PROTOCOLS,
     T0,

@@ -8,7 +8,7 @@ from ottla.client import Admin, Consumer, DeadLetters, Producer, ProducerSetting
 from ottla.client.admin.configs import ConfigResource
 from ottla.errors import MessageTooLarge
 from ottla.protocol.apis import ApiKey
-from tests.client.consumer.processing import T0, Handler, committed, distinct, fill, process, processing
+from tests.client.worker.processing import T0, Handler, committed, distinct, fill, process, processing
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.process import Bug
 from tests.simulation.applications.scripted import staged

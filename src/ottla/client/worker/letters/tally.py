@@ -24,3 +24,9 @@ class LetterTally:
             self.total += 1
         self.run += 1
         self.last_error = type(error).__name__  # its text may quote the record
+
+    def describe_run(self) -> str | None:
+        """Return the problem `dead_letters`, if the consumer has it."""
+        if self.run < LONG_RUN:
+            return None
+        return f"the last {self.run} records became dead letters, last with {self.last_error}"

@@ -13,7 +13,7 @@ from ottla.client import Admin, ClusterSettings, ConnectionSettings, Consumer, D
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.registry import RegistryError, RegistryUnavailable
 from ottla.client.serializers import PreparedDeserializer
-from tests.client.consumer.processing import T0, Handler, committed, distinct, fill, process, processing
+from tests.client.worker.processing import T0, Handler, committed, distinct, fill, process, processing
 from tests.simulation.applications.network import PLAIN_ADDRESS, SASL_ADDRESS
 from tests.simulation.applications.process import Bug
 from tests.simulation.applications.scripted import staged

@@ -4,7 +4,8 @@ import pytest
 
 from ottla.client.consumer.finished_list import FinishedRun, Inheritance
 from ottla.client.consumer.records import ConsumerRecord
-from ottla.client.consumer.schedule import OVERHEAD_BYTES, Intake, Schedule
+from ottla.client.worker.jobs import OVERHEAD_BYTES, Intake
+from ottla.client.worker.schedule import Schedule
 from ottla.model import TopicPartition
 
 EPOCH = 0

@@ -10,7 +10,7 @@ import pytest
 
 from ottla.client import Admin, Consumer, Producer, Retry, Skip
 from ottla.errors import GroupAuthorizationFailed
-from tests.client.consumer.processing import (
+from tests.client.worker.processing import (
     FOREVER,
     PROTOCOLS,
     T0,

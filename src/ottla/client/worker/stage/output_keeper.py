@@ -12,19 +12,19 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from types import AsyncGeneratorType, CoroutineType
 from typing import Any, Final, Protocol
 
-from ottla.client.consumer.outside_failures import causes, is_outside_failure
 from ottla.client.consumer.records import ConsumerRecord
-from ottla.client.consumer.transaction_failures import Remedy, remedy_for
-from ottla.client.consumer.workers import current_job
 from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.outputs import OutputWriter
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage
+from ottla.client.worker.attempts import current_job
+from ottla.client.worker.letters.outside_failures import causes, is_outside_failure
+from ottla.client.worker.stage.transaction_failures import Remedy, remedy_for
 from ottla.errors import KafkaError
 from ottla.records.record import Headers
 
-_log = client_logger(__name__)
+_log = client_logger("ottla.client.consumer.output_keeper")
 
 RETRY_SECONDS: Final = 1.0
 QUIET_SECONDS: Final = 60.0
@@ -53,9 +53,9 @@ class OutputKeeper:
         self.outage: Outage | None = None
         """The failures of the registry, while a record waits for it."""
         self._handler = handler
-        self._writer = writer
-        self._patience_seconds = patience_seconds
-        self._receipts = receipts
+        self.writer = writer
+        self.patience_seconds = patience_seconds
+        self.receipts = receipts
         self._loop = asyncio.get_running_loop()
         self._warned_at = -math.inf
 
@@ -66,7 +66,7 @@ class OutputKeeper:
             result = await result
         if (outputs := result if type(result) is list else _listed(result)) is None:
             return result
-        if not self._writer.is_prepared(outputs):
+        if not self.writer.is_prepared(outputs):
             await self._prepare(outputs)
         self._keep(outputs)
         return None
@@ -76,16 +76,16 @@ class OutputKeeper:
         result = self._call(record)
         if (outputs := result if type(result) is list else _listed(result)) is None:
             return result
-        if not self._writer.is_prepared(outputs):
+        if not self.writer.is_prepared(outputs):
             asyncio.run_coroutine_threadsafe(self._prepare(outputs), self._loop).result()
         self._keep(outputs)
         return None
 
     async def keep_letter(self, topic: str, record: ConsumerRecord, headers: Headers) -> None:
         """Make a dead letter the only output of the record that has just failed."""
-        await self._writer.look_up(topic)
+        await self.writer.look_up(topic)
         job = current_job()
-        job.outputs = [self._writer.raw(NewRecord(topic, record.value, record.key, headers=headers))]
+        job.outputs = [self.writer.raw(NewRecord(topic, record.value, record.key, headers=headers))]
         job.is_dead_letter = True
 
     def _call(self, record: ConsumerRecord) -> Any:
@@ -98,12 +98,12 @@ class OutputKeeper:
     def _keep(self, outputs: Sequence[NewRecord]) -> None:
         job = current_job()
         try:
-            records = self._writer.serialize(outputs)
+            records = self.writer.serialize(outputs)
         except Exception as error:
             mark_as_of_output(error)
             raise
-        if self._receipts is not None:
-            records += map(self._writer.raw, self._receipts.receipts_of(job.record))
+        if self.receipts is not None:
+            records += map(self.writer.raw, self.receipts.receipts_of(job.record))
         job.outputs = records
 
     async def _prepare(self, outputs: Sequence[NewRecord]) -> None:
@@ -112,14 +112,14 @@ class OutputKeeper:
         try:
             while True:
                 try:
-                    return await self._writer.prepare(outputs)
+                    return await self.writer.prepare(outputs)
                 except Exception as error:
                     is_registry_down, now = isinstance(error, RegistryUnavailable), self._loop.time()
                     remedy = Remedy.RETRY if is_registry_down else remedy_for(error, is_from_outputs=True)
                     if remedy is Remedy.FIND_RECORD:
                         mark_as_of_output(error)
                         raise
-                    if remedy is Remedy.STOP or now - began_at >= self._patience_seconds or job.window.is_abandoned:
+                    if remedy is Remedy.STOP or now - began_at >= self.patience_seconds or job.window.is_abandoned:
                         job.is_blameless = True
                         raise
                     self._note_outage(error, now)

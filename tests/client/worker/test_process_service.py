@@ -17,7 +17,7 @@ from ottla.client.group import lease
 from ottla.errors import GroupAuthorizationFailed, KafkaError
 from ottla.model import IsolationLevel
 from ottla.protocol.apis import ApiKey
-from tests.client.consumer.processing import (
+from tests.client.worker.processing import (
     FOREVER,
     PROTOCOLS,
     T0,

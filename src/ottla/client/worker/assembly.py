@@ -1,0 +1,85 @@
+"""Composes the parts of a worker for each kind of call."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from contextvars import copy_context
+from typing import NamedTuple
+
+from ottla.client.consumer.backlog import BacklogReader
+from ottla.client.consumer.deserializing import Deserializers
+from ottla.client.group.offsets import HANDLER_GROUP
+from ottla.client.producer.outputs import OutputWriter
+from ottla.client.worker.letters.policy import DeadLetters
+from ottla.client.worker.letters.tally import LetterTally
+from ottla.client.worker.letters.writer import DeadLetterWriter, ProducerFactory
+from ottla.client.worker.options import ProcessOptions
+from ottla.client.worker.partitions.completion import Completion
+from ottla.client.worker.partitions.offset_commits import OffsetCommits
+from ottla.client.worker.partitions.source import PartitionSource
+from ottla.client.worker.partitions.windows import ConsumerParts, Windows
+from ottla.client.worker.schedule import Schedule
+from ottla.client.worker.stage.completion import TransactionCommits
+from ottla.client.worker.stage.output_keeper import OutputKeeper, Receipts
+from ottla.client.worker.worker import Worker
+
+
+class Host(NamedTuple):
+    """What a worker needs of any kind of consumer."""
+
+    group_id: str | None
+    new_producer: ProducerFactory
+    letters: LetterTally
+    api_timeout_ms: int
+
+
+def assemble_for_partitions(
+    options: ProcessOptions,
+    host: Host,
+    consumer: BacklogReader,
+    parts: ConsumerParts,
+    *,
+    deserializers: Deserializers | None,
+    max_bytes: int,
+    receipts: Receipts | None,
+) -> PartitionSource:
+    """Return the source of a worker for `process`, or for `transform` if the options have a producer."""
+    options.check()
+    group, keeper = parts.poller.group, None
+    dead_letters = _dead_letter_writer(options, host)
+    if options.producer is not None:
+        keeper = OutputKeeper(options.handler, OutputWriter(options.producer), _patience(options, host), receipts)
+        options = options._replace(handler=keeper.handle_on_thread if options.uses_threads else keeper.handle)
+    if dead_letters is not None and keeper is not None:
+        dead_letters.keep = keeper.keep_letter
+    if dead_letters is not None and group is not None:
+        dead_letters.is_subscribed_to = group.is_subscribed_to
+
+    def new_schedule(notify: Callable[[], None]) -> Schedule:
+        is_owner = (lambda: True) if group is None else group.lease.is_valid
+        limits = options.concurrency, options.max_pending_records, max_bytes
+        return Schedule(options.order, *limits, notify, is_owner, keeps_finished=keeper is not None)
+
+    handler_context = copy_context()
+    if group is not None:
+        handler_context.run(HANDLER_GROUP.set, group.commits.metadata())
+    worker = handler_context.run(Worker, options, new_schedule, dead_letters, host.letters, parts.poller.preparations)
+    windows = Windows(worker, parts)
+    completion: Completion
+    if keeper is None:
+        completion = OffsetCommits(worker.schedule, windows, host.group_id or "")
+    else:
+        completion = TransactionCommits(worker, parts, windows, keeper)
+    return PartitionSource(worker, consumer, parts, windows, completion, deserializers)
+
+
+def _dead_letter_writer(options: ProcessOptions, host: Host) -> DeadLetterWriter | None:
+    if not isinstance(options.on_error, DeadLetters):
+        return None
+    return DeadLetterWriter(options.on_error, host.new_producer, host.group_id, host.letters, _patience(options, host))
+
+
+def _patience(options: ProcessOptions, host: Host) -> float:
+    """Return how many seconds a call waits for what keeps failing. A service waits for ever."""
+    return host.api_timeout_ms / 1000 if options.until_end else math.inf

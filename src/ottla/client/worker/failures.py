@@ -1,0 +1,42 @@
+"""What the `on_error` callback of `Consumer.process` receives and returns."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from ottla.client.arguments.validation import NON_NEGATIVE_INT32, check_settings
+from ottla.client.consumer.records import ConsumerRecord
+
+
+@dataclass(frozen=True, slots=True)
+class FailedRecord:
+    """A record whose handler or deserializer has raised.
+
+    Attributes:
+        record: The record, with its key and value as bytes.
+        error: The exception.
+        attempts: How often this consumer has tried the record, from 1. It starts again after a rebalance.
+    """
+
+    record: ConsumerRecord
+    error: Exception
+    attempts: int
+
+
+@dataclass(frozen=True, slots=True)
+class Retry:
+    """Try the record again. Until then it holds back its key and the commit, but no worker.
+
+    Attributes:
+        delay_ms: How long to wait first.
+    """
+
+    delay_ms: int = 1000
+
+    def __post_init__(self) -> None:
+        check_settings(self, delay_ms=NON_NEGATIVE_INT32)
+
+
+@dataclass(frozen=True, slots=True)
+class Skip:
+    """Count the record as finished, so that it is committed."""

@@ -1,0 +1,235 @@
+"""Runs a worker's attempts: on tasks for the asyncio consumers, and on threads for the blocking ones.
+
+Each task or thread handles one ready record after another, which is several times cheaper than a new task or a thread
+switch for each.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import threading
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection
+from contextvars import Context, ContextVar, copy_context
+from queue import SimpleQueue
+from types import CoroutineType
+from typing import Any, Final
+
+from ottla.client.consumer import poller
+from ottla.client.worker.attempts import CURRENT, Attempts, is_undone
+from ottla.client.worker.jobs import Job
+from ottla.client.worker.schedule import Schedule
+from ottla.clock import real_monotonic
+
+CLEANUP_SECONDS: Final = 5.0
+"""How long the end of `process` waits for handlers that it has cancelled."""
+_RUNNER: Final[ContextVar[Runner | None]] = ContextVar("runner", default=None)
+"""Set in handlers. The tasks that they create inherit it, as do their calls of a blocking client."""
+
+
+class Runner(ABC):
+    """Keeps as many tasks or threads awake as the schedule has work for. `fail` gets an error that ends the call."""
+
+    def __init__(self, schedule: Schedule, attempts: Attempts, fail: Callable[[BaseException], None]) -> None:
+        self._schedule = schedule
+        self._attempts = attempts
+        self._fail = fail
+        self._loop = asyncio.get_running_loop()
+        self._context = copy_context()
+        self._context.run(_RUNNER.set, self)
+        self._context.run(CURRENT.set, None)
+        self._awake = 0
+
+    @property
+    def is_caller(self) -> bool:
+        """Whether the caller is one of the handlers."""
+        return _RUNNER.get() is self
+
+    @property
+    def job_of_caller(self) -> Job | None:
+        """The record of the handler that is calling, if one is."""
+        return CURRENT.get() if self.is_caller else None
+
+    def dispatch(self) -> None:
+        """Wake as many tasks or threads as there are records to run."""
+        while self._awake < min(self._schedule.concurrency, self._schedule.active):
+            self._awake += 1
+            self._wake_one()
+
+    def _rest(self, _: object = None) -> None:
+        self._awake -= 1
+        self.dispatch()
+
+    @abstractmethod
+    def _wake_one(self) -> None:
+        """Have one more task or thread take records. It calls `_rest` on the loop when none is ready."""
+
+    @abstractmethod
+    def interrupt(self, jobs: Collection[Job]) -> None:
+        """Cancel the handlers of abandoned records, if that is possible."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """End the idle tasks or threads. The schedule has been halted."""
+
+    @abstractmethod
+    async def wait_closed(self) -> None:
+        """Give cancelled handlers some time to clean up."""
+
+
+class TaskRunner(Runner):
+    """Runs handlers on the event loop."""
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._owner = asyncio.current_task()
+        self._cancellations = self._owner.cancelling() if self._owner else 0
+        self._tasks: dict[asyncio.Task[Any], Job | None] = {}
+        """Each task and its latest record."""
+        self._yield_at = 0.0
+        self._variables = [(variable, value) for variable, value in self._context.items() if variable is not CURRENT]
+
+    def _wake_one(self) -> None:
+        context = self._context.copy()
+        task = self._loop.create_task(self._work(context), context=context)
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
+        task.add_done_callback(self._rest)
+
+    async def _work(self, context: Context) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        if task not in self._tasks:  # an eager task must not run handlers in the middle of its creator's work
+            await asyncio.sleep(0)
+        await self._pace()
+        while (job := self._schedule.take()) is not None:
+            self._tasks[task] = job
+            await self._run(job, task)
+            if task.cancelling() or self._is_changed(context):
+                return
+            if real_monotonic() >= self._yield_at:  # also if no slice has begun
+                await self._pace()
+
+    def _is_changed(self, context: Context) -> bool:
+        """Return whether a handler has left a context variable set. The next record then gets a new task."""
+        for variable, value in self._variables:  # comparing the contexts would call the values' `__eq__`
+            if context.get(variable) is not value:
+                return True
+        return len(context) != len(self._context)
+
+    async def _pace(self) -> None:
+        """Let heartbeats run, even if handlers never wait. All tasks share one time slice per loop iteration."""
+        while self._yield_at and real_monotonic() >= self._yield_at:
+            await asyncio.sleep(0)
+        if not self._yield_at:
+            self._yield_at = real_monotonic() + poller.YIELD_SECONDS
+            self._loop.call_soon(self._end_slice)
+
+    def _end_slice(self) -> None:
+        self._yield_at = 0.0
+
+    async def _run(self, job: Job, task: asyncio.Task[Any]) -> None:
+        attempts = self._attempts
+        try:
+            try:
+                result = attempts.call(job)
+                if type(result) is CoroutineType or inspect.isawaitable(result):
+                    result = await result
+            except Exception as error:
+                decision = attempts.consult(job, error)
+                attempts.end_failed(job, error, await decision if inspect.isawaitable(decision) else decision)
+                return
+        except asyncio.CancelledError as error:
+            self._end_cancelled(job, error)
+        except GeneratorExit:  # the task is being collected
+            raise
+        except BaseException as error:
+            attempts.end_failed(job, error)
+        else:
+            if task.cancelling() and self._is_owner_cancelled():  # the handler has swallowed its cancellation
+                attempts.end_interrupted(job)
+            elif result is not None and is_undone(result):
+                attempts.end_undone(job, result)
+            else:
+                attempts.finish(job)
+
+    def _is_owner_cancelled(self) -> bool:
+        """Return whether `process` is cancelled too, as when a program cancels all its tasks."""
+        return self._owner is not None and self._owner.cancelling() > self._cancellations
+
+    def _end_cancelled(self, job: Job, error: asyncio.CancelledError) -> None:
+        """Raising `CancelledError` from `process` would look as if its caller had been cancelled."""
+        if job.window.is_abandoned or self._is_owner_cancelled():
+            self._attempts.end_interrupted(job)
+        else:
+            failure = RuntimeError("the handler was cancelled, or awaited a cancelled task or future")
+            failure.__cause__ = error
+            self._attempts.end_failed(job, failure)
+
+    def interrupt(self, jobs: Collection[Job]) -> None:
+        abandoned = set(jobs)
+        for task, job in self._tasks.items():
+            if job in abandoned:
+                task.cancel()
+
+    def close(self) -> None:
+        """A task ends as soon as it is idle."""
+
+    async def wait_closed(self) -> None:
+        if self._tasks:
+            await asyncio.wait(self._tasks, timeout=CLEANUP_SECONDS)
+
+
+class ThreadRunner(Runner):
+    """Runs handlers on threads, which start on demand and last until the end, so that thread-local state is kept.
+
+    They are daemon threads, or an abandoned handler would keep the program from exiting.
+    """
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._threads = 0
+        self._wakeups: SimpleQueue[bool] = SimpleQueue()
+        """True makes one thread take records, and False ends one."""
+
+    def _wake_one(self) -> None:
+        self._wakeups.put(True)
+        if self._threads < self._awake:
+            self._threads += 1
+            try:
+                threading.Thread(target=self._work, name=f"ottla-handler-{self._threads}", daemon=True).start()
+            except RuntimeError as error:
+                self._fail(error)
+
+    def _work(self) -> None:
+        while self._wakeups.get():
+            while (job := self._schedule.take()) is not None:
+                self._context.copy().run(self._run, job)
+            self._loop.call_soon_threadsafe(self._rest)
+
+    def _run(self, job: Job) -> None:
+        attempts = self._attempts
+        try:
+            try:
+                result = attempts.call(job)
+            except Exception as error:
+                attempts.end_failed(job, error, attempts.consult(job, error))
+                return
+        except BaseException as error:
+            attempts.end_failed(job, error)
+        else:
+            if result is not None and (is_undone(result) or inspect.isawaitable(result)):
+                attempts.end_undone(job, result)
+            else:
+                attempts.finish(job)
+
+    def interrupt(self, jobs: Collection[Job]) -> None:
+        """A thread cannot be cancelled."""
+
+    async def wait_closed(self) -> None:
+        """No handler has been cancelled."""
+
+    def close(self) -> None:
+        for _ in range(self._threads):
+            self._wakeups.put(False)

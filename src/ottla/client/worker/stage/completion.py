@@ -1,0 +1,121 @@
+"""The completion of `transform`: a finished record is done only once a transaction has committed it with its outputs.
+
+`output_keeper.py` wraps the handler, and `transactions.py` runs the transactions. This module fits them into the start,
+the rebalances and the stop of a worker.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Sequence
+
+from ottla.client.consumer.finished_list import Inheritance
+from ottla.client.consumer.subscription import PartitionState
+from ottla.client.runtime.logs import client_logger
+from ottla.client.worker.jobs import Job, describe
+from ottla.client.worker.partitions.completion import Completion
+from ottla.client.worker.partitions.windows import ConsumerParts, Windows
+from ottla.client.worker.stage.output_keeper import OutputKeeper, mark_as_of_output
+from ottla.client.worker.stage.transactions import Stage
+from ottla.client.worker.worker import CHECK_SECONDS, Worker
+from ottla.errors import KafkaError
+
+_log = client_logger("ottla.client.consumer.transforming")
+
+
+class TransactionCommits(Completion):
+    is_transform = True
+
+    def __init__(self, worker: Worker, parts: ConsumerParts, windows: Windows, keeper: OutputKeeper) -> None:
+        self._worker = worker
+        self._parts = parts
+        self._windows = windows
+        self._keeper = keeper
+        group = parts.poller.group
+        self._stage = Stage(
+            keeper.writer,
+            worker.schedule,
+            windows.by_state,
+            parts.subscription,
+            None if group is None else group.commits,
+            self,
+            patience_seconds=keeper.patience_seconds,
+            fail=worker.fail,
+        )
+
+    async def start(self) -> None:
+        self._stage.start()
+        await self._resolve_doubts()
+
+    async def _resolve_doubts(self) -> None:
+        """If an earlier call has ended without the outcome of a commit, continue at the committed offsets."""
+        poller, subscription, collector, fetcher = self._parts
+        group = poller.group
+        while group is not None and (states := [one for one in subscription.states.values() if one.is_in_doubt]):
+            try:
+                committed = await group.wait(group.committed([state.partition for state in states]))
+            except KafkaError as error:
+                if self._worker.options.until_end or not error.retriable:
+                    raise
+                self._worker.report_outage(error)
+                await asyncio.sleep(CHECK_SECONDS)
+                continue
+            for state in states:
+                collector.forget(state)
+                group.start_at(state, committed.get(state.partition))
+                state.is_in_doubt = False
+            fetcher.kick_soon()
+
+    def inheritance(self, state: PartitionState) -> Inheritance:
+        """A commit of `process` may list records as finished. They run again, because they have no outputs yet."""
+        return Inheritance()
+
+    def to_commit(self, state: PartitionState) -> tuple[int, str]:
+        return self._windows.finished_offset(state), ""
+
+    def list_at(self, state: PartitionState, offset: int) -> str:
+        return ""
+
+    def wake(self) -> None:
+        self._stage.wake()
+
+    async def flush(self, states: Collection[PartitionState]) -> None:
+        await self._stage.flush(states)
+
+    def stop(self) -> None:
+        self._stage.stop()
+
+    async def close(self) -> None:
+        await self._stage.abort()
+
+    def describe_registry_outage(self) -> str | None:
+        outage = self._keeper.outage
+        if outage is None or not outage.is_lasting:
+            return None
+        seconds = asyncio.get_running_loop().time() - outage.began_at
+        return f"cannot prepare a serializer for {seconds:.0f} s: {outage.reason}"
+
+    # ---- called by the transactions
+
+    def on_committed(self, jobs: Sequence[Job]) -> None:
+        if (dead_letters := self._worker.dead_letters) is not None:
+            dead_letters.count_stored(sum(job.is_dead_letter for job in jobs))
+        if (receipts := self._keeper.receipts) is not None:
+            for job in jobs:
+                if job.outputs:
+                    receipts.note_stored(job.record)
+        self._worker.dispatch()
+        self._worker.notify()
+
+    def on_refused(self, job: Job, error: Exception) -> None:
+        worker, was_letter = self._worker, job.is_dead_letter
+        worker.schedule.reopen(job)
+        if worker.is_stopping or not job.window.is_open:
+            _log.warning("%s is not committed, because an output is refused: %s", describe(job), error)
+        elif was_letter and worker.dead_letters is not None:  # `on_error` would make the same letter again at once
+            worker.attempts.retry_later(job, error, worker.dead_letters.note_unstored(job.record, error, job.attempts))
+        else:
+            job.refusal = mark_as_of_output(error)
+            job.attempts -= 1  # this retry only passes the refusal to `on_error`, so it is not a new attempt
+            worker.schedule.retry(job)
+            worker.dispatch()

@@ -1,0 +1,254 @@
+"""One call of `process`, whatever its records come from: it starts the source, waits for a stop, and winds down.
+
+A stop has the same steps whether `close`, a signal, an error or the end of the records has caused it. No further record
+starts, the running handlers get `drain_timeout_ms` to end, and the source completes the finished records and gives the
+others back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Final, Protocol
+
+from ottla.client.consumer.deserializing import Preparations
+from ottla.client.runtime.logs import client_logger
+from ottla.client.worker.attempts import Attempts
+from ottla.client.worker.jobs import Job, JobWindow, describe
+from ottla.client.worker.letters.tally import LetterTally
+from ottla.client.worker.letters.writer import DeadLetterWriter
+from ottla.client.worker.options import ProcessOptions
+from ottla.client.worker.runner import TaskRunner, ThreadRunner
+from ottla.client.worker.schedule import Schedule
+from ottla.system.timeouts import timeout_after
+
+_log = client_logger("ottla.client.consumer.processing")
+
+CHECK_SECONDS: Final = 1.0
+QUIET_SECONDS: Final = 60.0
+"""A warning about a lasting condition repeats at this interval."""
+FAILING_ATTEMPTS: Final = 4
+"""From this attempt on, a record that keeps failing is a problem. A handler may use a retry or two just to wait."""
+
+
+class Source(Protocol):
+    """Adds records to a worker's schedule, and has them completed. The worker calls these in the order given."""
+
+    def start(self) -> asyncio.Task[None]:
+        """Start the task that reads records. Its end stops the worker."""
+
+    def on_progress(self) -> None:
+        """Look at the schedule, which has got room or finished records."""
+
+    def check(self) -> None:
+        """Report what is stuck. This is called each second until the stop."""
+
+    async def drain(self) -> None:
+        """Wait for the running handlers at the stop."""
+
+    def abandon(self) -> None:
+        """Let no record start or finish any more."""
+
+    def give_back(self) -> None:
+        """Leave the unfinished records to their next reader."""
+
+    async def complete(self) -> None:
+        """Wait until the finished records are permanent. A cancellation skips this."""
+
+    def close(self) -> None:
+        """Undo what `start` has changed in the consumer."""
+
+
+class Worker:
+    """`new_schedule` takes the function by which the schedule reports progress."""
+
+    def __init__(
+        self,
+        options: ProcessOptions,
+        new_schedule: Callable[[Callable[[], None]], Schedule],
+        dead_letters: DeadLetterWriter | None,
+        letters: LetterTally,
+        preparations: Preparations | None,
+    ) -> None:
+        self.options = options
+        self.dead_letters = dead_letters
+        self._loop = asyncio.get_running_loop()
+        self._post = self._loop.call_soon_threadsafe if options.uses_threads else self._loop.call_soon
+        self.schedule = new_schedule(self.notify)
+        self.attempts = Attempts(
+            options,
+            self.schedule,
+            dead_letters,
+            letters,
+            preparations,
+            fail=self.fail,
+            post=self._post,
+            dispatch=self.dispatch,
+        )
+        runner = ThreadRunner if options.uses_threads else TaskRunner
+        self._runner = runner(self.schedule, self.attempts, self.fail)
+        self._source: Source | None = None
+        self._errors: list[BaseException] = []
+        self._outage_reported_at = -math.inf
+        self._is_notified = False
+        self._progress = asyncio.Event()
+        self._stopping = asyncio.Event()
+        self._ended = asyncio.Event()
+
+    # ---- from start to end
+
+    async def run(self, source: Source) -> BaseException | None:
+        """Process records until the end, a stop or an error. Returns the first error, for the caller to raise."""
+        self._source = source
+        reader = source.start()
+        reader.add_done_callback(self._on_reader_done)
+        self._check(source)
+        try:
+            try:
+                await self._stopping.wait()
+            except asyncio.CancelledError:
+                if not self.options.uses_threads:  # a thread cannot be cancelled, so its work may as well count
+                    source.abandon()
+                raise
+            finally:
+                await self._wind_down(source, reader)
+        except BaseException:
+            _report_errors(self._errors)
+            raise
+        finally:
+            source.close()
+            self._ended.set()
+        _report_errors(self._errors[1:])
+        return self._errors[0] if self._errors else None
+
+    async def _wind_down(self, source: Source, reader: asyncio.Task[None]) -> None:
+        self.request_stop()
+        try:
+            try:
+                await source.drain()
+            finally:
+                source.abandon()
+                source.give_back()
+                reader.cancel()
+                self._runner.close()
+            await source.complete()
+            await self._runner.wait_closed()
+        finally:
+            if self.dead_letters is not None:
+                await self.dead_letters.close()
+
+    def _on_reader_done(self, reader: asyncio.Task[None]) -> None:
+        if reader.cancelled():
+            if not self.is_stopping:
+                self.fail(RuntimeError("the task that reads records for `process` was cancelled"))
+        elif (error := reader.exception()) is not None:
+            self.fail(error)
+        self.request_stop()
+
+    def _check(self, source: Source) -> None:
+        if not self.is_stopping:
+            self._loop.call_later(CHECK_SECONDS, self._check, source)
+            source.check()
+
+    # ---- the stop
+
+    @property
+    def is_stopping(self) -> bool:
+        return self._stopping.is_set()
+
+    def request_stop(self) -> None:
+        """Start no further record."""
+        self.schedule.halt()
+        self._stopping.set()
+
+    async def stop(self) -> None:
+        """Wait until the running handlers have ended and their work is completed. Cancelling this abandons them."""
+        self.request_stop()
+        try:
+            await self._ended.wait()
+        except asyncio.CancelledError:
+            if self._source is not None:
+                self._source.abandon()
+            raise
+
+    def fail(self, error: BaseException) -> None:
+        """Stop because of an error. Any thread may call this."""
+        self.schedule.halt()
+        self._errors.append(error)
+        self._post(self._stopping.set)
+
+    # ---- called by the source
+
+    def dispatch(self) -> None:
+        """Start the records that are ready."""
+        self._runner.dispatch()
+
+    def notify(self) -> None:
+        """Have the source look at the schedule. Any thread may call this."""
+        if not self._is_notified:
+            self._is_notified = True
+            self._post(self._on_progress)
+
+    def _on_progress(self) -> None:
+        self._is_notified = False
+        self._progress.set()
+        if self._source is not None:
+            self._source.on_progress()
+
+    async def drain(self, windows: set[JobWindow], max_seconds: float = math.inf) -> None:
+        """Start no further record of these windows, wait for their running handlers, and abandon the late ones."""
+        seconds = min(max_seconds, self.options.drain_timeout_ms / 1000)
+        self.schedule.close(windows)
+        with suppress(TimeoutError):
+            async with timeout_after(None if math.isinf(seconds) else seconds):
+                while self.schedule.running_in(windows):
+                    self._progress.clear()
+                    await self._progress.wait()
+        if late := self.schedule.running_in(windows):
+            _log.warning(
+                "abandoned %d handlers that were still running after %g s, such as that of %s; their records are not "
+                "committed and will be read again",
+                len(late),
+                seconds,
+                describe(min(late, key=lambda job: job.number)),
+            )
+        self.abandon(windows)
+
+    def abandon(self, windows: Iterable[JobWindow]) -> None:
+        """Let nothing more of these windows start or finish, and cancel their handlers if that is possible."""
+        self._runner.interrupt(self.schedule.abandon(set(windows)))
+        self._progress.set()
+
+    def report_outage(self, error: Exception) -> None:
+        if self._loop.time() - self._outage_reported_at >= QUIET_SECONDS:
+            self._outage_reported_at = self._loop.time()
+            _log.warning("the consumer cannot read records, and keeps trying: %s", error)
+
+    def describe_failing(self, windows: Iterable[JobWindow]) -> str | None:
+        """Describe the oldest record of one of these windows, if it keeps failing."""
+        for window in windows:
+            job = self.schedule.oldest(window)
+            if job is None or job.is_finished or job.attempts < FAILING_ATTEMPTS or window.parked is not None:
+                continue
+            if job.outage is not None and job.outage.is_lasting:
+                seconds = self._loop.time() - job.outage.began_at
+                return f"{describe(job)} has failed for {seconds:.0f} s, last with {job.outage.reason}"
+        return None
+
+    # ---- who is calling
+
+    @property
+    def is_in_handler(self) -> bool:
+        return self._runner.is_caller
+
+    @property
+    def job_of_caller(self) -> Job | None:
+        """The record of the handler that is calling, if one is."""
+        return self._runner.job_of_caller
+
+
+def _report_errors(errors: Iterable[BaseException]) -> None:
+    for error in errors:
+        _log.warning("a further error occurred while processing was stopping: %r", error, exc_info=error)
