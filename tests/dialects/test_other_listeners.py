@@ -8,9 +8,12 @@ import pytest
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.client.lite import LiteClient
 from ottla.dialects.jafka.codec import RequestType
+from ottla.dialects.lite import handlers as lite
+from ottla.dialects.lite.codec import Fetch
 from ottla.errors import TopicAuthorizationFailed
 from tests.dialects.jafka import harness as jafka
 from tests.support.acls import AUTHORIZER, grant, revoke
+from tests.support.polling import until
 from tests.support.wire import on_broker
 
 SETTINGS = jafka.SETTINGS | {"listeners": jafka.SETTINGS["listeners"] + ",LITE://127.0.0.1:0"}
@@ -43,6 +46,18 @@ async def test_each_lite_request_needs_its_permission(broker):
             await asyncio.to_thread(call)
         grant(broker.running.broker, operation, "t")
         assert await asyncio.to_thread(call) == expected
+
+
+@on_broker(SETTINGS | AUTHORIZER)
+async def test_a_waiting_lite_fetch_gets_no_records_after_its_permission_is_revoked(wire_broker):
+    broker, replies = wire_broker.running.broker, []
+    broker.metadata.create_topics([TopicSpec("t")])
+    for operation in ("READ", "WRITE"):
+        grant(broker, operation, "t")
+    lite.handle(Fetch("t", 0, 0, max_wait_ms=60_000, min_records=1), broker, "127.0.0.1", replies.append)
+    revoke(broker, "READ")
+    await wire_broker.append("t", b"v")
+    assert [type(reply) for reply in await until(lambda: replies)] == [TopicAuthorizationFailed]
 
 
 @on_broker(SETTINGS | AUTHORIZER)

@@ -11,6 +11,7 @@ from ottla.protocol.messages.create_delegation_token import CreateDelegationToke
 from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
 from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from ottla.security.sasl.jaas import format_jaas_config
+from ottla.security.sasl.scram import ScramClient
 from ottla.security.tls.certificates import LOCAL_HOSTS, create_authority, issue_certificate
 
 PASSWORD = "hunter2-secret"
@@ -77,3 +78,13 @@ async def plain_login(peer, username="alice", password=PASSWORD, authorization_i
     assert (await peer.request(SaslHandshakeRequest(mechanism="PLAIN"), 1)).error_code == 0
     message = f"{authorization_id}\0{username}\0{password}".encode()
     return await peer.request(SaslAuthenticateRequest(auth_bytes=message), 2)
+
+
+async def scram_login(peer, username="alice", password=PASSWORD, *, is_token=False, mechanism="SCRAM-SHA-256"):
+    """Return the last response, which has an error if any step has failed."""
+    client = ScramClient(mechanism, username, password, is_delegation_token=is_token)
+    assert (await peer.request(SaslHandshakeRequest(mechanism=mechanism), 1)).error_code == 0
+    first = await peer.request(SaslAuthenticateRequest(auth_bytes=client.first_message()), 2)
+    if first.error_code:
+        return first
+    return await peer.request(SaslAuthenticateRequest(auth_bytes=client.final_message(bytes(first.auth_bytes))), 2)

@@ -108,6 +108,7 @@ async def test_signature_issuer_audience_and_times_are_checked(provider):
         now, token = provider.clock.wall_ms() // 1000, provider.token
         for good in (token(), token("ES256"), token(aud=["x", "kafka"]), token(exp=now - 5), token(nbf=now + 5)):
             assert await is_accepted(running, good)
+        assert await is_accepted(running, token(sub=" alice "))  # or a denial for alice would not apply
         for bad in (
             *(token(**{claim: None}) for claim in ("sub", "iss", "aud", "exp")),
             *(token(exp=value) for value in (now - 31, "never", float("inf"), float("nan"))),
