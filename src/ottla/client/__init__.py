@@ -34,11 +34,13 @@ if TYPE_CHECKING:
     from ottla.client.share.consumer import ShareConsumer
     from ottla.client.share.records import ShareRecord
     from ottla.client.sync.metrics import ConsumerCollector
+    from ottla.client.worker.batched import Batched
     from ottla.client.worker.failures import FailedRecord, Retry, Skip
     from ottla.client.worker.letters.policy import DeadLetters, ReplayResult
 
 __all__ = [
     "Admin",
+    "Batched",
     "BrokerAddress",
     "ClientProperties",
     "ClusterSettings",
@@ -80,6 +82,7 @@ __all__ = [
 
 _MODULES: Final = {
     "Admin": "admin.admin",
+    "Batched": "worker.batched",
     "BrokerAddress": "network.metadata",
     "ClientProperties": "config.properties",
     "ClusterSettings": "network.cluster_settings",

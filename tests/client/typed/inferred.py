@@ -6,7 +6,7 @@ from typing import Annotated, Any, Literal, assert_type
 from google.protobuf.timestamp_pb2 import Timestamp
 from pydantic import BaseModel, Field
 
-from ottla.client import Consumer, ConsumerRecord, NewRecord, Producer, ShareConsumer, ShareRecord, sync
+from ottla.client import Batched, Consumer, ConsumerRecord, NewRecord, Producer, ShareConsumer, ShareRecord, sync
 from ottla.client.registry import RegistryClient, RegistryDeserializer, RegistrySerializer, Schema
 from ottla.client.serializers import deserialize_text, serialize_json, serialize_text
 
@@ -203,3 +203,26 @@ async def leave_untyped(bare: Consumer, blocking: sync.Producer, queued: ShareRe
     sync.Producer("", key_serializer=lambda key: key.encode()).send("orders", b"", key="a")
     await Producer("", value_serializer=json.dumps).send("orders", [1])
     await Producer("", value_serializer=lambda value: value.to_bytes()).send("orders", 1)
+
+
+async def use_batches(
+    consumer: Consumer[bytes, Order], producer: Producer[str, Order], blocking: sync.Consumer[bytes, Order]
+) -> None:
+    async def store(records: list[ConsumerRecord[bytes, Order]]) -> None: ...
+
+    def count(records: list[ConsumerRecord[bytes, int]]) -> None: ...
+
+    async def copy(records: list[ConsumerRecord[bytes, Order]]) -> list[NewRecord[str, Order] | None]:
+        return [NewRecord("out", record.value) for record in records]
+
+    async def number(records: list[ConsumerRecord[bytes, Order]]) -> list[list[NewRecord[str, int]]]:
+        return [[NewRecord("out", record.value.quantity)] for record in records]
+
+    await consumer.process(Batched(store, max_records=100))
+    await consumer.process(Batched(count))  # wrong
+    await consumer.process(Batched(lambda records: assert_type(records[0].value, Order)))
+    await consumer.transform(Batched(copy), producer)
+    await consumer.transform(Batched(number), producer)  # wrong
+    await consumer.transform(Batched(store), producer)  # wrong
+    await consumer.transform(Batched(lambda records: [NewRecord("out", one.value) for one in records]), producer)
+    blocking.process(Batched(lambda records: records[0].value.quantiy))  # wrong

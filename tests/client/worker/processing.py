@@ -57,7 +57,14 @@ class Handler:
 
 
 def member(**options):
-    return Consumer(PLAIN_ADDRESS, group="g", auto_offset_reset="earliest", **options)
+    """Dead letters get the time of the consumer's clock, which the broker checks."""
+    return Consumer(PLAIN_ADDRESS, group="g", auto_offset_reset="earliest", clock=asyncio.get_running_loop(), **options)
+
+
+async def dead_letters():
+    async with Consumer(PLAIN_ADDRESS, auto_offset_reset="earliest") as consumer:
+        await consumer.assign_topics("dead")
+        return [record async for record in consumer.records(until_end=True)]
 
 
 async def process(consumer, handler, **options):

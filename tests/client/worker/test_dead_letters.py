@@ -13,7 +13,17 @@ from ottla.client import Admin, ClusterSettings, ConnectionSettings, Consumer, D
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.registry import RegistryError, RegistryUnavailable
 from ottla.client.serializers import PreparedDeserializer
-from tests.client.worker.processing import T0, Handler, committed, distinct, fill, process, processing
+from tests.client.worker.processing import (
+    T0,
+    Handler,
+    committed,
+    dead_letters,
+    distinct,
+    fill,
+    member,
+    process,
+    processing,
+)
 from tests.simulation.applications.network import PLAIN_ADDRESS, SASL_ADDRESS
 from tests.simulation.applications.process import Bug
 from tests.simulation.applications.scripted import staged
@@ -35,22 +45,11 @@ class Failures(ExceptionGroup):
 POLICY = DeadLetters("dead", bad=BadOrder)
 
 
-def member(**options):
-    """Dead letters get the time of the consumer's clock, which the broker checks."""
-    return Consumer(PLAIN_ADDRESS, group="g", auto_offset_reset="earliest", clock=asyncio.get_running_loop(), **options)
-
-
 async def write(script, value, **options):
     await script.fill("t", 0)
     settings = ProducerSettings(compression_type="gzip", max_request_size=10**8)
     async with Producer(PLAIN_ADDRESS, settings=settings, clock=script.loop) as producer:
         await producer.send("t", value, **options)
-
-
-async def dead_letters():
-    async with Consumer(PLAIN_ADDRESS, auto_offset_reset="earliest") as consumer:
-        await consumer.assign_topics("dead")
-        return [record async for record in consumer.records(until_end=True)]
 
 
 def caused_by(cause):
@@ -366,6 +365,17 @@ async def test_a_long_run_of_dead_letters_is_a_problem_until_a_record_passes(scr
             await consumer.process(Handler(), on_error=POLICY, until_end=True)
             found.append(consumer.status().problems)
     assert found == [{}, {"dead_letters": "the last 20 records became dead letters, last with ValueError"}, {}]
+
+
+@staged
+async def test_a_run_of_dead_letters_is_no_problem_five_minutes_after_the_last(script):
+    await fill(script, distinct(20), padding=b"bad")
+    consumer = member(value_deserializer=int)
+    async with processing(consumer, Handler(), on_error=POLICY):
+        await asyncio.sleep(290)
+        assert list(consumer.status().problems) == ["dead_letters"]
+        await asyncio.sleep(20)
+        assert (consumer.status().is_healthy, consumer.status().dead_letters) == (True, 20)
 
 
 @staged

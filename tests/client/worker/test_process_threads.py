@@ -9,6 +9,7 @@ from collections import defaultdict
 import pytest
 
 from ottla.client import (
+    Batched,
     DeadLetters,
     GroupSettings,
     NewRecord,
@@ -221,8 +222,10 @@ def test_a_key_waits_for_its_abandoned_handler_when_the_partition_returns(addres
     assert committed() == COUNT
 
 
-@pytest.mark.parametrize("kind", [sync.Producer, sync.LazyProducer])
-def test_transform_and_its_replay_serialize_on_the_handlers_threads(address, topic, committed, kind):
+@pytest.mark.parametrize(
+    ("kind", "is_batched"), [(sync.Producer, False), (sync.LazyProducer, False), (sync.Producer, True)]
+)
+def test_transform_and_its_replay_serialize_on_the_handlers_threads(address, topic, committed, kind, is_batched):
     def serialize(number):
         threads.add(threading.current_thread().name.rpartition("-")[0])
         return str(number)
@@ -232,6 +235,7 @@ def test_transform_and_its_replay_serialize_on_the_handlers_threads(address, top
             raise ArithmeticError
         return [NewRecord(f"{topic}.out", 2 * record.value, key=record.key)]
 
+    handler = Batched(lambda records: [*map(double, records)]) if is_batched else double
     threads, bad, letters = set(), {7}, DeadLetters(f"{topic}.dead", bad=ArithmeticError)
     options = {"auto_offset_reset": "earliest", "isolation_level": "read_committed", "value_deserializer": int}
     with (
@@ -240,10 +244,36 @@ def test_transform_and_its_replay_serialize_on_the_handlers_threads(address, top
         sync.Consumer(address, **options) as reader,
     ):
         consumer.subscribe(topic)
-        consumer.transform(double, producer, concurrency=KEYS, on_error=letters, until_end=True)
+        consumer.transform(handler, producer, concurrency=KEYS, on_error=letters, until_end=True)
         bad.clear()
-        assert consumer.replay(double, letters, producer=producer) == (1, 0)
+        assert consumer.replay(handler, letters, producer=producer) == (1, 0)
         reader.assign_topics(f"{topic}.out")
         outputs = [reader.next_record(PATIENCE_SECONDS * 1000).value for _ in range(COUNT)]
     assert outputs == [2 * number for number in range(COUNT) if number != 7] + [14]
     assert (threads, committed()) == ({"ottla-handler"}, COUNT)
+
+
+def test_batches_run_on_threads_and_keep_the_order_of_each_key(topic, consumer, committed):
+    def store(records):
+        keys = {record.key for record in records}
+        with lock:
+            assert running.isdisjoint(keys)
+            running.update(keys)
+        try:
+            if any(record.value == 700 for record in records):
+                raise ArithmeticError
+            stored.extend(record.value for record in records)
+        finally:
+            running.difference_update(keys)
+
+    async def unrun(records):
+        pass
+
+    with pytest.raises(TypeError, match="never awaited"):
+        consumer.process(Batched(unrun))
+    lock, running, stored = threading.Lock(), set(), []
+    on_error = DeadLetters(f"{topic}.dead", bad=ArithmeticError)
+    consumer.process(Batched(store, max_records=100), concurrency=4, on_error=on_error, until_end=True)
+    expected = [number for number in range(COUNT) if number != 700]
+    assert sorted(stored, key=lambda number: number % KEYS) == sorted(expected, key=lambda number: number % KEYS)
+    assert (committed(), consumer.status().dead_letters) == (COUNT, 1)

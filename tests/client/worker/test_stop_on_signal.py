@@ -98,13 +98,14 @@ def test_a_signal_closes_the_blocking_consumer_after_its_running_handler(address
 
 
 @pytest.mark.parametrize(("number", "count"), [(signal.SIGTERM, 0), (signal.SIGINT, 10)])
-def test_sigterm_also_stops_later_calls_while_ctrl_c_does_not(address, topic, number, count):
+def test_sigterm_also_stops_later_calls_and_says_so_once_while_ctrl_c_does_not(address, topic, number, count, caplog):
     seen = []
-    for group, handle in [("first", lambda _: signal.raise_signal(number)), ("second", seen.append)]:
+    for group, handle in enumerate([lambda _: signal.raise_signal(number), seen.append, seen.append]):
         with sync.Consumer(address, group=f"{topic}-{group}", auto_offset_reset="earliest") as consumer:
             consumer.subscribe(topic)
             consumer.process(handle, stop_on_signal=True, until_end=True)
-    assert len(seen) == count
+    assert len(seen) == 2 * count
+    assert caplog.text.count("has received SIGTERM") == (number == signal.SIGTERM)
 
 
 def test_a_signal_stops_a_replay_after_its_running_handler(address, topic):

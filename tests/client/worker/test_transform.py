@@ -9,6 +9,7 @@ from pydantic import BaseModel
 
 from ottla.client import (
     Admin,
+    Batched,
     ClusterSettings,
     Consumer,
     DeadLetters,
@@ -615,3 +616,97 @@ async def test_a_commit_that_has_succeeded_despite_an_error_is_not_taken_for_an_
                 with suppress(InvalidTxnState):
                     await consumer.transform(Copier(), producer, until_end=True)
     assert (await numbers(), await committed()) == ([0], [1])
+
+
+def states_of_one_dict(record):
+    row = {}
+    for row["line"] in range(3):
+        yield NewRecord("out", row)
+
+
+@pytest.mark.parametrize("handler", [states_of_one_dict, Batched(lambda records: map(states_of_one_dict, records))])
+@staged
+async def test_each_output_of_a_generator_is_serialized_when_it_is_yielded(script, handler):
+    await prepare(script, 1)
+    await transform(script, handler, producer=new_producer(script, value_serializer=json.dumps))
+    assert [json.loads(record.value)["line"] for record in await read()] == [0, 1, 2]
+
+
+@pytest.mark.parametrize("arrivals", [1, 2])
+@staged
+async def test_finished_outputs_are_kept_if_a_rebalance_gives_their_partition_back(script, arrivals):
+    await fill(script, ["slow"] * 40 + distinct(20))
+    await script.fill("out", 0)
+    await script.fill("idle", 0)
+    handler = Copier(seconds=dict.fromkeys(range(40), 1), errors={50: BadOrder()})
+    async with transforming(script, handler, concurrency=30, on_error=DeadLetters("out", bad=BadOrder)):
+        for _ in range(arrivals):
+            async with new_consumer() as other:
+                await other.subscribe("idle")
+                await other.next_record(6000)
+        assert 0 < (await committed())[-1] < 40
+        await asyncio.sleep(60)
+    assert (sorted(handler.started), await numbers()) == ([*range(60)], [*range(60)])
+
+
+class BatchCopier:
+    """Returns each value for the topic `out`, or what `outputs` says for an offset."""
+
+    def __init__(self, outputs=None):
+        self.outputs, self.calls = outputs or {}, []
+
+    async def __call__(self, records):
+        self.calls.append([record.offset for record in records])
+        return [self.outputs.get(record.offset, NewRecord("out", record.value)) for record in records]
+
+
+@staged
+async def test_a_batch_has_one_entry_of_any_kind_for_each_record(script):
+    await prepare(script, 5)
+    handler = BatchCopier({0: None, 1: [], 3: [NewRecord("out", b"7"), NewRecord("out", b"8")]})
+    await transform(script, Batched(handler, max_records=4))
+    assert (handler.calls, await numbers(), await committed()) == ([[0, 1, 2, 3], [4]], [2, 7, 8, 4], [5])
+
+
+@pytest.mark.parametrize("surplus", [None, -1, 1])
+@staged
+async def test_nothing_of_a_batch_with_the_wrong_number_of_entries_is_written(script, surplus):
+    def handle(records):
+        return None if surplus is None else [NewRecord("out", b"1")] * (len(records) + surplus)
+
+    await prepare(script, 3)
+    with pytest.raises(ValueError, match="for a batch of 3 records"):
+        await transform(script, Batched(handle))
+    await transform(script, Batched(handle), on_error=lambda _: Skip())
+    assert (await numbers(isolation_level="read_uncommitted"), await committed()) == ([], [3])
+
+
+@pytest.mark.parametrize("value", [object(), b"x" * 5000], ids=["unserializable", "too-large"])
+@staged
+async def test_a_refused_output_of_a_batch_costs_only_its_record(script, value):
+    await prepare(script, 6, **{"max.message.bytes": "2000"})
+    handler = BatchCopier({2: [NewRecord("out", b"9"), NewRecord("out", value)]})
+    await transform(script, Batched(handler), on_error=DeadLetters("dead", bad=(TypeError, MessageTooLarge)))
+    assert (handler.calls, await numbers(), await numbers("dead")) == ([[*range(6)]], [0, 1, 3, 4, 5], [2])
+
+
+@staged
+async def test_the_later_records_of_a_key_wait_for_the_retry_of_a_refused_one_of_their_batch(script):
+    def repair(failed):
+        handler.outputs.clear()
+        return Retry()
+
+    await fill(script, ["a", "b", "a", "b"])
+    await script.fill("out", 0)
+    handler = BatchCopier({0: NewRecord("out", object())})
+    await transform(script, Batched(handler), on_error=repair)
+    assert (handler.calls, await numbers()) == ([[0, 1, 2, 3], [0], [2]], [0, 1, 2, 3])
+
+
+@staged
+async def test_process_refuses_the_outputs_of_a_batch(script):
+    await prepare(script, 2)
+    async with new_consumer() as consumer:
+        await consumer.subscribe("t")
+        with pytest.raises(TypeError, match="use `transform`"):
+            await consumer.process(Batched(lambda records: [[NewRecord("out", b"")] for _ in records]))

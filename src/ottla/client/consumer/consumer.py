@@ -49,6 +49,7 @@ from ottla.client.requests.list_offsets import OffsetAndTimestamp, require_offse
 from ottla.client.runtime.generics import Generic
 from ottla.client.runtime.type_variables import NewKeyT, NewValueT, ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer, PreparedDeserializer
+from ottla.client.worker.batched import Batched
 from ottla.client.worker.failures import FailedRecord
 from ottla.client.worker.letters.policy import DeadLetters, ReplayResult
 from ottla.client.worker.letters.tally import LetterTally
@@ -264,7 +265,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         kept = set(wanted)
         removed = [state for partition, state in self._subscription.states.items() if partition not in kept]
         if self._processing is not None:
-            self._processing.windows.drop(removed)
+            self._processing.drop(removed)
         new = self._subscription.assign(wanted)
         for state in removed:
             self._collector.forget(state)
@@ -724,14 +725,15 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         found = find_problems(self._subscription, self._group, () if source is None else source.windows.held, now)
         if source is not None:
             found |= source.problems()
-        found["dead_letters"] = self._letter_tally.describe_run()
+        found["dead_letters"] = self._letter_tally.describe_run(now)
         return {kind: sentence for kind, sentence in found.items() if sentence is not None}
 
     # ---- records
 
     async def process(
         self,
-        handler: Callable[[ConsumerRecord[ReadKeyT, ReadValueT]], Any],
+        handler: Callable[[ConsumerRecord[ReadKeyT, ReadValueT]], Any]
+        | Batched[ConsumerRecord[ReadKeyT, ReadValueT], Any],
         *,
         concurrency: int = 1,
         order: str = "key",
@@ -751,7 +753,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Outages are logged and outlasted, except with `until_end`. Cancelling this call cancels the running handlers.
 
         Args:
-            handler: An `async def` function that takes a record. A plain function must not block.
+            handler: An `async def` function that takes a record, or `Batched` for one that takes a list of them. A
+                plain function must not block.
             concurrency: The most handlers that run at once.
             order: Which records of a partition run one after another: those with the same "key", all of the
                 "partition", or "none". A record without a key waits for no other under "key".
@@ -789,6 +792,10 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         handler: Callable[
             [ConsumerRecord[ReadKeyT, ReadValueT]],
             Awaitable[Outputs[NewKeyT, NewValueT]] | Outputs[NewKeyT, NewValueT],
+        ]
+        | Batched[
+            ConsumerRecord[ReadKeyT, ReadValueT],
+            Awaitable[Iterable[Outputs[NewKeyT, NewValueT]]] | Iterable[Outputs[NewKeyT, NewValueT]],
         ],
         producer: Producer[NewKeyT, NewValueT],
         *,
@@ -807,7 +814,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         after a crash or a rebalance, so its effects outside the cluster can be repeated.
 
         Args:
-            handler: Takes a record, and returns a list of `NewRecord`, a single one, or None.
+            handler: Takes a record, and returns a list of `NewRecord`, a single one, or None. With `Batched`, it takes
+                a list of records, and returns such an entry for each.
             producer: A producer with a `transactional_id` that no other process uses. Only this call can write with it.
             concurrency: As for `process`.
             order: As for `process`.
@@ -835,7 +843,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
 
     async def replay(
         self,
-        handler: Callable[[ConsumerRecord[ReadKeyT, ReadValueT]], Any],
+        handler: Callable[[ConsumerRecord[ReadKeyT, ReadValueT]], Any]
+        | Batched[ConsumerRecord[ReadKeyT, ReadValueT], Any],
         dead_letters: DeadLetters,
         *,
         producer: Producer | None = None,

@@ -7,7 +7,7 @@ outputs of all partitions for as long as one topic is missing.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from ottla.client.arguments.validation import wrong_type
@@ -54,41 +54,30 @@ class OutputWriter:
 
     # ---- before a transaction
 
-    def serialize(self, outputs: Iterable[NewRecord]) -> list[OutgoingRecord]:
-        """Check and serialize outputs, on any thread. `prepare` must have run unless `is_prepared` says otherwise."""
-        records = []
-        for topic, value, key, partition, headers, timestamp_ms in outputs:
-            if self._serializers is None:
-                records.append(self._router.record(topic, value, key, partition, headers, timestamp_ms))
-            else:
-                sent_key, sent_value = self._serializers.serialize(topic, key, value)
-                records.append(self._router.record(topic, sent_value, sent_key, partition, headers, timestamp_ms))
-        return records
+    def serialize(self, output: NewRecord) -> OutgoingRecord:
+        """Check and serialize an output, on any thread. `prepare` must have run unless `is_prepared` says otherwise."""
+        topic, value, key, partition, headers, timestamp_ms = output
+        if self._serializers is not None:
+            key, value = self._serializers.serialize(topic, key, value)
+        return self._router.record(topic, value, key, partition, headers, timestamp_ms)
 
     def raw(self, output: NewRecord[bytes, bytes]) -> OutgoingRecord:
         """Like `serialize` for a record that the serializers must not see, such as a dead letter."""
         topic, value, key, partition, headers, timestamp_ms = output
         return self._router.serialized_record(topic, value, key, partition, headers, timestamp_ms)
 
-    def is_prepared(self, outputs: Iterable[NewRecord]) -> bool:
-        """Return whether the outputs' topics and serializers are at hand. Raises `TypeError` for any other object."""
-        is_prepared = True
-        for output in outputs:
-            if not isinstance(output, NewRecord):
-                raise TypeError(f"the handler has returned a {type(output).__name__} as an output; expected NewRecord")
-            if output.topic not in self._topics or (
-                self._serializers is not None and self._serializers.missing(output.topic, output.key, output.value)
-            ):
-                is_prepared = False
-        return is_prepared
+    def is_prepared(self, output: NewRecord) -> bool:
+        """Return whether an output's topic and serializers are at hand."""
+        if output.topic not in self._topics:
+            return False
+        return self._serializers is None or not self._serializers.missing(output.topic, output.key, output.value)
 
-    async def prepare(self, outputs: Iterable[NewRecord]) -> None:
-        """Look up the outputs' topics, and prepare their serializers."""
-        for output in outputs:
-            await self.look_up(output.topic)
-            if self._serializers is not None:
-                for is_key in self._serializers.missing(output.topic, output.key, output.value):
-                    await self._serializers.prepare(output.topic, is_key)
+    async def prepare(self, output: NewRecord) -> None:
+        """Look up an output's topic, and prepare its serializers."""
+        await self.look_up(output.topic)
+        if self._serializers is not None:
+            for is_key in self._serializers.missing(output.topic, output.key, output.value):
+                await self._serializers.prepare(output.topic, is_key)
 
     async def look_up(self, topic: str) -> None:
         """Raise unless the topic exists or is created. Only the first lookup of a missing topic waits for it."""

@@ -20,3 +20,8 @@ SentT = TypeVar("SentT", contravariant=True, default=Any)
 """What a serializer accepts."""
 SentKeyT = TypeVar("SentKeyT", contravariant=True, default=Any)
 SentValueT = TypeVar("SentValueT", contravariant=True, default=Any)
+
+HandledT = TypeVar("HandledT", contravariant=True, default=Any)
+"""The records that a batch's handler takes."""
+ResultT = TypeVar("ResultT", covariant=True, default=Any)
+"""What that handler returns."""

@@ -49,8 +49,8 @@ def assemble_for_partitions(
     group, keeper = parts.poller.group, None
     dead_letters = _dead_letter_writer(options, host)
     if options.producer is not None:
-        keeper = OutputKeeper(options.handler, OutputWriter(options.producer), _patience(options, host), receipts)
-        options = options._replace(handler=keeper.handle_on_thread if options.uses_threads else keeper.handle)
+        keeper = OutputKeeper(options, OutputWriter(options.producer), _patience(options, host), receipts)
+        options = options.with_function(keeper.handle_on_thread if options.uses_threads else keeper.handle)
     if dead_letters is not None and keeper is not None:
         dead_letters.keep = keeper.keep_letter
     if dead_letters is not None and group is not None:
@@ -59,7 +59,7 @@ def assemble_for_partitions(
     def new_schedule(notify: Callable[[], None]) -> Schedule:
         is_owner = (lambda: True) if group is None else group.lease.is_valid
         limits = options.concurrency, options.max_pending_records, max_bytes
-        return Schedule(options.order, *limits, notify, is_owner, keeps_finished=keeper is not None)
+        return Schedule(options.order, *limits, notify, is_owner, keeper is not None, *options.batching)
 
     handler_context = copy_context()
     if group is not None:

@@ -1,6 +1,9 @@
-"""One attempt at a record: calls the handler, asks `on_error` if that fails, and tells the schedule the outcome.
+"""One attempt at a record or batch: calls the handler, asks `on_error` after a failure, and tells the schedule.
 
 A runner calls these methods on its tasks or threads, and awaits what they return if necessary.
+
+`on_error` decides only about single records. A batch that fails is split until the record at fault is alone, except
+where `DeadLetters` takes the error for an outage: splitting would then only multiply the calls.
 """
 
 from __future__ import annotations
@@ -10,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ottla.client.consumer.deserializing import Preparations
 from ottla.client.consumer.records import ConsumerRecord, deserialized, is_undecoded
@@ -18,7 +21,7 @@ from ottla.client.producer.new_record import NewRecord
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage
 from ottla.client.worker.failures import FailedRecord, Retry, Skip
-from ottla.client.worker.jobs import Job, describe
+from ottla.client.worker.jobs import Batch, Job, Work, describe
 from ottla.client.worker.letters.letter_format import is_no_receipt
 from ottla.client.worker.letters.policy import DeadLetters
 from ottla.client.worker.letters.tally import LetterTally
@@ -28,10 +31,23 @@ from ottla.client.worker.schedule import Schedule
 
 _log = client_logger("ottla.client.consumer.workers")
 
-CURRENT: Final[ContextVar[Job | None]] = ContextVar("job", default=None)
-"""The handler's record. The tasks that a handler creates inherit it, as do its calls of a blocking client."""
+CURRENT: Final[ContextVar[Work | None]] = ContextVar("work", default=None)
+"""The handler's record or batch. The tasks that a handler creates inherit it, as do its calls of a blocking client."""
 _NOT_RUN: Final = (CoroutineType, GeneratorType, AsyncGeneratorType)
 """A function that returns one of these has not run its body."""
+
+
+class _Split(NamedTuple):
+    """The decision to run a batch again in parts."""
+
+    parts: list[list[Job]]
+
+
+class _MustRunAlone(Exception):
+    """A record of a batch has failed before the call of the handler."""
+
+    def __init__(self, index: int) -> None:
+        self.index = index
 
 
 class Attempts:
@@ -52,9 +68,10 @@ class Attempts:
         post: Callable[..., object],
         dispatch: Callable[[], None],
     ) -> None:
-        self._handler = options.handler
+        self._handler = options.function
         self._uses_threads = options.uses_threads
         self._schedule = schedule
+        self._dead_letters = dead_letters
         self._letters = letters
         self._preparations = preparations
         self._fail = fail
@@ -71,46 +88,80 @@ class Attempts:
             self._on_error = dead_letters.decide_on_thread if options.uses_threads else dead_letters.decide
             self._admits = options.admits or dead_letters.admits
 
-    def call(self, job: Job) -> object:
+    def call(self, work: Work) -> object:
         """Return what the handler returns."""
-        CURRENT.set(job)
-        if not self._admits(job.record):
-            return None
-        functions = job.intake.deserializers
-        return self._handler(job.record if functions is None else deserialized(job.record, *functions, is_poll=False))
+        CURRENT.set(work)
+        if isinstance(work, Batch):
+            records = self._records_of(work)
+            return self._handler(records) if records else None
+        return self._handler(_record_of(work)) if self._admits(work.record) else None
 
-    def consult(self, job: Job, error: BaseException) -> object:
-        """Return what `on_error` returns for a handler's error, or None if it does not apply."""
-        if self._on_error is None or not isinstance(error, Exception) or job.window.is_abandoned or job.is_blameless:
+    def _records_of(self, batch: Batch) -> list[ConsumerRecord]:
+        admits, records = self._admits, []
+        batch.handled = [job for job in batch.jobs if admits(job.record)]
+        for job in batch.handled:
+            if job.refusal is not None and len(batch.jobs) > 1:
+                raise _MustRunAlone(batch.jobs.index(job))
+            try:
+                records.append(_record_of(job))
+            except Exception:
+                if len(batch.jobs) > 1:
+                    raise _MustRunAlone(batch.jobs.index(job)) from None
+                raise
+        return records
+
+    def consult(self, work: Work, error: Exception) -> object:
+        """Return the decision about a handler's error, which may be awaitable, or None if the error ends the call."""
+        jobs = work.jobs
+        if isinstance(error, _MustRunAlone):
+            return _Split([jobs[: error.index], [jobs[error.index]], jobs[error.index + 1 :]])
+        if self._on_error is None or work.is_abandoned or any(job.is_blameless for job in jobs):
             return None
-        return self._on_error(FailedRecord(job.record, error, job.attempts))
+        failed = FailedRecord(jobs[0].record, error, jobs[0].attempts)
+        if len(jobs) == 1:
+            return self._on_error(failed)
+        if self._dead_letters is None or self._dead_letters.is_bad(failed):
+            return _Split([jobs[: len(jobs) // 2], jobs[len(jobs) // 2 :]])
+        return self._dead_letters.retry_or_give_up(failed, len(jobs))
 
     # ---- the ways in which an attempt ends
 
-    def finish(self, job: Job) -> None:
+    def finish(self, work: Work) -> None:
         self._letters.run = 0
-        self._schedule.end(job, is_finished=True)
+        self._schedule.end(work, is_finished=True)
 
-    def end_interrupted(self, job: Job) -> None:
-        """End an attempt whose handler was cancelled because the record or the whole call is given up."""
-        self._schedule.end(job, is_finished=False)
+    def end_interrupted(self, work: Work) -> None:
+        """End an attempt that does not count, because one of its records or the whole call is given up."""
+        self._repeat(work, [work.jobs])
 
-    def end_failed(self, job: Job, error: BaseException, decision: object = None) -> None:
-        """Any decision but `Skip` and `Retry` ends the call with `error`."""
-        if job.window.is_abandoned:
+    def _repeat(self, work: Work, parts: list[list[Job]]) -> None:
+        """The schedule leaves out the records that are given up, as a single record here always is."""
+        if isinstance(work, Batch):
+            work.repeat_in(parts)
+        self._schedule.end(work, is_finished=False)
+
+    def end_failed(self, work: Work, error: BaseException, decision: object = None) -> None:
+        """Carry out what `consult` has returned. What is no decision ends the call with `error`."""
+        if isinstance(decision, _Split):
+            self._repeat(work, decision.parts)
+        elif work.is_abandoned:
             if not isinstance(error, asyncio.CancelledError):
-                _log.warning("the abandoned handler of %s has failed: %r", describe(job), error)
-        elif not isinstance(decision, Retry | Skip):
+                _log.warning("the abandoned handler of %s has failed: %r", describe(work), error)
+            self.end_interrupted(work)
+        elif isinstance(decision, Skip):
+            self._schedule.end(work, is_finished=True)
+        elif isinstance(decision, Retry):
+            self._schedule.end(work, is_finished=False)
+            self.retry_later(work, error, decision)
+        else:
             with suppress(AttributeError):  # a frozen dataclass
-                error.add_note(f"while processing {describe(job)}, which is not committed")
+                error.add_note(f"while processing {describe(work)}, which is not committed")
                 if decision is not None:
                     error.add_note(f"on_error returned {decision!r}; expected Retry(...), Skip() or None")
             self._fail(error)
-        self._schedule.end(job, is_finished=isinstance(decision, Skip))
-        if isinstance(decision, Retry):
-            self.retry_later(job, error, decision)
+            self._schedule.end(work, is_finished=False)
 
-    def end_undone(self, job: Job, result: object) -> None:
+    def end_undone(self, work: Work, result: object) -> None:
         """Refuse a result for which `is_undone` holds. No `on_error` may skip that, since it affects every record."""
         if isinstance(result, CoroutineType):
             result.close()
@@ -118,20 +169,25 @@ class Attempts:
         message = f"the handler returned a {type(result).__name__}; expected a {kind} function without `yield`"
         if _has_outputs(result):
             message = "the handler has returned outputs; to write them, use `transform`, or give `replay` a producer"
-        self.end_failed(job, TypeError(message))
+        self.end_failed(work, TypeError(message))
 
     # ---- retries
 
-    def retry_later(self, job: Job, error: BaseException, decision: Retry) -> None:
-        """Run a record again that has failed and is not running."""
-        now = self._loop.time()
-        job.outage = Outage(now, now, type(error).__name__).after(job.outage)  # its text may quote the record
-        self._post(self._loop.call_later, decision.delay_ms / 1000, self._retry, job, is_undecoded(job.record, error))
+    def retry_later(self, work: Work, error: BaseException, decision: Retry) -> None:
+        """Run a record or batch again that has failed and is not running."""
+        now, first = self._loop.time(), work.jobs[0]
+        outage = Outage(now, now, type(error).__name__).after(first.outage)  # the error's text may quote the record
+        for job in work.jobs:
+            job.outage = outage
+        self._post(
+            self._loop.call_later, decision.delay_ms / 1000, self._retry, work, is_undecoded(first.record, error)
+        )
 
-    def _retry(self, job: Job, was_undecoded: bool) -> None:
-        if was_undecoded:
-            self._renew_deserializers(job)
-        self._schedule.retry(job)
+    def _retry(self, work: Work, was_undecoded: bool) -> None:
+        if was_undecoded:  # it has not failed in the handler, so it need not stay in a batch of its own
+            (work,) = work.jobs
+            self._renew_deserializers(work)
+        self._schedule.retry(work)
         self._dispatch()
 
     def _renew_deserializers(self, job: Job) -> None:
@@ -143,19 +199,29 @@ class Attempts:
             job.intake = job.intake._replace(deserializers=functions)
 
 
+def _record_of(job: Job) -> ConsumerRecord:
+    """Return the record for the handler, or raise the error that `on_error` gets instead."""
+    if (refusal := job.refusal) is not None:
+        job.refusal = None
+        raise refusal
+    functions = job.intake.deserializers
+    return job.record if functions is None else deserialized(job.record, *functions, is_poll=False)
+
+
 def is_undone(result: object) -> bool:
     """Return whether a handler's result is work that nobody will do: its own body, or outputs to write."""
     return isinstance(result, _NOT_RUN) or _has_outputs(result)
 
 
-def _has_outputs(result: object) -> bool:
+def _has_outputs(result: object, depth: int = 2) -> bool:
+    """The handler of a batch returns a list for each record, so its outputs are two lists deep."""
     if isinstance(result, NewRecord):
         return True
-    return isinstance(result, list | tuple) and any(isinstance(one, NewRecord) for one in result)
+    return depth > 0 and isinstance(result, list | tuple) and any(_has_outputs(one, depth - 1) for one in result)
 
 
-def current_job() -> Job:
-    """Return the record whose handler or `on_error` is calling."""
-    job = CURRENT.get()
-    assert job is not None
-    return job
+def current_work() -> Work:
+    """Return the record or batch whose handler or `on_error` is calling."""
+    work = CURRENT.get()
+    assert work is not None
+    return work

@@ -1,4 +1,4 @@
-"""What a worker keeps for each pending record, and for each partition that has some. No I/O."""
+"""What a worker keeps for each pending record, for each batch of them, and for each partition that has some. No I/O."""
 
 from __future__ import annotations
 
@@ -39,8 +39,10 @@ class Job:
 
     __slots__ = (
         "attempts",
+        "batch",
         "intake",
         "is_blameless",
+        "is_blocked",
         "is_dead_letter",
         "is_finished",
         "lane",
@@ -64,6 +66,10 @@ class Job:
         """None if the record need not wait for any other."""
         self.next: Job | None = None
         """The following record of the lane."""
+        self.is_blocked = False
+        """Whether it waits for an earlier record of the lane."""
+        self.batch: Batch | None = None
+        """The batch in which it runs or will run again. That batch starts it, so it is never ready by itself."""
         self.attempts = 0
         self.outage: Outage | None = None
         """The failed attempts, once one has been followed by a retry."""
@@ -78,6 +84,47 @@ class Job:
         """Whether its error says nothing about it, and so ends the call whatever `on_error` would decide."""
         self.size = size_of(record.key, record.value, record.headers)
 
+    @property
+    def jobs(self) -> list[Job]:
+        """With `is_abandoned`, this lets code treat a single record like a batch."""
+        return [self]
+
+    @property
+    def is_abandoned(self) -> bool:
+        return self.window.is_abandoned
+
+
+class Batch:
+    """The records of one call of a `Batched` handler, in the order in which they were read."""
+
+    __slots__ = ("handled", "jobs", "rest")
+
+    def __init__(self, jobs: list[Job], rest: Batch | None = None) -> None:
+        self.jobs = jobs
+        self.handled = jobs
+        """Those that the handler has got. The others are finished without it, as receipts are."""
+        self.rest = rest
+        """After a split, the part that runs when this one has ended."""
+        for job in jobs:
+            job.batch = self
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether any of its records is."""
+        return any(job.window.is_abandoned for job in self.jobs)
+
+    def repeat_in(self, parts: Sequence[list[Job]]) -> None:
+        """Have parts of this batch run in order once it has ended. Its own call is no attempt of their records."""
+        for part in reversed(parts):
+            for job in part:
+                job.attempts -= 1
+            if part:
+                self.rest = Batch(part, self.rest)
+
+
+Work = Job | Batch
+"""What one call of a handler works on."""
+
 
 class JobWindow:
     """A partition's pending records: its oldest unfinished one, and all that were read after it."""
@@ -87,6 +134,8 @@ class JobWindow:
         self.jobs: deque[Job] = deque()
         self.size = self.unfinished = self.output_size = 0
         self.inheritance = Inheritance()
+        self.kept: dict[int, Job] = {}
+        """For `transform`, the records that were finished before a rebalance and are not read again yet, by offset."""
         self.discard_count: int | None = None
         """The partition's count when its last records were added. It changes if the position jumps."""
         self.last_before_jump = 0
@@ -107,5 +156,7 @@ class JobWindow:
         """When a stuck record was last logged."""
 
 
-def describe(job: Job) -> str:
-    return f"offset {job.record.offset} of {job.window.partition}"
+def describe(work: Work) -> str:
+    first, count = work.jobs[0], len(work.jobs)
+    place = f"offset {first.record.offset} of {first.window.partition}"
+    return place if count == 1 else f"the batch of {count} records that begins with {place}"

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from ottla.client.arguments.validation import check_callback
 from ottla.client.consumer.records import ConsumerRecord
+from ottla.client.worker.batched import Batched
 from ottla.client.worker.failures import FailedRecord
 from ottla.client.worker.letters.policy import DeadLetters
 
@@ -18,7 +21,7 @@ ORDERS: Final = ("key", "partition", "none")
 class ProcessOptions(NamedTuple):
     """The public arguments come first, in the order of `Consumer.process`."""
 
-    handler: Callable[[ConsumerRecord], Any]
+    handler: Callable[[Any], Any] | Batched
     concurrency: int
     order: str
     until_end: bool
@@ -31,7 +34,25 @@ class ProcessOptions(NamedTuple):
     producer: Producer | None = None
     """For `transform`, and the replay of its letters."""
 
+    @property
+    def function(self) -> Callable[[Any], Any]:
+        """The handler's function, which takes a record or a list of them."""
+        return self.handler.handler if isinstance(self.handler, Batched) else self.handler
+
+    @property
+    def batching(self) -> tuple[int, float]:
+        """The most records in a batch, or 0 for a plain handler, and the seconds for which a batch may fill."""
+        handler = self.handler
+        return (handler.max_records, handler.max_wait_ms / 1000) if isinstance(handler, Batched) else (0, 0.0)
+
+    def with_function(self, function: Callable[[Any], Any]) -> ProcessOptions:
+        """Return the options with a wrapper in the place of `function`."""
+        handler = self.handler
+        return self._replace(handler=replace(handler, handler=function) if isinstance(handler, Batched) else function)
+
     def check(self) -> None:
+        if self.uses_threads and isinstance(self.handler, Batched):
+            check_callback("handler", self.function)
         if self.order not in ORDERS:
             raise ValueError(f"order is {self.order!r}; expected one of {', '.join(ORDERS)}")
         for name, least in (("concurrency", 1), ("max_pending_records", 1), ("drain_timeout_ms", 0)):

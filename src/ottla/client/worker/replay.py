@@ -43,6 +43,8 @@ OPEN_TRANSACTION_SECONDS: Final = 90.0
 """By default, the coordinator aborts a transaction within 70 s."""
 Place = tuple[int, int]
 """A letter's partition and offset."""
+Given = ConsumerRecord | list[ConsumerRecord]
+"""What a handler gets: a letter, or a batch of them."""
 
 
 class Receipt(NamedTuple):
@@ -175,12 +177,12 @@ class Replay:
         options = self._options._replace(admits=self._admits)
         if options.producer is None:
             await self._read_receipts(self._receipt_reader, partitions)
-            options = options._replace(handler=self._handle_on_thread if options.uses_threads else self._handle)
+            options = options.with_function(self._handle_on_thread if options.uses_threads else self._handle)
         else:
             await options.producer.start()  # aborts the transaction of a replay that was killed
             await self._wait_for_transactions(partitions)
             await self._read_receipts(self._letter_reader, partitions)
-            options = options._replace(handler=self._call)
+            options = options.with_function(self._call)
         await self._receipt_reader.consumer.close()
         await self._letter_reader.consumer.assign(partitions)
         self._letter_reader.consumer.seek_to_beginning()
@@ -251,15 +253,17 @@ class Replay:
         headers = [(letter_format.REPLAYED, letter_id)]
         return [NewRecord(self._topic, b"", letter_id, partition, headers) for partition in partitions]
 
-    def _call(self, letter: ConsumerRecord) -> object:
-        return self._options.handler(letter_format.as_original(letter))
+    def _call(self, given: Given) -> object:
+        if isinstance(given, list):
+            return self._options.function([letter_format.as_original(letter) for letter in given])
+        return self._options.function(letter_format.as_original(given))
 
-    async def _handle(self, letter: ConsumerRecord) -> object:
-        result = self._call(letter)
+    async def _handle(self, given: Given) -> object:
+        result = self._call(given)
         if inspect.isawaitable(result):
             result = await result
         if not is_undone(result) and not self._is_handler_cancelled():
-            await self._store_receipt(letter)
+            await self._store_receipts(given)
         return result
 
     def _is_handler_cancelled(self) -> bool:
@@ -268,11 +272,17 @@ class Replay:
         is_ending = worker is None or worker.is_stopping or bool(self._owner and self._owner.cancelling())
         return is_ending and task is not None and task.cancelling() > 0
 
-    def _handle_on_thread(self, letter: ConsumerRecord) -> object:
-        result = self._call(letter)
+    def _handle_on_thread(self, given: Given) -> object:
+        result = self._call(given)
         if not is_undone(result) and not inspect.isawaitable(result):
-            asyncio.run_coroutine_threadsafe(self._store_receipt(letter), self._loop).result()
+            asyncio.run_coroutine_threadsafe(self._store_receipts(given), self._loop).result()
         return result
+
+    async def _store_receipts(self, given: Given) -> None:
+        if isinstance(given, list):
+            await asyncio.gather(*map(self._store_receipt, given))
+        else:
+            await self._store_receipt(given)
 
     async def _store_receipt(self, letter: ConsumerRecord) -> None:
         """A failure ends the replay. Raising it here would retry the handler, whose work is done."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection
@@ -18,7 +19,7 @@ from typing import Any, Final
 
 from ottla.client.consumer import poller
 from ottla.client.worker.attempts import CURRENT, Attempts, is_undone
-from ottla.client.worker.jobs import Job
+from ottla.client.worker.jobs import Job, Work
 from ottla.client.worker.schedule import Schedule
 from ottla.clock import real_monotonic
 
@@ -40,6 +41,9 @@ class Runner(ABC):
         self._context.run(_RUNNER.set, self)
         self._context.run(CURRENT.set, None)
         self._awake = 0
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = math.inf
+        """When the next batch is due."""
 
     @property
     def is_caller(self) -> bool:
@@ -47,15 +51,30 @@ class Runner(ABC):
         return _RUNNER.get() is self
 
     @property
-    def job_of_caller(self) -> Job | None:
-        """The record of the handler that is calling, if one is."""
+    def work_of_caller(self) -> Work | None:
+        """The record or batch of the handler that is calling, if one is."""
         return CURRENT.get() if self.is_caller else None
 
     def dispatch(self) -> None:
-        """Wake as many tasks or threads as there are records to run."""
+        """Wake as many tasks or threads as there are records or batches to run."""
+        if self._schedule.batch_size:
+            self._set_timer(self._loop.time())
         while self._awake < min(self._schedule.concurrency, self._schedule.active):
             self._awake += 1
             self._wake_one()
+
+    def _set_timer(self, now: float) -> None:
+        """Have `dispatch` called when a batch has waited long enough."""
+        due_at = self._schedule.next_due_at(now)
+        if due_at is not None and due_at < self._timer_at:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._timer_at = self._loop.call_at(due_at, self._on_timer), due_at
+
+    def _on_timer(self) -> None:
+        now, self._timer_at = max(self._timer_at, self._loop.time()), math.inf  # a timer may fire a little early
+        self._set_timer(now)
+        self.dispatch()
 
     def _rest(self, _: object = None) -> None:
         self._awake -= 1
@@ -85,8 +104,8 @@ class TaskRunner(Runner):
         super().__init__(*arguments)
         self._owner = asyncio.current_task()
         self._cancellations = self._owner.cancelling() if self._owner else 0
-        self._tasks: dict[asyncio.Task[Any], Job | None] = {}
-        """Each task and its latest record."""
+        self._tasks: dict[asyncio.Task[Any], Work | None] = {}
+        """Each task and its latest record or batch."""
         self._yield_at = 0.0
         self._variables = [(variable, value) for variable, value in self._context.items() if variable is not CURRENT]
 
@@ -103,9 +122,9 @@ class TaskRunner(Runner):
         if task not in self._tasks:  # an eager task must not run handlers in the middle of its creator's work
             await asyncio.sleep(0)
         await self._pace()
-        while (job := self._schedule.take()) is not None:
-            self._tasks[task] = job
-            await self._run(job, task)
+        while (work := self._schedule.take()) is not None:
+            self._tasks[task] = work
+            await self._run(work, task)
             if task.cancelling() or self._is_changed(context):
                 return
             if real_monotonic() >= self._yield_at:  # also if no slice has begun
@@ -129,48 +148,48 @@ class TaskRunner(Runner):
     def _end_slice(self) -> None:
         self._yield_at = 0.0
 
-    async def _run(self, job: Job, task: asyncio.Task[Any]) -> None:
+    async def _run(self, work: Work, task: asyncio.Task[Any]) -> None:
         attempts = self._attempts
         try:
             try:
-                result = attempts.call(job)
+                result = attempts.call(work)
                 if type(result) is CoroutineType or inspect.isawaitable(result):
                     result = await result
             except Exception as error:
-                decision = attempts.consult(job, error)
-                attempts.end_failed(job, error, await decision if inspect.isawaitable(decision) else decision)
+                decision = attempts.consult(work, error)
+                attempts.end_failed(work, error, await decision if inspect.isawaitable(decision) else decision)
                 return
         except asyncio.CancelledError as error:
-            self._end_cancelled(job, error)
+            self._end_cancelled(work, error)
         except GeneratorExit:  # the task is being collected
             raise
         except BaseException as error:
-            attempts.end_failed(job, error)
+            attempts.end_failed(work, error)
         else:
-            if task.cancelling() and self._is_owner_cancelled():  # the handler has swallowed its cancellation
-                attempts.end_interrupted(job)
+            if task.cancelling() and self._is_given_up(work):  # the handler has swallowed its cancellation
+                attempts.end_interrupted(work)
             elif result is not None and is_undone(result):
-                attempts.end_undone(job, result)
+                attempts.end_undone(work, result)
             else:
-                attempts.finish(job)
+                attempts.finish(work)
 
-    def _is_owner_cancelled(self) -> bool:
-        """Return whether `process` is cancelled too, as when a program cancels all its tasks."""
-        return self._owner is not None and self._owner.cancelling() > self._cancellations
+    def _is_given_up(self, work: Work) -> bool:
+        """Return whether a record is abandoned, or `process` is cancelled too, as when a program cancels all tasks."""
+        return work.is_abandoned or (self._owner is not None and self._owner.cancelling() > self._cancellations)
 
-    def _end_cancelled(self, job: Job, error: asyncio.CancelledError) -> None:
+    def _end_cancelled(self, work: Work, error: asyncio.CancelledError) -> None:
         """Raising `CancelledError` from `process` would look as if its caller had been cancelled."""
-        if job.window.is_abandoned or self._is_owner_cancelled():
-            self._attempts.end_interrupted(job)
+        if self._is_given_up(work):
+            self._attempts.end_interrupted(work)
         else:
             failure = RuntimeError("the handler was cancelled, or awaited a cancelled task or future")
             failure.__cause__ = error
-            self._attempts.end_failed(job, failure)
+            self._attempts.end_failed(work, failure)
 
     def interrupt(self, jobs: Collection[Job]) -> None:
         abandoned = set(jobs)
-        for task, job in self._tasks.items():
-            if job in abandoned:
+        for task, work in self._tasks.items():
+            if work is not None and not abandoned.isdisjoint(work.jobs):
                 task.cancel()
 
     def close(self) -> None:
@@ -204,25 +223,25 @@ class ThreadRunner(Runner):
 
     def _work(self) -> None:
         while self._wakeups.get():
-            while (job := self._schedule.take()) is not None:
-                self._context.copy().run(self._run, job)
+            while (work := self._schedule.take()) is not None:
+                self._context.copy().run(self._run, work)
             self._loop.call_soon_threadsafe(self._rest)
 
-    def _run(self, job: Job) -> None:
+    def _run(self, work: Work) -> None:
         attempts = self._attempts
         try:
             try:
-                result = attempts.call(job)
+                result = attempts.call(work)
             except Exception as error:
-                attempts.end_failed(job, error, attempts.consult(job, error))
+                attempts.end_failed(work, error, attempts.consult(work, error))
                 return
         except BaseException as error:
-            attempts.end_failed(job, error)
+            attempts.end_failed(work, error)
         else:
             if result is not None and (is_undone(result) or inspect.isawaitable(result)):
-                attempts.end_undone(job, result)
+                attempts.end_undone(work, result)
             else:
-                attempts.finish(job)
+                attempts.finish(work)
 
     def interrupt(self, jobs: Collection[Job]) -> None:
         """A thread cannot be cancelled."""

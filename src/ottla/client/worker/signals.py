@@ -19,6 +19,10 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import Any, Final
 
+from ottla.client.runtime.logs import client_logger
+
+_log = client_logger(__name__)
+
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
 
@@ -29,6 +33,7 @@ class _StopSignals:
         self._received: set[int] = set()
         self._terminated_under: object = None
         """After a SIGTERM, the application's handler that it has not reached."""
+        self._has_explained_stop = False
 
     @property
     def is_interrupted(self) -> bool:
@@ -48,6 +53,7 @@ class _StopSignals:
             if not self._earlier_handlers:
                 self._install()
             if self._received:  # the other consumers are already stopping, or have stopped
+                self._explain_stop()
                 stop()
             yield
         finally:
@@ -55,6 +61,12 @@ class _StopSignals:
                 self._stops.remove(stop)
             if not self._stops:
                 self.restore()
+
+    def _explain_stop(self) -> None:
+        """Without this, a program that goes on after a SIGTERM would seem to find no records."""
+        if signal.SIGTERM in self._received and not self._has_explained_stop:
+            self._has_explained_stop = True
+            _log.warning("this process has received SIGTERM, so calls with stop_on_signal return without any work")
 
     def _install(self) -> None:
         for number in STOP_SIGNALS:
@@ -64,7 +76,7 @@ class _StopSignals:
         if self._earlier_handlers[signal.SIGTERM] is self._terminated_under:
             self._received.add(signal.SIGTERM)
         else:
-            self._terminated_under = None
+            self.forget_termination()
 
     def restore(self) -> None:
         """Put the earlier handlers back, except where the application has installed another since."""
@@ -83,6 +95,7 @@ class _StopSignals:
     def forget_termination(self) -> None:
         """Let later calls run, despite an earlier SIGTERM."""
         self._terminated_under = None
+        self._has_explained_stop = False
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
         """A second Ctrl-C goes to the earlier handler, which ends the wait for the running handlers.

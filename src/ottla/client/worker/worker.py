@@ -16,7 +16,7 @@ from typing import Final, Protocol
 from ottla.client.consumer.deserializing import Preparations
 from ottla.client.runtime.logs import client_logger
 from ottla.client.worker.attempts import Attempts
-from ottla.client.worker.jobs import Job, JobWindow, describe
+from ottla.client.worker.jobs import JobWindow, Work, describe
 from ottla.client.worker.letters.tally import LetterTally
 from ottla.client.worker.letters.writer import DeadLetterWriter
 from ottla.client.worker.options import ProcessOptions
@@ -194,6 +194,8 @@ class Worker:
     def _on_progress(self) -> None:
         self._is_notified = False
         self._progress.set()
+        if self.schedule.batch_size:
+            self.dispatch()
         if self._source is not None:
             self._source.on_progress()
 
@@ -210,7 +212,7 @@ class Worker:
             _log.warning(
                 "abandoned %d handlers that were still running after %g s, such as that of %s; their records are not "
                 "committed and will be read again",
-                len(late),
+                len({job.batch or job for job in late}),
                 seconds,
                 describe(min(late, key=lambda job: job.number)),
             )
@@ -244,9 +246,9 @@ class Worker:
         return self._runner.is_caller
 
     @property
-    def job_of_caller(self) -> Job | None:
-        """The record of the handler that is calling, if one is."""
-        return self._runner.job_of_caller
+    def work_of_caller(self) -> Work | None:
+        """The record or batch of the handler that is calling, if one is."""
+        return self._runner.work_of_caller
 
 
 def _report_errors(errors: Iterable[BaseException]) -> None:

@@ -7,6 +7,8 @@ from typing import Final
 
 LONG_RUN: Final = 20
 """This many dead letters in a row suggest that the fault is the worker's or the registry's, and not the records'."""
+RUN_SECONDS: Final = 300.0
+"""A run is no problem any more this long after its last letter. On a quiet topic, no good record may come to end it."""
 
 
 @dataclass(slots=True)
@@ -17,16 +19,19 @@ class LetterTally:
     run: int = 0
     """Those since a handler last returned."""
     last_error: str = ""
+    last_at: float = 0.0
+    """The loop time of the last letter."""
 
-    def add(self, error: Exception, *, is_stored: bool = True) -> None:
+    def add(self, error: Exception, now: float, *, is_stored: bool = True) -> None:
         """A letter that waits for a transaction is not stored yet."""
         if is_stored:
             self.total += 1
         self.run += 1
+        self.last_at = now
         self.last_error = type(error).__name__  # its text may quote the record
 
-    def describe_run(self) -> str | None:
+    def describe_run(self, now: float) -> str | None:
         """Return the problem `dead_letters`, if the consumer has it."""
-        if self.run < LONG_RUN:
+        if self.run < LONG_RUN or now - self.last_at >= RUN_SECONDS:
             return None
         return f"the last {self.run} records became dead letters, last with {self.last_error}"

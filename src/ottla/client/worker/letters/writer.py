@@ -90,9 +90,9 @@ class DeadLetterWriter:
     async def decide(self, failed: FailedRecord) -> Retry | Skip | None:
         """The `on_error` of the asyncio consumer."""
         record, topic = failed.record, self._policy.topic
+        if not self.is_bad(failed):
+            return self.retry_or_give_up(failed)
         origin, reason = letter_format.place_of(record), _describe(failed.error)
-        if not self._is_bad(failed):
-            return self._retry_or_give_up(failed, origin, reason)
         if self._would_circulate(record):
             self._warn(failed.error, "dead letter %s is still bad, and stays where it is: %r", origin, reason)
             return Skip()
@@ -100,7 +100,7 @@ class DeadLetterWriter:
             await self._store(record, letter_format.letter_headers(record, topic, self._group_id, reason))
         except KafkaError as error:
             return self.note_unstored(record, error, failed.attempts)
-        self._tally.add(failed.error, is_stored=self.keep is None)
+        self._tally.add(failed.error, self._loop.time(), is_stored=self.keep is None)
         self._warn(failed.error, "bad record %s is stored in %s: %r", origin, topic, reason)
         return Skip()
 
@@ -118,9 +118,12 @@ class DeadLetterWriter:
         """Count the letters that a transaction has committed."""
         self._tally.total += count
 
-    def _retry_or_give_up(self, failed: FailedRecord, origin: str, reason: str) -> Retry | None:
-        """Give up once every attempt for `bug_seconds` has shown a bug. Any other error starts that time again."""
-        now = self._loop.time()
+    def retry_or_give_up(self, failed: FailedRecord, batch_size: int = 1) -> Retry | None:
+        """Decide about a record that is not bad, or about the batch that begins with it. Any thread may call this.
+
+        It gives up once every attempt for `bug_seconds` has shown a bug. Any other error starts that time again.
+        """
+        now, origin = self._loop.time(), letter_format.place_of(failed.record)
         since = self._bugs_since.pop(origin, now)
         seconds_left = math.inf
         if math.isfinite(self._bug_seconds) and self._shows_bug(failed.error):
@@ -129,7 +132,8 @@ class DeadLetterWriter:
         if seconds_left <= 0:
             failed.error.add_note(f"retried for {now - since:.0f} s; no outage causes this error, so the run ends")
             return None
-        self._warn(failed.error, "record %s has failed and is retried: %r", origin, reason, has_traceback=True)
+        what = f"record {origin}" if batch_size == 1 else f"the batch of {batch_size} records that begins with {origin}"
+        self._warn(failed.error, "%s has failed and is retried: %r", what, _describe(failed.error), has_traceback=True)
         return Retry(math.ceil(1000 * min(retry_delay_seconds(failed.attempts), seconds_left)))
 
     def decide_on_thread(self, failed: FailedRecord) -> Retry | Skip | None:
@@ -141,7 +145,7 @@ class DeadLetterWriter:
         self._is_closed = True
         await asyncio.gather(*(producer.abandon() for producer in self._producers.values()))
 
-    def _is_bad(self, failed: FailedRecord) -> bool:
+    def is_bad(self, failed: FailedRecord) -> bool:
         """Return whether the record itself is at fault."""
         is_retried = self._policy.retry_undecodable and failed.record.topic != self._policy.topic
         if not is_undecoded(failed.record, failed.error) or is_retried:

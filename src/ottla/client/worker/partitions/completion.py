@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Protocol
 
-from ottla.client.consumer.finished_list import Inheritance
 from ottla.client.consumer.subscription import PartitionState
+from ottla.client.worker.jobs import JobWindow
 
 
 class Completion(Protocol):
@@ -18,8 +18,8 @@ class Completion(Protocol):
     async def start(self) -> None:
         """Prepare for the first record. This runs in the task that reads."""
 
-    def inheritance(self, state: PartitionState) -> Inheritance:
-        """Return the records beyond a partition's new position that are finished already."""
+    def inherit(self, state: PartitionState, window: JobWindow) -> None:
+        """Tell a window which records beyond its partition's new position are finished already."""
 
     def to_commit(self, state: PartitionState) -> tuple[int, str]:
         """Return the offset below which all records are finished, and the metadata for its commit."""
@@ -32,6 +32,9 @@ class Completion(Protocol):
 
     async def flush(self, states: Collection[PartitionState]) -> None:
         """Complete what only this worker can, before it gives these partitions up. No handler of theirs runs."""
+
+    def note_dropped(self, states: Collection[PartitionState]) -> None:
+        """Note that these partitions are about to leave the assignment."""
 
     def stop(self) -> None:
         """Change no window any more."""

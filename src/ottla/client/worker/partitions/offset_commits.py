@@ -11,6 +11,7 @@ from collections.abc import Collection
 from ottla.client.consumer import finished_list
 from ottla.client.consumer.finished_list import CommitPlace, Inheritance
 from ottla.client.consumer.subscription import PartitionState
+from ottla.client.worker.jobs import JobWindow
 from ottla.client.worker.partitions.completion import Completion
 from ottla.client.worker.partitions.windows import Windows, finished_offset
 from ottla.client.worker.schedule import Schedule
@@ -24,9 +25,9 @@ class OffsetCommits(Completion):
         self._windows = windows
         self._group_id = group_id
 
-    def inheritance(self, state: PartitionState) -> Inheritance:
+    def inherit(self, state: PartitionState, window: JobWindow) -> None:
         text = state.finished_list_at(state.position)
-        return Inheritance(finished_list.decode(self._place(state, state.position), text))
+        window.inheritance = Inheritance(finished_list.decode(self._place(state, state.position), text))
 
     def to_commit(self, state: PartitionState) -> tuple[int, str]:
         window = self._windows.by_state.get(state)
@@ -51,6 +52,9 @@ class OffsetCommits(Completion):
         pass
 
     async def flush(self, states: Collection[PartitionState]) -> None:
+        pass
+
+    def note_dropped(self, states: Collection[PartitionState]) -> None:
         pass
 
     def stop(self) -> None:

@@ -115,7 +115,7 @@ class PartitionReader:
         if window.discard_count != state.discard_count:
             window.discard_count = state.discard_count
             self._schedule.note_jump(window)
-            window.inheritance = self._completion.inheritance(state)
+            self._completion.inherit(state, window)
             state.finished_list = NO_FINISHED_LIST
 
     def _take_batch(self, end: int, limit: int) -> list[ConsumerRecord]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from ottla.client.consumer.backlog import Backlog, BacklogReader
@@ -147,8 +147,8 @@ class PartitionSource:
     @property
     def is_in_abandoned_handler(self) -> bool:
         """A task that a handler has started counts only while that handler runs."""
-        job = self.worker.job_of_caller
-        return job is not None and job.window.is_abandoned and job in self.worker.schedule.running
+        work, running = self.worker.work_of_caller, self.worker.schedule.running
+        return work is not None and any(job.is_abandoned and job in running for job in work.jobs)
 
     def to_commit(self, state: PartitionState) -> tuple[int, str]:
         return self._completion.to_commit(state)
@@ -167,6 +167,11 @@ class PartitionSource:
         await self._drain({self.windows.of(states[partition]) for partition in partitions}, max_seconds)
 
     # ---- called by the consumer
+
+    def drop(self, states: Collection[PartitionState]) -> None:
+        """Forget partitions that are about to leave the assignment."""
+        self._completion.note_dropped(states)
+        self.windows.drop(states)
 
     def pause(self, state: PartitionState) -> None:
         self.windows.pause(state, is_at_end=self._backlog is not None and self._backlog.is_holding(state))

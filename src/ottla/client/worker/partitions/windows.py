@@ -69,11 +69,11 @@ class Windows:
     def first_running(self, state: PartitionState, *, only_own: bool) -> int:
         """Return the offset of the first unfinished record if it is running, and otherwise `NO_OFFSET`.
 
-        With `only_own`, the caller must be its handler.
+        With `only_own`, the caller must be its handler, and not that of a batch.
         """
         window = self.by_state.get(state)
         job = None if window is None or window.is_abandoned else self._schedule.first_running(window)
-        if job is None or (only_own and job is not self._worker.job_of_caller):
+        if job is None or (only_own and job is not self._worker.work_of_caller):
             return NO_OFFSET
         return job.record.offset if job.record.offset < state.position else NO_OFFSET  # not after a truncation
 
@@ -82,8 +82,11 @@ class Windows:
 
         In a loop over records, the position lies beyond the record in hand. A handler that expects that gets a warning.
         """
-        position, job = self.finished_offset(state), self._worker.job_of_caller
-        is_before_own = job is not None and job.window.partition == state.partition and position <= job.record.offset
+        position, work = self.finished_offset(state), self._worker.work_of_caller
+        own_jobs = () if work is None else work.jobs
+        is_before_own = any(
+            job.window.partition == state.partition and position <= job.record.offset for job in own_jobs
+        )
         if is_before_own and not self._has_warned_of_position:
             self._has_warned_of_position = True
             _log.warning(

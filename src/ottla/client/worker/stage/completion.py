@@ -2,6 +2,10 @@
 
 `output_keeper.py` wraps the handler, and `transactions.py` runs the transactions. This module fits them into the start,
 the rebalances and the stop of a worker.
+
+The outputs of records that have finished behind an unfinished one cannot be committed in a rebalance. An eager
+rebalance takes every partition away, and usually gives most of them back. So those outputs are kept until the next
+assignment, and a record that is read again unchanged gets them without another call of the handler.
 """
 
 from __future__ import annotations
@@ -9,16 +13,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Sequence
 
-from ottla.client.consumer.finished_list import Inheritance
 from ottla.client.consumer.subscription import PartitionState
 from ottla.client.runtime.logs import client_logger
-from ottla.client.worker.jobs import Job, describe
+from ottla.client.worker.jobs import Job, JobWindow, describe
 from ottla.client.worker.partitions.completion import Completion
 from ottla.client.worker.partitions.windows import ConsumerParts, Windows
 from ottla.client.worker.stage.output_keeper import OutputKeeper, mark_as_of_output
 from ottla.client.worker.stage.transactions import Stage
 from ottla.client.worker.worker import CHECK_SECONDS, Worker
 from ottla.errors import KafkaError
+from ottla.model import TopicPartition
 
 _log = client_logger("ottla.client.consumer.transforming")
 
@@ -31,6 +35,8 @@ class TransactionCommits(Completion):
         self._parts = parts
         self._windows = windows
         self._keeper = keeper
+        self._kept: dict[TopicPartition, dict[int, Job]] = {}
+        """The finished records of the partitions that have been taken away, by offset."""
         group = parts.poller.group
         self._stage = Stage(
             keeper.writer,
@@ -66,9 +72,14 @@ class TransactionCommits(Completion):
                 state.is_in_doubt = False
             fetcher.kick_soon()
 
-    def inheritance(self, state: PartitionState) -> Inheritance:
+    def note_dropped(self, states: Collection[PartitionState]) -> None:
+        for state in states:
+            if (window := self._windows.by_state.get(state)) is not None:
+                self._kept.setdefault(state.partition, {}).update(self._worker.schedule.finished_jobs(window))
+
+    def inherit(self, state: PartitionState, window: JobWindow) -> None:
         """A commit of `process` may list records as finished. They run again, because they have no outputs yet."""
-        return Inheritance()
+        window.kept = self._kept.pop(state.partition, {})
 
     def to_commit(self, state: PartitionState) -> tuple[int, str]:
         return self._windows.finished_offset(state), ""
@@ -78,6 +89,8 @@ class TransactionCommits(Completion):
 
     def wake(self) -> None:
         self._stage.wake()
+        if self._kept and (assigned := self._parts.subscription.states):
+            self._kept = {partition: jobs for partition, jobs in self._kept.items() if partition in assigned}
 
     async def flush(self, states: Collection[PartitionState]) -> None:
         await self._stage.flush(states)

@@ -1,6 +1,7 @@
 """Turns a handler of `Consumer.transform` into one of `process`, which leaves its serialized outputs with its record.
 
-They are serialized as a part of the attempt, so `on_error` gets a serializer's error like one of the handler.
+They are serialized as a part of the attempt, so `on_error` gets a serializer's error like one of the handler. Each
+output is serialized before the next is taken, because a generator may yield one object again with other content.
 """
 
 from __future__ import annotations
@@ -8,18 +9,21 @@ from __future__ import annotations
 import asyncio
 import inspect
 import math
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Iterable
 from types import AsyncGeneratorType, CoroutineType
-from typing import Any, Final, Protocol
+from typing import Final, Protocol, TypeGuard
 
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.outputs import OutputWriter
+from ottla.client.producer.router import OutgoingRecord
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
-from ottla.client.runtime.logs import client_logger
+from ottla.client.runtime.logs import client_logger, records_text
 from ottla.client.runtime.outage import Outage
-from ottla.client.worker.attempts import current_job
+from ottla.client.worker.attempts import current_work
+from ottla.client.worker.jobs import Batch, Job
 from ottla.client.worker.letters.outside_failures import causes, is_outside_failure
+from ottla.client.worker.options import ProcessOptions
 from ottla.client.worker.stage.transaction_failures import Remedy, remedy_for
 from ottla.errors import KafkaError
 from ottla.records.record import Headers
@@ -28,6 +32,7 @@ _log = client_logger("ottla.client.consumer.output_keeper")
 
 RETRY_SECONDS: Final = 1.0
 QUIET_SECONDS: Final = 60.0
+_NOT_RUN: Final = (AsyncGeneratorType, CoroutineType)
 
 
 class Receipts(Protocol):
@@ -45,74 +50,108 @@ class OutputKeeper:
 
     def __init__(
         self,
-        handler: Callable[[ConsumerRecord], Any],
+        options: ProcessOptions,
         writer: OutputWriter,
         patience_seconds: float,
         receipts: Receipts | None,
     ) -> None:
         self.outage: Outage | None = None
         """The failures of the registry, while a record waits for it."""
-        self._handler = handler
+        self._handler = options.function
+        self._uses_threads = options.uses_threads
         self.writer = writer
         self.patience_seconds = patience_seconds
         self.receipts = receipts
         self._loop = asyncio.get_running_loop()
         self._warned_at = -math.inf
 
-    async def handle(self, record: ConsumerRecord) -> object:
-        """The handler for the asyncio consumer."""
-        result = self._call(record)
+    async def handle(self, given: object) -> object:
+        """The handler for the asyncio consumer, of a record or a batch."""
+        result = self._handler(given)
         if type(result) is CoroutineType or inspect.isawaitable(result):
             result = await result
-        if (outputs := result if type(result) is list else _listed(result)) is None:
-            return result
-        if not self.writer.is_prepared(outputs):
-            await self._prepare(outputs)
-        self._keep(outputs)
-        return None
+        return await self._keep(result)
 
-    def handle_on_thread(self, record: ConsumerRecord) -> object:
-        """The handler for the blocking consumer."""
-        result = self._call(record)
-        if (outputs := result if type(result) is list else _listed(result)) is None:
-            return result
-        if not self.writer.is_prepared(outputs):
-            asyncio.run_coroutine_threadsafe(self._prepare(outputs), self._loop).result()
-        self._keep(outputs)
-        return None
+    def handle_on_thread(self, given: object) -> object:
+        """The handler for the blocking consumer. On a thread `_keep` blocks instead of waiting, so one step ends it."""
+        keeping = self._keep(self._handler(given))
+        try:
+            keeping.send(None)
+        except StopIteration as end:
+            return end.value
+        raise AssertionError("a coroutine has waited on a thread")
 
     async def keep_letter(self, topic: str, record: ConsumerRecord, headers: Headers) -> None:
         """Make a dead letter the only output of the record that has just failed."""
         await self.writer.look_up(topic)
-        job = current_job()
+        (job,) = current_work().jobs
         job.outputs = [self.writer.raw(NewRecord(topic, record.value, record.key, headers=headers))]
         job.is_dead_letter = True
 
-    def _call(self, record: ConsumerRecord) -> Any:
-        job = current_job()
-        if (refusal := job.refusal) is not None:  # the workers pass it to `on_error`
-            job.refusal = None
-            raise refusal
-        return self._handler(record)
+    async def _keep(self, result: object) -> object:
+        """Leave a handler's outputs with its records. A body that has not run is returned, for the runner to refuse."""
+        if isinstance(result, _NOT_RUN):
+            return result
+        work = current_work()
+        if isinstance(work, Batch):
+            await self._keep_entries(work.handled, result)
+        else:
+            work.outputs = await self._serialize(work, result)
+        return None
 
-    def _keep(self, outputs: Sequence[NewRecord]) -> None:
-        job = current_job()
-        try:
-            records = self.writer.serialize(outputs)
-        except Exception as error:
-            mark_as_of_output(error)
-            raise
+    async def _keep_entries(self, jobs: list[Job], result: object) -> None:
+        """The error of one entry becomes the refusal of its record, so that the other records need no further call."""
+        if isinstance(result, NewRecord) or not _is_listing(result):
+            raise _wrong_entries("None" if result is None else f"a {type(result).__name__}", len(jobs))
+        outcomes: list[list[OutgoingRecord] | Exception] = []
+        entries = iter(result)
+        for job, entry in zip(jobs, entries, strict=False):
+            try:
+                outcomes.append(await self._serialize(job, entry))
+            except Exception as error:
+                if job.is_blameless:
+                    raise
+                outcomes.append(error)
+        if len(outcomes) < len(jobs):
+            raise _wrong_entries(f"{len(outcomes)} entries", len(jobs))
+        for _ in entries:
+            raise _wrong_entries(f"more than {len(jobs)} entries", len(jobs))
+        for job, outcome in zip(jobs, outcomes, strict=True):
+            if isinstance(outcome, Exception):
+                job.refusal = outcome
+            else:
+                job.outputs = outcome
+
+    async def _serialize(self, job: Job, result: object) -> list[OutgoingRecord]:
+        """Return what the transaction of one record writes."""
+        writer, records = self.writer, []
+        for output in result if type(result) is list else _outputs_of(result):
+            if not isinstance(output, NewRecord):
+                raise _wrong_output(result, output)
+            if not writer.is_prepared(output):
+                await self._prepare_from_any_thread(job, output)
+            try:
+                records.append(writer.serialize(output))
+            except Exception as error:
+                mark_as_of_output(error)
+                raise
         if self.receipts is not None:
-            records += map(self.writer.raw, self.receipts.receipts_of(job.record))
-        job.outputs = records
+            records += map(writer.raw, self.receipts.receipts_of(job.record))
+        return records
 
-    async def _prepare(self, outputs: Sequence[NewRecord]) -> None:
-        """Outlast an outage of the cluster or the registry. Only an error of the outputs may reach `on_error`."""
-        began_at, job = self._loop.time(), current_job()
+    async def _prepare_from_any_thread(self, job: Job, output: NewRecord) -> None:
+        if self._uses_threads:
+            asyncio.run_coroutine_threadsafe(self._prepare(job, output), self._loop).result()
+        else:
+            await self._prepare(job, output)
+
+    async def _prepare(self, job: Job, output: NewRecord) -> None:
+        """Outlast an outage of the cluster or the registry. Only an error of the output may reach `on_error`."""
+        began_at = self._loop.time()
         try:
             while True:
                 try:
-                    return await self.writer.prepare(outputs)
+                    return await self.writer.prepare(output)
                 except Exception as error:
                     is_registry_down, now = isinstance(error, RegistryUnavailable), self._loop.time()
                     remedy = Remedy.RETRY if is_registry_down else remedy_for(error, is_from_outputs=True)
@@ -142,16 +181,30 @@ def mark_as_of_output(error: Exception) -> Exception:
     return error
 
 
-def _listed(result: object) -> list[Any] | None:
-    """Return a handler's outputs, or None if its body has not run, which the workers refuse."""
+def _is_listing(result: object) -> TypeGuard[Iterable[object]]:
+    """A future is iterable too."""
+    return isinstance(result, Iterable) and not isinstance(result, str | bytes | dict | Awaitable)
+
+
+def _outputs_of(result: object) -> Iterable[object]:
     if result is None:
-        return []
+        return ()
     if isinstance(result, NewRecord):
-        return [result]
-    if isinstance(result, AsyncGeneratorType | CoroutineType):
-        return None
-    if isinstance(result, Iterable) and not isinstance(result, str | bytes | dict | Awaitable):  # a future is iterable
-        outputs = list(result)
-        if all(isinstance(output, NewRecord) for output in outputs):  # a model is iterable too
-            return outputs
-    raise TypeError(f"the handler has returned a {type(result).__name__}; expected a list of NewRecord, or None")
+        return (result,)
+    if _is_listing(result):
+        return result
+    raise _wrong_output(result, result)
+
+
+def _wrong_output(result: object, output: object) -> TypeError:
+    """Only a list is blamed for its item. Any other result may be iterable by chance, as a model is."""
+    if type(result) is list:
+        return TypeError(f"the handler has returned a {type(output).__name__} as an output; expected NewRecord")
+    return TypeError(f"the handler has returned a {type(result).__name__}; expected a list of NewRecord, or None")
+
+
+def _wrong_entries(actual: str, count: int) -> ValueError:
+    return ValueError(
+        f"the handler has returned {actual} for a batch of {records_text(count)}; expected a list with one entry for "
+        "each record, which is a NewRecord, a list of them, or None"
+    )
