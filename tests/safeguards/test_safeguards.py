@@ -1,4 +1,4 @@
-"""Each safeguard against losing, skipping or repeating records has a test that fails without it.
+"""Each safeguard against lost, skipped or repeated records, or unauthorized access, has a test that fails without it.
 
 The tables beside this file list them as `[FILE."what it ensures"]`, with FILE in `src/ottla/`, and these keys:
 

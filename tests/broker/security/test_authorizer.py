@@ -8,7 +8,7 @@ import pytest
 from ottla.acls import ANONYMOUS, CLUSTER_NAME, Acl, Operation, Pattern, Permission, Resource
 from ottla.broker.metadata.acls import AccessRules, acl_record
 from ottla.broker.metadata.records import RemoveAccessControlEntryRecord
-from ottla.broker.security.authorizer import MAX_CACHED, Authorizer, require_anonymous
+from ottla.broker.security.authorizer import MAX_CACHED, MAX_CACHED_NAME_LENGTH, Authorizer, require_anonymous
 from ottla.errors import TopicAuthorizationFailed
 from tests.broker.metadata.harness import config
 from tests.support import naive_acls as naive
@@ -81,10 +81,11 @@ def test_only_a_super_user_overrides_a_denial():
         assert authorizer.allows(*question, "a") == authorizer.allows_any(*question) == expected, principal
 
 
-def test_a_full_cache_changes_no_decision():
+def test_the_cache_is_bounded_and_changes_no_decision_when_full():
     authorizer = authorizer_of(Acl("User:ann", Operation.READ, Resource.TOPIC, "1", Pattern.PREFIXED))
     for name in map(str, [*range(MAX_CACHED + 10), *range(20)]):
         assert authorizer.allows("User:ann", "::1", Operation.READ, Resource.TOPIC, name) == name.startswith("1")
+    assert len(authorizer._decisions) <= MAX_CACHED
 
 
 @pytest.mark.parametrize(
@@ -100,8 +101,18 @@ def test_a_full_cache_changes_no_decision():
 )
 def test_a_client_without_a_login_has_the_anonymous_users_permissions(acl, allowed):
     authorizer = authorizer_of(acl)
+    require_anonymous(None, "10.0.0.1", Operation.DELETE, "t")  # without an authorizer, all is allowed
     for operation in allowed:
         require_anonymous(authorizer, "10.0.0.1", operation, "t")
     for operation in set(naive.OPERATIONS) - allowed:
         with pytest.raises(TopicAuthorizationFailed):
             require_anonymous(authorizer, "10.0.0.1", operation, "t")
+
+
+def test_long_names_that_begin_alike_are_decided_separately():
+    name = "a" * MAX_CACHED_NAME_LENGTH
+    authorizer = authorizer_of(Acl("User:ann", Operation.READ, Resource.GROUP, name + "a"))
+    answers = [
+        authorizer.allows("User:ann", "::1", Operation.READ, Resource.GROUP, name + end) for end in ("a", "b", "")
+    ]
+    assert answers == [True, False, False]
