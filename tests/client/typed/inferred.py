@@ -226,3 +226,11 @@ async def use_batches(
     await consumer.transform(Batched(store), producer)  # wrong
     await consumer.transform(Batched(lambda records: [NewRecord("out", one.value) for one in records]), producer)
     blocking.process(Batched(lambda records: records[0].value.quantiy))  # wrong
+
+
+async def use_queue(queue: ShareConsumer[bytes, Order], blocking: sync.ShareConsumer[bytes, Order]) -> None:
+    async def store(jobs: list[ShareRecord[bytes, Order]]) -> None: ...
+
+    await queue.process(Batched(store))
+    await queue.process(lambda job: assert_type(job.value, Order))
+    blocking.process(lambda job: job.value.quantiy)  # wrong

@@ -175,3 +175,24 @@ def test_a_forked_child_gets_the_earlier_handlers():
         if (child := os.fork()) == 0:
             os._exit(signal.getsignal(signal.SIGTERM) is not earlier)
         assert os.waitpid(child, 0)[1] == 0
+
+
+@pytest.mark.parametrize("number", SIGNALS)
+def test_a_signal_lets_the_running_jobs_of_a_blocking_queue_worker_finish(address, topic, number):
+    def handle(record):
+        if record.offset == 2:
+            signal.raise_signal(number)
+            wait_until(lambda: consumer._target._queue_source.worker.is_stopping)
+        done.append((record.offset, record.delivery_count))
+
+    with sync.Admin(address) as admin:
+        admin.share_groups.alter_offsets(topic, {TopicPartition(topic, 0): 0})
+    done = []
+    with sync.ShareConsumer(address, group=topic) as consumer:
+        consumer.subscribe(topic)
+        consumer.process(handle, stop_on_signal=True)
+        assert (len(done), consumer.status().problems) == (3, {"stopped": "the consumer is closed"})
+    with sync.ShareConsumer(address, group=topic) as consumer:
+        consumer.subscribe(topic)
+        consumer.process(handle, concurrency=4, until_end=True)
+    assert sorted(done) == [(offset, 1) for offset in range(10)]

@@ -13,7 +13,7 @@ import asyncio
 import sys
 from asyncio import current_task
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
@@ -42,7 +42,6 @@ from ottla.client.errors import ClientClosed
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, topic_id_of, with_metadata
 from ottla.client.network.cluster import Cluster, ClusterSettings
-from ottla.client.network.wait_notice import WaitNotice
 from ottla.client.producer.new_record import Outputs
 from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.client.requests.list_offsets import OffsetAndTimestamp, require_offsets
@@ -53,6 +52,7 @@ from ottla.client.worker.batched import Batched
 from ottla.client.worker.failures import FailedRecord
 from ottla.client.worker.letters.policy import DeadLetters, ReplayResult
 from ottla.client.worker.letters.tally import LetterTally
+from ottla.client.worker.stopping import closing_on_signal
 from ottla.clock import Clock, SystemClock
 from ottla.config.offset_reset import NO_RESET, OffsetReset
 from ottla.errors import KafkaError, OffsetOutOfRange
@@ -173,10 +173,11 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         if self._deferred_close is not None:
             await asyncio.wait([self._deferred_close])
 
-    def _close_soon(self) -> None:
+    def _close_soon(self) -> asyncio.Task[None]:
         """Close in the background. `process` waits for that before it returns."""
         self._stop_reading()
         self._deferred_close = self._deferred_close or asyncio.create_task(self._shut_down())
+        return self._deferred_close
 
     def _stop_reading(self) -> None:
         if self._letter_replay is not None:
@@ -782,7 +783,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         options = ProcessOptions(
             handler, concurrency, order, until_end, on_error, max_pending_records, drain_timeout_ms
         )
-        with closing_on_signal(self, asyncio.get_running_loop()) if stop_on_signal else nullcontext():
+        with closing_on_signal(self._close_soon, asyncio.get_running_loop()) if stop_on_signal else nullcontext():
             error = await run_process(self, options)
         if error is not None:
             raise error
@@ -836,7 +837,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         options = ProcessOptions(
             handler, concurrency, order, until_end, on_error, max_pending_records, drain_timeout_ms, producer=producer
         )
-        with closing_on_signal(self, asyncio.get_running_loop()) if stop_on_signal else nullcontext():
+        with closing_on_signal(self._close_soon, asyncio.get_running_loop()) if stop_on_signal else nullcontext():
             error = await run_transform(self, options)
         if error is not None:
             raise error
@@ -888,7 +889,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         options = ProcessOptions(
             handler, concurrency, order, True, dead_letters, max_pending_records, drain_timeout_ms, producer=producer
         )
-        with closing_on_signal(self, asyncio.get_running_loop()) if stop_on_signal else nullcontext():
+        with closing_on_signal(self._close_soon, asyncio.get_running_loop()) if stop_on_signal else nullcontext():
             outcome = await run_replay(self, options)
         if isinstance(outcome, BaseException):
             raise outcome
@@ -1124,36 +1125,9 @@ async def stop_process(consumer: Consumer) -> None:
         await consumer._letter_replay.stop()
 
 
-async def stop_after_interruption(consumer: Consumer) -> None:
-    """`stop_process`, with a notice if it takes long."""
-    with WaitNotice(_describe_stop):
-        await stop_process(consumer)
-
-
-def _describe_stop() -> str:
-    return (
-        "waiting for the running handlers and the commit of their records; "
-        "press Ctrl-C to stop waiting, which leaves those records to be read again"
-    )
-
-
-def closing_on_signal(consumer: Consumer, loop: asyncio.AbstractEventLoop) -> AbstractContextManager[None]:
-    """Return a block in which a stop signal closes a consumer that runs on `loop`. Use it on the main thread."""
-    from ottla.client.worker.signals import stop_signals
-
-    notice = WaitNotice(_describe_stop)
-
-    def close(is_interrupted: bool) -> None:
-        consumer._close_soon()
-        if is_interrupted and consumer._deferred_close is not None:  # SIGTERM is routine, and draws no warning
-            notice.until_done(consumer._deferred_close)
-
-    return stop_signals.calling(lambda: loop.call_soon_threadsafe(close, stop_signals.is_interrupted))
-
-
-def loop_of(consumer: Consumer) -> asyncio.AbstractEventLoop | None:
-    """Return the consumer's event loop, or None before its first use and after it has closed."""
-    return consumer._cluster.loop_guard.loop
+def close_soon(consumer: Consumer) -> asyncio.Task[None]:
+    """Stop a running `process` or `replay`, and return the task that then closes the consumer."""
+    return consumer._close_soon()
 
 
 def poller_of(consumer: Consumer) -> Poller:

@@ -1,4 +1,4 @@
-"""What `Consumer.status` returns."""
+"""What `Consumer.status` and `ShareConsumer.status` return."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class ConsumerStatus:
         seconds_since_contact: The time since the coordinator last confirmed the membership, or without a subscription
             since a leader last responded. None before the first.
         seconds_since_commit: The time since the last successful commit, or None before the first. A consumer that makes
-            no progress commits rarely or never.
+            no progress commits rarely or never. For a `ShareConsumer`, an acknowledgement counts as a commit.
         partitions: The assigned partitions.
         problems: What keeps the consumer from doing its job, as a sentence for each kind: it is "stopped", lacks its
             "membership", or keeps failing in a "fetch", a "commit", the schema "registry" or a "handler", or has

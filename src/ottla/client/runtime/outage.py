@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 from typing import Final, NamedTuple
 
-from ottla.client.errors import silent_seconds_before
-from ottla.errors import KafkaError
+from ottla.client.errors import ClientClosed, silent_seconds_before
+from ottla.errors import CorruptMessage, KafkaError
 
 LASTING_SECONDS: Final = 10.0
 """Failures must span this time. A restart of a broker or a change of leader is usually over sooner."""
@@ -39,3 +39,8 @@ def outage_from(error: KafkaError) -> Outage:
     """Return the failure of a request that has just ended. After a timeout, it began when the broker fell silent."""
     now = asyncio.get_running_loop().time()
     return Outage(now - silent_seconds_before(error), now, str(error), is_permanent=not error.retriable)
+
+
+def is_outage(error: KafkaError) -> bool:
+    """Return whether waiting may cure an error of a poll. Kafka also counts corruption as retriable."""
+    return error.retriable and not isinstance(error, CorruptMessage | ClientClosed)

@@ -2,9 +2,7 @@
 
     async with ShareConsumer("localhost:9092", group="workers") as consumer:
         await consumer.subscribe("jobs")
-        async for record in consumer:
-            async with consumer.processing(record):
-                await work(record.value)
+        await consumer.process(work, concurrency=16)
 
 Nothing is prefetched, so a busy worker does not keep records from idle ones.
 """
@@ -13,24 +11,37 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import asynccontextmanager, suppress
-from typing import Final, Self
+import sys
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager, nullcontext, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Self
 
 from ottla.client.arguments.forms import Topics, poll_timeout_ms, subscribed_topics
 from ottla.client.arguments.validation import checked_arguments, conform, hot_path, wrong_type
 from ottla.client.consumer.deserializing import Deserializers, Preparations, plain_deserializers
+from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
 from ottla.client.errors import ClientClosed, LockLost, NotAssigned
 from ottla.client.network.cluster import Cluster, ClusterSettings
+from ottla.client.producer.producer import Producer
 from ottla.client.runtime.generics import Generic
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.type_variables import ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.share.member import ShareGroupMember
 from ottla.client.share.records import ShareRecord, deserialize_all
+from ottla.client.worker.batched import Batched
+from ottla.client.worker.failures import FailedRecord
+from ottla.client.worker.letters.policy import DeadLetters
+from ottla.client.worker.letters.tally import LetterTally
+from ottla.client.worker.options import ProcessOptions
+from ottla.client.worker.stopping import closing_on_signal
 from ottla.clock import real_monotonic
-from ottla.model import AcknowledgeType
+from ottla.model import AcknowledgeType, TopicPartition
 from ottla.system.timeouts import timeout_after
+
+if TYPE_CHECKING:
+    from ottla.client.worker.queue.source import QueueSource
 
 _Taken = tuple[list[ShareRecord], list[Deserializers]]
 
@@ -70,6 +81,7 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
     ) -> None:
         if not group.strip():
             raise ValueError("the share group's id must not be empty")
+        self._bootstrap_addresses = bootstrap
         self._cluster = Cluster(bootstrap, cluster)
         self._member = ShareGroupMember(self._cluster, group)
         self._locks = self._member.locks
@@ -77,6 +89,11 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
             key_deserializer, value_deserializer, self._locks.changed.set
         )
         self._closing: asyncio.Task[None] | None = None
+        self._queue_source: QueueSource | None = None
+        self._process_error: str | None = None
+        """The type of the error that has ended the last call of `process`."""
+        self._letter_tally = LetterTally()
+        self._deferred_close: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
         """Connect to the cluster.
@@ -88,8 +105,27 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
         await self._cluster.start()
 
     async def close(self) -> None:
-        """Release unacknowledged records, leave the group and disconnect. Iteration ends in all tasks."""
+        """Release unacknowledged records, leave the group and disconnect. Iteration ends in all tasks.
+
+        A running `process` first stops gracefully. In a handler, this requests that and returns at once.
+        """
         self._cluster.check_loop()
+        if self._queue_source is None:
+            await self._close_now()
+        elif self._queue_source.worker.is_in_handler:
+            close_soon(self)
+        else:
+            closing = close_soon(self)
+            await stop_process(self)  # cancelling this abandons the handlers
+            await asyncio.shield(closing)
+
+    async def _close_after_process(self) -> None:
+        try:
+            await stop_process(self)
+        finally:
+            await self._close_now()
+
+    async def _close_now(self) -> None:
         self._closing = self._closing or asyncio.create_task(self._shut_down())
         if isinstance(self._deserializers, Preparations):
             self._deserializers.cancel()
@@ -118,6 +154,14 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
             raise ClientClosed
         self._cluster.check_loop()
 
+    @property
+    def _has_begun_close(self) -> bool:
+        return self._closing is not None or self._deferred_close is not None
+
+    def _check_subscribed(self) -> None:
+        if not self._member.membership.topics:
+            raise NotAssigned("this consumer has no topics; call subscribe first")
+
     async def subscribe(self, *topics: Topics) -> None:
         """Join the group, replacing any earlier subscription. Records that are held stay locked.
 
@@ -133,6 +177,93 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
         if not names:
             raise ValueError("subscribe needs at least one topic")
         self._member.subscribe(names)
+
+    async def process(
+        self,
+        handler: Callable[[ShareRecord[ReadKeyT, ReadValueT]], Any] | Batched[ShareRecord[ReadKeyT, ReadValueT], Any],
+        *,
+        concurrency: int = 1,
+        on_error: Callable[[FailedRecord], Any] | DeadLetters | None = None,
+        until_end: bool = False,
+        drain_timeout_ms: float = 30_000,
+        stop_on_signal: bool = False,
+    ) -> None:
+        """Call a handler for each job, and accept the job when it returns, until the consumer is closed.
+
+        A job is acquired only when a handler is free, and its lock is renewed until it is finished. A retry happens in
+        this worker, and uses up no delivery attempt. While 100 jobs wait for a retry, or as many as the handlers take
+        at once if that is more, no further one is acquired.
+
+        A job whose lock is lost is logged, and is delivered again. Its handler goes on, and this worker starts the job
+        again only after that. A stop accepts the running jobs once they have finished, and releases the waiting ones.
+
+        Outages are logged and outlasted, except with `until_end`. Cancelling this call cancels the running handlers.
+
+        Args:
+            handler: An `async def` function that takes a record, or `Batched` for one that takes a list of them. A
+                plain function must not block.
+            concurrency: The most handlers that run at once.
+            on_error: As for `Consumer.process`. A job that is skipped, or stored as a dead letter, is accepted.
+            until_end: Return once the jobs that were waiting at the start are finished, by any worker.
+            drain_timeout_ms: How long an error or `close` waits for running handlers before it cancels them.
+            stop_on_signal: As for `Consumer.process`.
+
+        Raises:
+            Exception: The first error of a handler, a deserializer or `on_error`. Its job is released, and no job
+                starts after it.
+            KafkaError: The broker refused the member or a partition, or a batch is corrupt.
+            NotAssigned: The consumer has not subscribed.
+            RuntimeError: `process` is already running or a poll is waiting, or something else has cancelled a handler.
+            ValueError: `stop_on_signal` is used outside the main thread.
+        """
+        options = queue_options(handler, concurrency, on_error, until_end, drain_timeout_ms)
+        loop = asyncio.get_running_loop()
+        with closing_on_signal(partial(close_soon, self), loop) if stop_on_signal else nullcontext():
+            error = await run_process(self, options)
+        if error is not None:
+            raise error
+
+    def status(self) -> ConsumerStatus:
+        """Describe the consumer for a health check or for metrics, without sending a request.
+
+        Returns:
+            Whether it can do its job and why not, its membership, the times since its last heartbeat and its last
+            acknowledgement, and the jobs that `process` holds in each partition. A worker does not know the queue's
+            lag, so that is None.
+        """
+        self._cluster.check_loop()
+        member, now = self._member, asyncio.get_running_loop().time()
+
+        def since(time: float | None) -> float | None:
+            return None if time is None else now - time
+
+        pending: dict[TopicPartition, list[float]] = {partition: [] for partition in member.partitions}
+        if self._queue_source is not None:
+            pending |= self._queue_source.pending()
+        partitions = {
+            partition: ConsumerPartitionStatus(None, len(times), now - min(times, default=now))
+            for partition, times in pending.items()
+        }
+        if not member.membership.topics or self._closing is not None:
+            membership = "none"
+        else:
+            membership = "member" if member.membership.describe_absence() is None else "joining"
+        times = since(member.membership.confirmed_at), since(member.acknowledged_at)
+        return ConsumerStatus(membership, *times, partitions, self._find_problems(now), self._letter_tally.total)
+
+    def _find_problems(self, now: float) -> dict[str, str]:
+        member = self._member
+        if self._process_error is not None:
+            return {"stopped": f"`process` has ended with {self._process_error}"}
+        if self._closing is not None:
+            return {"stopped": "the consumer is closed"}
+        if not member.membership.topics:
+            return {"stopped": "the consumer has no subscription"}
+        found = {"membership": member.membership.describe_absence(), "fetch": member.describe_fetch_outage(now)}
+        if self._queue_source is not None:
+            found |= self._queue_source.problems()
+        found["dead_letters"] = self._letter_tally.describe_run(now)
+        return {kind: sentence for kind, sentence in found.items() if sentence is not None}
 
     @hot_path
     async def next_batch(
@@ -189,8 +320,10 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
     async def _poll(self, max_records: int, timeout_ms: int | None) -> _Taken:
         """Nothing is awaited after records are taken, so cancellation cannot drop them."""
         self._check_open()
-        if not self._member.membership.topics:
-            raise NotAssigned("this consumer has no topics; call subscribe first")
+        self._check_subscribed()
+        if self._queue_source is not None:
+            raise RuntimeError("cannot poll while `process` runs, since that takes all records of this consumer")
+        self._process_error = None
         deadline = math.inf if timeout_ms is None else real_monotonic() + timeout_ms / 1000
         self._locks.demand += max_records
         self._locks.deadlines.append(deadline)
@@ -219,9 +352,7 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
 
     def _take(self, max_records: int) -> _Taken:
         self._check_open()
-        if self._member.fatal_error is not None:
-            raise self._member.fatal_error
-        self._member.check_connections()
+        self._member.check()
         if isinstance(self._deserializers, Deserializers):
             records = self._locks.take(max_records)
             return records, [self._deserializers] * len(records)
@@ -333,6 +464,57 @@ async def next_raw(consumer: ShareConsumer, timeout_ms: int | None, max_records:
     if max_records < 1:
         raise ValueError(f"max_records must be at least 1, not {max_records}")
     return await consumer._poll(max_records, poll_timeout_ms(timeout_ms))
+
+
+def queue_options(
+    handler: Callable[[Any], Any] | Batched,
+    concurrency: int,
+    on_error: Callable[[FailedRecord], Any] | DeadLetters | None,
+    until_end: bool,
+    drain_timeout_ms: float,
+) -> ProcessOptions:
+    """Return the options of `process`. Each job has a window of its own, which is one lane and needs no limit."""
+    return ProcessOptions(handler, concurrency, "partition", until_end, on_error, sys.maxsize, drain_timeout_ms)
+
+
+async def run_process(consumer: ShareConsumer, options: ProcessOptions) -> BaseException | None:
+    """Run `process` for either consumer. It returns the error, since a coroutine cannot raise every kind unchanged."""
+    from ottla.client.worker.assembly import Host, assemble_for_queue  # imported lazily, to keep startup fast
+
+    cluster, member = consumer._cluster, consumer._member
+    cluster.check_loop()
+    if consumer._has_begun_close:  # a stop signal may precede the call
+        return None
+    if consumer._queue_source is not None:
+        raise RuntimeError("`process` is already running on this consumer; raise its concurrency instead")
+    consumer._check_subscribed()
+    new_producer = partial(Producer, consumer._bootstrap_addresses, cluster=cluster.settings)
+    host = Host(member.group_id, new_producer, consumer._letter_tally, cluster.api_timeout_ms)
+    source = consumer._queue_source = assemble_for_queue(options, host, cluster, member, consumer._deserializers)
+    consumer._process_error = None
+    try:
+        error = await source.worker.run(source)
+    finally:
+        consumer._queue_source = None
+    if error is not None:
+        consumer._process_error = type(error).__name__
+    if consumer._deferred_close is not None:
+        await asyncio.shield(consumer._deferred_close)
+    return error
+
+
+async def stop_process(consumer: ShareConsumer) -> None:
+    """Stop `process` gracefully, if it is running."""
+    if consumer._queue_source is not None:
+        await consumer._queue_source.worker.stop()
+
+
+def close_soon(consumer: ShareConsumer) -> asyncio.Task[None]:
+    """Stop `process`, and close the consumer in the background. `process` waits for that before it returns."""
+    if consumer._queue_source is not None:
+        consumer._queue_source.worker.request_stop()
+    consumer._deferred_close = consumer._deferred_close or asyncio.create_task(consumer._close_after_process())
+    return consumer._deferred_close
 
 
 def _check_records(records: Iterable[object]) -> None:

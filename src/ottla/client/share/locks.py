@@ -40,7 +40,7 @@ class RecordLock:
     poll: int = 0
     """The number of the poll that returned the record, or 0."""
     block: object = None
-    """Identifies the `processing` block that will acknowledge the record."""
+    """Identifies the `processing` block or the worker that will acknowledge the record."""
 
     @property
     def is_expired(self) -> bool:
@@ -57,6 +57,8 @@ class Locks:
         """When each waiting poll times out."""
         self.fetch_deadlines: list[float] = []
         """When the broker stops waiting for each fetch in flight."""
+        self.has_worker = False
+        """Whether `process` is running. It sets `demand` to its free places, which no fetch may exceed."""
         self.changed = asyncio.Event()
         self.error: KafkaError | None = None
         """Raised by the next poll."""
@@ -76,6 +78,14 @@ class Locks:
         """How many records to acquire now."""
         return 0 if self._buffer or self.error else self.demand
 
+    def start_worker(self) -> None:
+        if self.deadlines:
+            raise RuntimeError("a poll is waiting on this consumer; use another consumer for `process`")
+        self.has_worker = True
+
+    def end_worker(self) -> None:
+        self.has_worker, self.demand = False, 0
+
     def add(self, lock: RecordLock) -> None:
         lock.received_at = real_monotonic()
         self._held[lock.record[:3]] = lock
@@ -91,6 +101,9 @@ class Locks:
         lock = self._held.get(record[:3])
         return None if lock is None or lock.is_expired or lock.record.delivery_count != record.delivery_count else lock
 
+    def is_held(self, lock: RecordLock) -> bool:
+        return self.find(lock.record) is lock
+
     def has_any_at(self, node_id: int) -> bool:
         return any(lock.node_id == node_id for lock in self._held.values())
 
@@ -105,7 +118,7 @@ class Locks:
     def _drop_expired(self) -> None:
         expired = {lock for lock in self._held.values() if lock.is_expired}
         self.drop(expired.__contains__)
-        if count := sum(not lock.is_buffered for lock in expired):
+        if not self.has_worker and (count := sum(not lock.is_buffered for lock in expired)):  # a worker reports its own
             _log.warning(
                 "records may be delivered again: %d were not acknowledged before their locks expired; "
                 "accept or release each record, or use `processing`, which renews locks",
@@ -119,14 +132,19 @@ class Locks:
         records: list[ShareRecord] = []
         while self._buffer and len(records) < max_records:
             lock = self._buffer.popleft()
-            if self.find(lock.record) is lock:
+            if self.is_held(lock):
                 lock.is_buffered, lock.poll = False, self._polls
                 records.append(lock.record)
         self._was_poll_empty = not records
-        if not records and self.error is not None:
-            error, self.error = self.error, None
-            raise error
+        if not records:
+            self.raise_error()
         return records
+
+    def raise_error(self) -> None:
+        """Raise a reported error, once."""
+        error, self.error = self.error, None
+        if error is not None:
+            raise error
 
     def put_back(self, records: Sequence[ShareRecord]) -> None:
         """Buffer records again that the application has not processed."""

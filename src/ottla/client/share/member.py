@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Coroutine, Iterable
+from collections.abc import Awaitable, Coroutine, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
@@ -33,7 +33,9 @@ class ShareGroupMember:
         self.membership = ShareMembership(CoordinatorLink(cluster, group_id), self._route, self.locks.report)
         self.fatal_error: BaseException | None = None
         self._cluster = cluster
-        self._group_id = group_id
+        self.group_id = group_id
+        self.acknowledged_at: float | None = None
+        """The loop time at which a broker last confirmed an acknowledgement other than a renewal."""
         self._sessions: dict[int, ShareSessionHandler] = {}
         self._session_tasks: set[asyncio.Task[None]] = set()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -49,7 +51,10 @@ class ShareGroupMember:
             self._spawn(self._maintain(), self._tasks)
         self._spawn(log_missing_topics(self._cluster, self.membership.topics), self._tasks)
 
-    def check_connections(self) -> None:
+    def check(self) -> None:
+        """Raise the error that has ended a task, and drop the locks of connections that have closed."""
+        if self.fatal_error is not None:
+            raise self.fatal_error
         for session in self._sessions.values():
             session.check_connection()
 
@@ -57,20 +62,26 @@ class ShareGroupMember:
         for session in self._sessions.values():
             session.changed.set()
 
-    async def acknowledge(self, kind: AcknowledgeType, locks: Iterable[RecordLock]) -> dict[RecordLock, KafkaError]:
-        """Send acknowledgements, even if cancelled, and return those that the broker did not confirm in time."""
-        sent_at = real_monotonic()
+    def acknowledge(
+        self, kind: AcknowledgeType, locks: Iterable[RecordLock], *, may_join_fetch: bool = False
+    ) -> Awaitable[dict[RecordLock, KafkaError]]:
+        """Queue acknowledgements at once. Await the result for those that the broker has not confirmed in time."""
         grouped: defaultdict[tuple[int, PartitionId], list[RecordLock]] = defaultdict(list)
         for lock in dict.fromkeys(locks):
             grouped[lock.node_id, lock.partition].append(lock)
             if kind is not AcknowledgeType.RENEW:
                 self.locks.remove(lock)
-        sent: list[PendingAcknowledgement] = []
+        sent: dict[PendingAcknowledgement, list[RecordLock]] = {}
         for (node_id, partition), group in grouped.items():
-            sent.append(
-                PendingAcknowledgement(partition, kind, [range(it.record.offset, it.record.offset + 1) for it in group])
-            )
-            self._sessions[node_id].acknowledge(sent[-1])
+            offsets = [range(lock.record.offset, lock.record.offset + 1) for lock in group]
+            acknowledgement = PendingAcknowledgement(partition, kind, offsets, may_join_fetch)
+            sent[acknowledgement] = group
+            self._sessions[node_id].acknowledge(acknowledgement)
+        return self._confirm(sent, real_monotonic())
+
+    async def _confirm(
+        self, sent: Mapping[PendingAcknowledgement, list[RecordLock]], sent_at: float
+    ) -> dict[RecordLock, KafkaError]:
         failed: dict[RecordLock, KafkaError] = {}
         overdue: KafkaError | None = None
         try:
@@ -79,13 +90,27 @@ class ShareGroupMember:
                     await asyncio.shield(acknowledgement.done)
         except ConnectionLost as timeout:
             overdue = timeout
-        for acknowledgement, group in zip(sent, grouped.values(), strict=True):
+        for acknowledgement, group in sent.items():
             if error := acknowledgement.done.result() if acknowledgement.done.done() else overdue:
                 failed |= dict.fromkeys(group, error)
-            elif kind is AcknowledgeType.RENEW:
+            elif acknowledgement.kind is AcknowledgeType.RENEW:
                 for lock in group:
                     lock.acquired_at = sent_at
+            else:
+                self.acknowledged_at = asyncio.get_running_loop().time()
         return failed
+
+    @property
+    def partitions(self) -> list[TopicPartition]:
+        """The assigned partitions whose topic names are known."""
+        names = ((self._cluster.topic_name(topic_id), number) for topic_id, number in self.membership.assignment)
+        return [TopicPartition(name, number) for name, number in names if name is not None]
+
+    def describe_fetch_outage(self, now: float) -> str | None:
+        for node_id, session in self._sessions.items():
+            if session.partitions and (outage := session.outage) is not None and outage.is_lasting:
+                return f"cannot fetch from broker {node_id} for {now - outage.began_at:.0f} s: {outage.reason}"
+        return None
 
     async def close(self) -> None:
         """Close the sessions, which releases all locks, and leave the group. Gives up on unresponsive brokers."""
@@ -106,7 +131,7 @@ class ShareGroupMember:
 
     def _on_task_end(self, task: asyncio.Task[None]) -> None:
         """After `close`, which also cancels tasks, no poll reads the error."""
-        stopped = f"a task of this consumer in share group {self._group_id} was cancelled; use a new consumer"
+        stopped = f"a task of this consumer in share group {self.group_id} was cancelled; use a new consumer"
         if error := RuntimeError(stopped) if task.cancelled() else task.exception():
             self.fatal_error = error
             self.locks.changed.set()
@@ -125,7 +150,7 @@ class ShareGroupMember:
 
     async def _renew(self, locks: list[RecordLock]) -> None:
         self._renewing.update(locks)
-        await self.acknowledge(AcknowledgeType.RENEW, (one for one in locks if self.locks.find(one.record) is one))
+        await self.acknowledge(AcknowledgeType.RENEW, filter(self.locks.is_held, locks))
         self._renewing.difference_update(locks)
 
     def _route(self) -> None:
@@ -140,7 +165,9 @@ class ShareGroupMember:
             elif name in self.membership.topics:
                 routes[leader].add((topic_id, number))
         for node_id in routes.keys() - self._sessions.keys():
-            session = ShareSessionHandler(cluster, node_id, self._group_id, self.membership.member_id, self.locks)
+            session = ShareSessionHandler(
+                cluster, node_id, self.group_id, self.membership.member_id, self.locks, self._sessions.values()
+            )
             self._sessions[node_id] = session
             self._spawn(session.run(), self._session_tasks)
         for node_id, session in self._sessions.items():

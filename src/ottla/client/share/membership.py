@@ -11,6 +11,7 @@ from ottla.client.errors import raise_error
 from ottla.client.group.consumer import JOIN_EPOCH, LEAVE_EPOCH, ending_with_group
 from ottla.client.group.coordinator import GROUP_CHANNEL, CoordinatorLink
 from ottla.client.group.membership import wait_for_event
+from ottla.client.runtime.outage import LASTING_SECONDS
 from ottla.errors import FencedMemberEpoch, KafkaError, UnknownMemberId
 from ottla.model import TopicId, format_uuid
 from ottla.protocol.apis import ApiKey
@@ -31,6 +32,8 @@ class ShareMembership:
         self.member_id = format_uuid(uuid4().bytes)
         self.assignment: list[PartitionId] = []
         self.topics: list[str] = []
+        self.confirmed_at: float | None = None
+        """The loop time of the last heartbeat that has succeeded."""
         self._link = link
         self._on_assignment = on_assignment
         self._report = report
@@ -58,7 +61,7 @@ class ShareMembership:
                 attempt += 1
                 await self._link.pause_or_report(error, attempt, self._report)
                 continue
-            attempt = 0
+            attempt, self.confirmed_at = 0, asyncio.get_running_loop().time()
             self._epoch = response.member_epoch
             if response.assignment is not None:
                 rows = response.assignment.topic_partitions
@@ -67,6 +70,17 @@ class ShareMembership:
             # Partitions are assigned shortly after a join, so the first heartbeats do not wait a whole interval.
             self._delay_seconds = min(self._delay_seconds * DELAY_GROWTH, response.heartbeat_interval_ms / 1000)
             await wait_for_event(self._changed, self._delay_seconds)
+
+    def describe_absence(self) -> str | None:
+        """Return why a subscribed consumer cannot count on being a member, or None if it can."""
+        failure, group_id = self._link.last_failure, self._link.key
+        if self.confirmed_at is None:
+            absence = f"the consumer has not joined group {group_id} yet"
+        elif failure is not None and failure.failed_at - self.confirmed_at >= LASTING_SECONDS:
+            absence = f"group {group_id} has confirmed no heartbeat for {failure.failed_at - self.confirmed_at:.0f} s"
+        else:
+            return None
+        return absence if failure is None else f"{absence}; the last error: {failure.reason}"
 
     async def leave(self) -> None:
         if self._may_be_member:

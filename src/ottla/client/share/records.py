@@ -65,20 +65,25 @@ def read_acquired(topic: str, row: PartitionData) -> Acquired:
 def deserialize_all(records: Sequence[ShareRecord], deserializers: Sequence[Deserializers]) -> list[ShareRecord]:
     """Convert records up to the first that fails. Raises that one's exception only if no record precedes it."""
     converted: list[ShareRecord] = []
-    for record, (for_key, for_value) in zip(records, deserializers, strict=True):
-        if for_key is None and for_value is None:
-            converted.append(record)
-            continue
+    for record, functions in zip(records, deserializers, strict=True):
         try:
-            key, value = _convert(for_key, record.key), _convert(for_value, record.value)
+            converted.append(deserialized_share_record(record, functions) if functions != (None, None) else record)
         except Exception as error:
             if converted:
                 break
-            vars(error)["consumer_record"] = record
             error.add_note(f"while deserializing offset {record.offset} of {record.topic}-{record.partition}")
             raise
-        converted.append(record._replace(key=key, value=value))
     return converted
+
+
+def deserialized_share_record(record: ShareRecord, functions: Deserializers) -> ShareRecord:
+    """Apply deserializers. An exception keeps its type and gains the raw record as `consumer_record`."""
+    try:
+        key, value = _convert(functions.key, record.key), _convert(functions.value, record.value)
+    except Exception as error:
+        vars(error)["consumer_record"] = record
+        raise
+    return record._replace(key=key, value=value)
 
 
 def _convert(deserializer: Deserializer | None, data: bytes | None) -> Any:

@@ -1,7 +1,8 @@
 """A share session with one broker: a numbered sequence of fetches and acknowledgements on one connection.
 
-The broker releases the session's records when that connection closes. Acknowledgements use their own requests, because
-the response to a fetch that carried them would be delayed until records arrive.
+The broker releases the session's records when that connection closes. It applies the acknowledgements in a fetch at
+once, but confirms them only in the response, which waits for records. So only those of `process`, for which no caller
+waits, join a fetch.
 """
 
 from __future__ import annotations
@@ -9,15 +10,17 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, TypeVar
 
 from ottla.client.errors import ClientClosed, about_partition, raise_error
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.connection import Connection
 from ottla.client.runtime.logs import client_logger
+from ottla.client.runtime.outage import Outage, outage_from
+from ottla.client.share.fetch_plan import BUSY_WAIT_MS, IDLE_WAIT_MS, FetchPlan, SessionFacts, plan_fetch
 from ottla.client.share.locks import Locks, RecordLock
 from ottla.client.share.membership import PartitionId
 from ottla.client.share.records import read_acquired
@@ -39,6 +42,7 @@ from ottla.protocol.messages.share_acknowledge import (
     ShareAcknowledgeRequest,
     ShareAcknowledgeResponse,
 )
+from ottla.protocol.messages.share_fetch import AcknowledgementBatch as FetchAcknowledgementBatch
 from ottla.protocol.messages.share_fetch import (
     FetchPartition,
     FetchTopic,
@@ -50,6 +54,8 @@ from ottla.protocol.messages.share_fetch import (
 
 _log = client_logger(__name__)
 
+BatchT = TypeVar("BatchT", AcknowledgementBatch, FetchAcknowledgementBatch)
+
 CHANNEL: Final = "share"
 OPEN_EPOCH: Final = 0
 CLOSE_EPOCH: Final = -1
@@ -57,9 +63,8 @@ INT32_MAX: Final = 2**31 - 1
 RECORD_LIMIT_MODE: Final = 1
 RENEW_FROM_VERSION: Final = 2
 MAX_BYTES: Final = 50 << 20
-IDLE_WAIT_MS: Final = 500
-BUSY_WAIT_MS: Final = 20
-"""A fetch delays acknowledgements, so it waits only briefly while records are held."""
+OVERDUE_SECONDS: Final = 1.0
+"""This long after its `max_wait_ms`, a fetch no longer keeps a worker's places from the other brokers."""
 
 
 @dataclass(slots=True, eq=False)
@@ -69,15 +74,26 @@ class PendingAcknowledgement:
     partition: PartitionId
     kind: AcknowledgeType
     offsets: Sequence[range]
+    may_join_fetch: bool = False
     done: asyncio.Future[KafkaError | None] = field(default_factory=asyncio.Future)
     is_isolated: bool = False
     """Sent alone, because the broker rejects all of a partition's acknowledgements if one is invalid."""
 
 
 class ShareSessionHandler:
-    """Fetches from one broker on demand, and sends it acknowledgements."""
+    """Fetches from one broker on demand, and sends it acknowledgements. `sessions` are all those of its member."""
 
-    def __init__(self, cluster: Cluster, node_id: int, group_id: str, member_id: str, locks: Locks) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        node_id: int,
+        group_id: str,
+        member_id: str,
+        locks: Locks,
+        sessions: Iterable[ShareSessionHandler],
+    ) -> None:
+        self.outage: Outage | None = None
+        """The failures since the broker last served a fetch."""
         self.partitions: set[PartitionId] = set()
         """The partitions to fetch from."""
         self.changed = asyncio.Event()
@@ -93,6 +109,10 @@ class ShareSessionHandler:
         self._failures = 0
         self._backoff: asyncio.TimerHandle | None = None
         self._is_closing = False
+        self._sessions = sessions
+        self._is_idle = self._had_records = False
+        self._fetched_at = self._reserved_until = -math.inf
+        self._reserved = 0
 
     def acknowledge(self, acknowledgement: PendingAcknowledgement) -> None:
         self._queue.append(acknowledgement)
@@ -129,13 +149,37 @@ class ShareSessionHandler:
 
     async def _step(self) -> None:
         self.check_connection()
-        if self._queue:
+        plan = self._plan()
+        if self._queue and not (plan.max_records and all(map(self._may_join_fetch, self._queue))):
             await self._acknowledge()
-        elif self.partitions and self._locks.wanted and self._backoff is None:
-            await self._fetch()
+        elif plan.max_records:
+            await self._fetch(plan)
         elif not self._is_closing:
             self.changed.clear()
+            self._is_idle = True
             await self.changed.wait()
+            self._is_idle = False
+
+    def _may_join_fetch(self, one: PendingAcknowledgement) -> bool:
+        """Naming a partition in a fetch would also add it to the session."""
+        return one.may_join_fetch and not one.is_isolated and one.partition in self.partitions
+
+    def _plan(self) -> FetchPlan:
+        locks = self._locks
+        max_wait_ms = BUSY_WAIT_MS if locks else IDLE_WAIT_MS
+        wanted = locks.wanted if self.partitions and self._backoff is None else 0
+        if not wanted or not locks.has_worker:
+            return FetchPlan(wanted, max_wait_ms)
+        others = [one.facts() for one in self._sessions if one is not self and one.partitions and one.is_healthy]
+        return plan_fetch(wanted, self._fetched_at, others, max_wait_ms)
+
+    @property
+    def is_healthy(self) -> bool:
+        """False while the session backs off, or its fetch is overdue."""
+        return self._backoff is None and (not self._reserved or real_monotonic() < self._reserved_until)
+
+    def facts(self) -> SessionFacts:
+        return SessionFacts(self._reserved, self._is_idle, self._fetched_at, self._had_records)
 
     def _reset(self, error: KafkaError) -> None:
         if self._connection is not None:
@@ -147,6 +191,8 @@ class ShareSessionHandler:
 
     def _back_off(self, error: KafkaError) -> None:
         self._failures += 1
+        self._had_records = False
+        self.outage = outage_from(error).after(self.outage)
         if not error.retriable:
             self._locks.report(error)
         elif self._failures > 4 and self._failures.bit_count() == 1:
@@ -163,15 +209,16 @@ class ShareSessionHandler:
         epoch, self._epoch = self._epoch, self._epoch % INT32_MAX + 1
         return epoch
 
-    async def _fetch(self) -> None:
+    async def _fetch(self, plan: FetchPlan) -> None:
         if self._connection is None:
             self._connection = await self._cluster.connection_to(self._node_id, CHANNEL)
             return  # the demand may have changed
         added, removed = self.partitions - self._in_session, self._in_session - self.partitions
         self._in_session = set(self.partitions)
-        sent_at = real_monotonic()
+        sent_at = self._fetched_at = real_monotonic()
         # A fetch that outlasted the polls would lock records that nobody is waiting for.
-        deadline = min(sent_at + (BUSY_WAIT_MS if self._locks else IDLE_WAIT_MS) / 1000, max(self._locks.deadlines))
+        deadline = min(sent_at + plan.max_wait_ms / 1000, max(self._locks.deadlines, default=math.inf))
+        carried = list(self._queue)
         request = ShareFetchRequest(
             group_id=self._group_id,
             member_id=self._member_id,
@@ -179,31 +226,33 @@ class ShareSessionHandler:
             max_wait_ms=max(1, math.ceil((deadline - sent_at) * 1000)),
             min_bytes=1,
             max_bytes=MAX_BYTES,
-            max_records=min(self._locks.wanted, INT32_MAX),
-            batch_size=min(self._locks.wanted, INT32_MAX),
+            max_records=min(plan.max_records, INT32_MAX),
+            batch_size=min(plan.max_records, INT32_MAX),
             share_acquire_mode=RECORD_LIMIT_MODE,
-            topics=[
-                FetchTopic(topic_id=topic_id, partitions=[FetchPartition(partition_index=one) for one in numbers])
-                for topic_id, numbers in _by_topic(added)
-            ],
+            topics=_fetch_topics(added, carried),
             forgotten_topics_data=[ForgottenTopic(topic_id=one, partitions=rest) for one, rest in _by_topic(removed)],
         )
         timeout_ms = self._connection.request_timeout_ms + request.max_wait_ms
         self._locks.fetch_deadlines.append(deadline)
+        self._reserved, self._reserved_until = plan.max_records, deadline + OVERDUE_SECONDS
         try:
             response = await self._connection.call(ApiKey.SHARE_FETCH, request, ShareFetchResponse, timeout_ms)
         finally:
+            self._reserved = 0
             self._locks.fetch_deadlines.remove(deadline)
             self._locks.changed.set()
         raise_error(response.error_code, response.error_message)
+        if carried:
+            self._settle(carried, _acknowledge_errors(response))
         errors = [
             error
             for topic in response.responses
             for row in topic.partitions
             if (error := self._receive(TopicId(topic.topic_id), row, sent_at, response.acquisition_lock_timeout_ms))
         ]
-        if any(row.acquired_records for topic in response.responses for row in topic.partitions) or not errors:
-            self._failures = 0
+        self._had_records = any(row.acquired_records for topic in response.responses for row in topic.partitions)
+        if self._had_records or not errors:
+            self._failures, self.outage = 0, None
             if errors:
                 self._cluster.refresh_soon()
         else:
@@ -230,7 +279,10 @@ class ShareSessionHandler:
         """Send the queue's head. A renewal goes alone, since a later entry may settle the same offsets."""
         alone = (i for i, one in enumerate(self._queue) if one.is_isolated or one.kind is AcknowledgeType.RENEW)
         sent = self._queue[: next(alone, len(self._queue)) or 1]
-        errors = await self._send_acknowledgements(sent)
+        self._settle(sent, await self._send_acknowledgements(sent))
+
+    def _settle(self, sent: Sequence[PendingAcknowledgement], errors: Mapping[PartitionId, KafkaError | None]) -> None:
+        """Pass the outcomes to those who wait for them, and keep in the queue what must be sent again."""
         for one in sent:
             error = errors.get(one.partition)
             if isinstance(error, InvalidRecordState) and len(sent) > 1:
@@ -269,16 +321,23 @@ def _by_topic(partitions: Iterable[PartitionId]) -> Iterable[tuple[TopicId, list
     return topics.items()
 
 
-def _acknowledge_topics(acknowledgements: Sequence[PendingAcknowledgement]) -> list[AcknowledgeTopic]:
+def _batches_of(
+    acknowledgements: Sequence[PendingAcknowledgement], kind_of_batch: type[BatchT]
+) -> dict[PartitionId, list[BatchT]]:
     """Order the offsets and merge neighbours of one kind."""
     spans = sorted((one.partition, span.start, span[-1], one.kind) for one in acknowledgements for span in one.offsets)
-    batches: defaultdict[PartitionId, list[AcknowledgementBatch]] = defaultdict(list)
+    batches: defaultdict[PartitionId, list[BatchT]] = defaultdict(list)
     for partition, first, last, kind in spans:
         rows = batches[partition]
         if rows and rows[-1].last_offset + 1 == first and rows[-1].acknowledge_types == [kind]:
             rows[-1].last_offset = last
         else:
-            rows.append(AcknowledgementBatch(first_offset=first, last_offset=last, acknowledge_types=[int(kind)]))
+            rows.append(kind_of_batch(first_offset=first, last_offset=last, acknowledge_types=[int(kind)]))
+    return batches
+
+
+def _acknowledge_topics(acknowledgements: Sequence[PendingAcknowledgement]) -> list[AcknowledgeTopic]:
+    batches = _batches_of(acknowledgements, AcknowledgementBatch)
     return [
         AcknowledgeTopic(
             topic_id=topic_id,
@@ -289,3 +348,27 @@ def _acknowledge_topics(acknowledgements: Sequence[PendingAcknowledgement]) -> l
         )
         for topic_id, numbers in _by_topic(batches)
     ]
+
+
+def _fetch_topics(added: set[PartitionId], acknowledgements: Sequence[PendingAcknowledgement]) -> list[FetchTopic]:
+    batches = _batches_of(acknowledgements, FetchAcknowledgementBatch)
+    return [
+        FetchTopic(
+            topic_id=topic_id,
+            partitions=[
+                FetchPartition(partition_index=number, acknowledgement_batches=batches.get((topic_id, number), []))
+                for number in numbers
+            ],
+        )
+        for topic_id, numbers in _by_topic(added.union(batches) if batches else added)
+    ]
+
+
+def _acknowledge_errors(response: ShareFetchResponse) -> dict[PartitionId, KafkaError | None]:
+    return {
+        (TopicId(topic.topic_id), row.partition_index): error_for_code(
+            row.acknowledge_error_code, row.acknowledge_error_message
+        )
+        for topic in response.responses
+        for row in topic.partitions
+    }

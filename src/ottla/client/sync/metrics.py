@@ -11,11 +11,15 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from ottla.client.arguments.validation import wrong_type
-from ottla.client.consumer.consumer import Consumer, loop_of
+from ottla.client.consumer.consumer import Consumer
 from ottla.client.consumer.status import PROBLEM_KINDS, ConsumerStatus
+from ottla.client.share.consumer import ShareConsumer
 from ottla.client.sync.consumer import Consumer as BlockingConsumer
+from ottla.client.sync.share import ShareConsumer as BlockingShareConsumer
 
-AnyConsumer = Consumer[Any, Any] | BlockingConsumer[Any, Any]
+AnyConsumer = (
+    Consumer[Any, Any] | BlockingConsumer[Any, Any] | ShareConsumer[Any, Any] | BlockingShareConsumer[Any, Any]
+)
 
 LOOP_SECONDS: Final = 5.0
 """How long a scrape waits for a consumer's event loop. Prometheus gives up after 10 s by default."""
@@ -38,14 +42,14 @@ class ConsumerCollector(Collector):
     Register it with `prometheus_client.REGISTRY.register`. The names of its metrics begin with `consumer_`.
 
     Args:
-        consumers: A consumer, or a dict of several. Its keys become the label `consumer`.
+        consumers: A `Consumer` or `ShareConsumer`, or a dict of several. Its keys become the label `consumer`.
     """
 
     def __init__(self, consumers: AnyConsumer | Mapping[str, AnyConsumer]) -> None:
         self._consumers = dict(consumers) if isinstance(consumers, Mapping) else {"": consumers}
         for consumer in self._consumers.values():
-            if not isinstance(consumer, Consumer | BlockingConsumer):
-                raise wrong_type("consumers", consumer, "a Consumer, or a dict of them")
+            if not isinstance(consumer, Consumer | BlockingConsumer | ShareConsumer | BlockingShareConsumer):
+                raise wrong_type("consumers", consumer, "a Consumer or ShareConsumer, or a dict of them")
 
     def describe(self) -> Iterable[Metric]:
         """Return the metrics without samples, by which a registry refuses a second collector of the same names."""
@@ -87,9 +91,9 @@ def _samples(status: ConsumerStatus) -> Iterator[tuple[str, dict[str, str], floa
 
 def _status_of(consumer: AnyConsumer) -> ConsumerStatus:
     """Get the status on the consumer's event loop. prometheus-client's own server scrapes on another thread."""
-    if isinstance(consumer, BlockingConsumer):
+    if isinstance(consumer, BlockingConsumer | BlockingShareConsumer):
         return consumer.status()
-    loop = loop_of(consumer)
+    loop = consumer._cluster.loop_guard.loop  # None before its first use, and after it has closed
     if loop is not None and loop is asyncio._get_running_loop():
         return consumer.status()
     if loop is None or not loop.is_running():

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 
 from ottla.client.arguments.validation import checked_arguments, hot_path
 from ottla.client.consumer.deserializing import Deserializers
@@ -15,6 +17,10 @@ from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.share import consumer as async_share
 from ottla.client.share.records import ShareRecord, deserialize_all
 from ottla.client.sync.base import Client, blocking, opened, within
+from ottla.client.sync.handlers import run_handlers
+from ottla.client.worker.batched import Batched
+from ottla.client.worker.failures import FailedRecord
+from ottla.client.worker.letters.policy import DeadLetters
 
 
 @checked_arguments
@@ -55,6 +61,34 @@ class ShareConsumer(Client[async_share.ShareConsumer[ReadKeyT, ReadValueT]]):
     release = blocking(async_share.ShareConsumer.release)
     reject = blocking(async_share.ShareConsumer.reject)
     renew = blocking(async_share.ShareConsumer.renew)
+    status = blocking(async_share.ShareConsumer.status)
+
+    def process(
+        self,
+        handler: Callable[[ShareRecord[ReadKeyT, ReadValueT]], object]
+        | Batched[ShareRecord[ReadKeyT, ReadValueT], object],
+        *,
+        concurrency: int = 1,
+        on_error: Callable[[FailedRecord], object] | DeadLetters | None = None,
+        until_end: bool = False,
+        drain_timeout_ms: float = 30_000,
+        stop_on_signal: bool = False,
+    ) -> None:
+        """Blocking form of `ottla.client.ShareConsumer.process`.
+
+        The handler, the deserializers and `on_error` are plain functions, and run on up to `concurrency` other threads.
+        A thread cannot be cancelled: after `drain_timeout_ms` its handler goes on, but its job is released. Ctrl-C
+        stops gracefully, and is then raised unless `stop_on_signal` is set. A second one does not wait for the
+        handlers.
+        """
+        options = async_share.queue_options(handler, concurrency, on_error, until_end, drain_timeout_ms)
+        run_handlers(
+            partial(async_share.run_process, self._target, options._replace(uses_threads=True)),
+            partial(async_share.stop_process, self._target),
+            partial(async_share.close_soon, self._target) if stop_on_signal else None,
+            loop=self._on_loop(asyncio.get_running_loop),
+            wait=self._loop.run,
+        )
 
     @hot_path
     def next_batch(

@@ -2,10 +2,10 @@
 
 | Part | Job | Variants |
 |---|---|---|
-| Source | Provides records, and says when it has lost the right to some | `partitions/`, `letters/replay.py` |
-| Schedule | Decides which records run next. No I/O | `schedule.py` |
-| Runner | Calls the handler, and asks `on_error` | Tasks and threads, in `runner.py` |
-| Completion | Makes finished records permanent | `partitions/offset_commits.py`, `stage/`, a replay's receipts |
+| Source | Provides records, and says when it has lost the right to some | `partitions/`, `queue/`, `replay.py` |
+| Schedule | Decides which records run next, alone or as a batch. No I/O | `schedule.py` |
+| Runner | Calls the handler, and asks `on_error` | Tasks and threads: `runner.py`, `attempts.py` |
+| Completion | Makes finished records permanent | A commit, a transaction, a receipt or an acknowledgement |
 
 This package builds on the internals of the consumers. Only their public classes import it.
 """

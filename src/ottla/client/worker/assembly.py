@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Callable
 from contextvars import copy_context
-from typing import NamedTuple
+from functools import partial
+from typing import Any, NamedTuple
 
 from ottla.client.consumer.backlog import BacklogReader
-from ottla.client.consumer.deserializing import Deserializers
+from ottla.client.consumer.deserializing import Deserializers, Preparations
 from ottla.client.group.offsets import HANDLER_GROUP
+from ottla.client.network.cluster import Cluster
 from ottla.client.producer.outputs import OutputWriter
+from ottla.client.share.member import ShareGroupMember
+from ottla.client.share.records import deserialized_share_record
+from ottla.client.worker.letters.letter_format import is_no_receipt
 from ottla.client.worker.letters.policy import DeadLetters
 from ottla.client.worker.letters.tally import LetterTally
 from ottla.client.worker.letters.writer import DeadLetterWriter, ProducerFactory
@@ -19,6 +25,8 @@ from ottla.client.worker.partitions.completion import Completion
 from ottla.client.worker.partitions.offset_commits import OffsetCommits
 from ottla.client.worker.partitions.source import PartitionSource
 from ottla.client.worker.partitions.windows import ConsumerParts, Windows
+from ottla.client.worker.queue.end import wait_for_end
+from ottla.client.worker.queue.source import QueueSource
 from ottla.client.worker.schedule import Schedule
 from ottla.client.worker.stage.completion import TransactionCommits
 from ottla.client.worker.stage.output_keeper import OutputKeeper, Receipts
@@ -72,6 +80,34 @@ def assemble_for_partitions(
     else:
         completion = TransactionCommits(worker, parts, windows, keeper)
     return PartitionSource(worker, consumer, parts, windows, completion, deserializers)
+
+
+def assemble_for_queue(
+    options: ProcessOptions,
+    host: Host,
+    cluster: Cluster,
+    member: ShareGroupMember,
+    deserializers: Deserializers | Preparations,
+) -> QueueSource:
+    """Return the source of a worker for `ShareConsumer.process`."""
+    options.check()
+    locks, membership = member.locks, member.membership
+
+    def admits(record: Any) -> bool:
+        """A job whose lock is lost does not start, since another worker may have it by now."""
+        return is_no_receipt(record) and (lock := locks.find(record)) is not None and lock.record is record
+
+    def new_schedule(notify: Callable[[], None]) -> Schedule:
+        limits = options.concurrency, options.max_pending_records, sys.maxsize
+        return Schedule(options.order, *limits, notify, lambda: True, False, *options.batching)
+
+    options = options._replace(admits=admits, decode=deserialized_share_record)
+    if (dead_letters := _dead_letter_writer(options, host)) is not None:
+        dead_letters.is_subscribed_to = lambda topic: topic in membership.topics
+    preparations = deserializers if isinstance(deserializers, Preparations) else None
+    worker = Worker(options, new_schedule, dead_letters, host.letters, preparations)
+    end = partial(wait_for_end, cluster, member.group_id, membership.topics) if options.until_end else None
+    return QueueSource(worker, member, deserializers, end)
 
 
 def _dead_letter_writer(options: ProcessOptions, host: Host) -> DeadLetterWriter | None:

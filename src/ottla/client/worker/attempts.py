@@ -16,7 +16,7 @@ from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, Final, NamedTuple
 
 from ottla.client.consumer.deserializing import Preparations
-from ottla.client.consumer.records import ConsumerRecord, deserialized, is_undecoded
+from ottla.client.consumer.records import ConsumerRecord, is_undecoded
 from ottla.client.producer.new_record import NewRecord
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage
@@ -69,6 +69,7 @@ class Attempts:
         dispatch: Callable[[], None],
     ) -> None:
         self._handler = options.function
+        self._decode = options.decode
         self._uses_threads = options.uses_threads
         self._schedule = schedule
         self._dead_letters = dead_letters
@@ -94,7 +95,15 @@ class Attempts:
         if isinstance(work, Batch):
             records = self._records_of(work)
             return self._handler(records) if records else None
-        return self._handler(_record_of(work)) if self._admits(work.record) else None
+        return self._handler(self._record_of(work)) if self._admits(work.record) else None
+
+    def _record_of(self, job: Job) -> Any:
+        """Return the record for the handler, or raise the error that `on_error` gets instead."""
+        if (refusal := job.refusal) is not None:
+            job.refusal = None
+            raise refusal
+        functions = job.intake.deserializers
+        return job.record if functions is None else self._decode(job.record, functions)
 
     def _records_of(self, batch: Batch) -> list[ConsumerRecord]:
         admits, records = self._admits, []
@@ -103,7 +112,7 @@ class Attempts:
             if job.refusal is not None and len(batch.jobs) > 1:
                 raise _MustRunAlone(batch.jobs.index(job))
             try:
-                records.append(_record_of(job))
+                records.append(self._record_of(job))
             except Exception:
                 if len(batch.jobs) > 1:
                     raise _MustRunAlone(batch.jobs.index(job)) from None
@@ -197,15 +206,6 @@ class Attempts:
             return
         if (functions := self._preparations.renew(record.key, record.value, record.headers)) is not None:
             job.intake = job.intake._replace(deserializers=functions)
-
-
-def _record_of(job: Job) -> ConsumerRecord:
-    """Return the record for the handler, or raise the error that `on_error` gets instead."""
-    if (refusal := job.refusal) is not None:
-        job.refusal = None
-        raise refusal
-    functions = job.intake.deserializers
-    return job.record if functions is None else deserialized(job.record, *functions, is_poll=False)
 
 
 def is_undone(result: object) -> bool:

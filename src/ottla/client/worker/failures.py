@@ -13,7 +13,7 @@ class FailedRecord:
     """A record whose handler or deserializer has raised.
 
     Attributes:
-        record: The record, with its key and value as bytes.
+        record: The record, with its key and value as bytes. In a queue's worker, it is a `ShareRecord`.
         error: The exception.
         attempts: How often this consumer has tried the record, from 1. It starts again after a rebalance.
     """

@@ -7,7 +7,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ottla.client.arguments.validation import check_callback
-from ottla.client.consumer.records import ConsumerRecord
+from ottla.client.consumer.deserializing import Deserializers
+from ottla.client.consumer.records import ConsumerRecord, deserialized
 from ottla.client.worker.batched import Batched
 from ottla.client.worker.failures import FailedRecord
 from ottla.client.worker.letters.policy import DeadLetters
@@ -16,6 +17,10 @@ if TYPE_CHECKING:
     from ottla.client.producer.producer import Producer
 
 ORDERS: Final = ("key", "partition", "none")
+
+
+def _decode(record: ConsumerRecord, functions: Deserializers) -> ConsumerRecord:
+    return deserialized(record, functions.key, functions.value, is_poll=False)
 
 
 class ProcessOptions(NamedTuple):
@@ -30,7 +35,9 @@ class ProcessOptions(NamedTuple):
     drain_timeout_ms: float
     uses_threads: bool = False
     admits: Callable[[ConsumerRecord], bool] | None = None
-    """For `replay`, which raw records the handler gets."""
+    """For `replay` and a queue, which raw records the handler gets."""
+    decode: Callable[[Any, Deserializers], Any] = _decode
+    """Turns a raw record into the one for the handler."""
     producer: Producer | None = None
     """For `transform`, and the replay of its letters."""
 

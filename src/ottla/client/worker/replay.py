@@ -83,7 +83,7 @@ class Reader(NamedTuple):
     consumer: ReadingConsumer
     run_process: Callable[[ProcessOptions, Receipts | None], Awaitable[BaseException | None]]
     worker: Callable[[], Worker | None]
-    close_soon: Callable[[], None]
+    close_soon: Callable[[], object]
 
 
 class Replay:

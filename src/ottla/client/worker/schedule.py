@@ -54,6 +54,9 @@ class Schedule:
     ) -> None:
         self.batch_size = batch_size
         self._batch_wait_seconds = batch_wait_seconds
+        self.capacity = concurrency * max(1, batch_size)
+        """The most records that run at once."""
+        self._finished: deque[Job] | None = None
         self._running_batches = 0
         self._now = 0.0
         """The loop time at which `next_due_at` was last called."""
@@ -110,7 +113,7 @@ class Schedule:
         if not self.batch_size:
             return self._unfinished < 2 * self.concurrency or len(self.running) + len(self._ready) < self.concurrency
         is_starving = self._running_batches < self.concurrency and not self._can_fill_batch()
-        return is_starving or self._unfinished < 2 * self.concurrency * self.batch_size
+        return is_starving or self._unfinished < 2 * self.capacity
 
     def next_due_at(self, now: float) -> float | None:
         """Note the loop time, and return the later one at which a batch must start although it is not full."""
@@ -123,14 +126,16 @@ class Schedule:
         """Return how many more records the window may take."""
         return self._max_records - len(window.jobs)
 
-    def add(self, window: JobWindow, records: Iterable[ConsumerRecord], intake: Intake) -> None:
+    def add(self, window: JobWindow, records: Iterable[ConsumerRecord], intake: Intake) -> list[Job]:
         """Append raw records to a window, and note if that fills it. Those that it has inherited are finished."""
+        added = []
         lanes, by_key, lane = window.lanes, self._order == "key", True if self._order == "partition" else None
         inheritance = window.inheritance
         with self._lock:
             for record in records:
                 self._count += 1
                 job = Job(window, self._count, record, record.key if by_key else lane, intake)
+                added.append(job)
                 window.jobs.append(job)
                 window.size += job.size
                 self._size += job.size
@@ -149,6 +154,7 @@ class Schedule:
                 if job.lane is not None:
                     lanes[job.lane] = job
             window.is_full = self._exceeds(window, 1)
+        return added
 
     def _finish_with_kept_outputs(self, job: Job) -> bool:
         """If another record has replaced a kept one, as after a truncation, all later ones run again too."""
@@ -292,6 +298,19 @@ class Schedule:
             self._output_size -= window.output_size
             window.jobs.clear()
 
+    # ---- called by a queue
+
+    def report_finished(self) -> deque[Job]:
+        """Return a queue that gets each record as it finishes. From now on, `notify` is called whenever one ends."""
+        self._finished = deque()
+        return self._finished
+
+    def count_vacancies(self) -> int:
+        """Return how many more records could start at once, if each had a lane of its own."""
+        with self._lock:
+            occupied = (self._running_batches if self.batch_size else len(self.running)) + len(self._retries)
+            return 0 if self._is_halted else self.capacity - occupied * max(1, self.batch_size) - len(self._ready)
+
     # ---- called by the transactions of `transform`
 
     def notify_when_finished(self) -> None:
@@ -421,7 +440,9 @@ class Schedule:
                 self._keep(job)
             else:
                 self._trim(window)
-        if not window.is_open:
+            if self._finished is not None:
+                self._finished.append(job)
+        if not window.is_open or self._finished is not None:
             self._notify()
         elif window.is_full and not self._exceeds(window, 0.5):
             window.is_full = False

@@ -119,6 +119,7 @@ class Worker:
             raise
         finally:
             source.close()
+            self._source = None  # an abandoned handler may still report its end
             self._ended.set()
         _report_errors(self._errors[1:])
         return self._errors[0] if self._errors else None

@@ -13,14 +13,14 @@ from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.deserializing import Deserializers
 from ottla.client.consumer.records import ConsumerRecord, new_tuple
 from ottla.client.consumer.subscription import NO_FINISHED_LIST, PartitionState
-from ottla.client.errors import ClientClosed
 from ottla.client.registry.errors import RegistryError
+from ottla.client.runtime.outage import is_outage
 from ottla.client.worker.jobs import Intake, JobWindow
 from ottla.client.worker.partitions.completion import Completion
 from ottla.client.worker.partitions.windows import ConsumerParts, Windows
 from ottla.client.worker.registry_wait import RegistryWait
 from ottla.client.worker.worker import Worker
-from ottla.errors import CorruptMessage, KafkaError
+from ottla.errors import KafkaError
 
 READ_RECORDS: Final = 500
 """The most records that are taken from the fetch buffer at once."""
@@ -148,8 +148,3 @@ class PartitionReader:
         unsaved, self._unsaved = self._unsaved, []
         if unsaved and (group := self._poller.group) is not None:
             await group.wait(group.commits.save_starts(unsaved))
-
-
-def is_outage(error: KafkaError) -> bool:
-    """Return whether waiting may cure an error of a poll. Kafka also counts corruption as retriable."""
-    return error.retriable and not isinstance(error, CorruptMessage | ClientClosed)

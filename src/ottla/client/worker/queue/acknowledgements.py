@@ -1,0 +1,60 @@
+"""The completion of a queue's worker: it accepts the finished jobs, and releases the others at the stop.
+
+A dead letter's job is accepted too. If it were rejected, the broker would count it as given up, and would write a
+second dead letter if the group has a topic for those.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Collection
+from typing import Final
+
+from ottla.client.runtime.logs import client_logger
+from ottla.client.share.locks import RecordLock
+from ottla.client.share.member import ShareGroupMember
+from ottla.errors import KafkaError
+from ottla.model import AcknowledgeType
+
+_log = client_logger("ottla.client.share.consumer")
+
+STOP_SECONDS: Final = 15.0
+"""The wait for the last confirmations. The whole stop must fit in the 30 seconds that Kubernetes allows."""
+
+
+class Acknowledgements:
+    """No acknowledgement is retried. It fails when the lock is lost, and the job is then delivered again."""
+
+    def __init__(self, member: ShareGroupMember) -> None:
+        self._member = member
+        self._unconfirmed: dict[asyncio.Task[None], Collection[RecordLock]] = {}
+
+    def send(self, kind: AcknowledgeType, locks: Collection[RecordLock]) -> None:
+        """Have the sessions send these with their next request, which may be a fetch."""
+        if locks:
+            task = asyncio.create_task(self._confirm(kind, self._member.acknowledge(kind, locks, may_join_fetch=True)))
+            self._unconfirmed[task] = locks
+            task.add_done_callback(self._unconfirmed.pop)
+
+    @staticmethod
+    async def _confirm(kind: AcknowledgeType, confirmation: Awaitable[dict[RecordLock, KafkaError]]) -> None:
+        if failed := await confirmation:
+            warn_of_redelivery(failed, f"cannot {kind.name.lower()}", str(next(iter(failed.values()))))
+
+    async def wait(self) -> None:
+        """Wait until all are confirmed or have failed, or log those that are not."""
+        if self._unconfirmed:
+            _, late = await asyncio.wait(self._unconfirmed, timeout=STOP_SECONDS)
+            if locks := [lock for task in late for lock in self._unconfirmed.get(task, ())]:
+                warn_of_redelivery(locks, "cannot acknowledge", f"no confirmation within {STOP_SECONDS:.0f} s")
+
+    def close(self) -> None:
+        for task in self._unconfirmed:
+            task.cancel()
+
+
+def warn_of_redelivery(locks: Collection[RecordLock], what: str, reason: str) -> None:
+    first = next(iter(locks)).record
+    others = f" and {len(locks) - 1} more" if len(locks) > 1 else ""
+    place = f"offset {first.offset} of {first.topic}-{first.partition}"
+    _log.warning("jobs may be delivered again: %s %s%s: %s", what, place, others, reason)

@@ -1,0 +1,202 @@
+"""A share group as the source of a worker.
+
+It acquires a job only for a handler that is free, and keeps the job's lock until the job is finished. A job that fails
+is retried here, and so an outage uses up none of its delivery attempts. Those count only crashes, stops and lost locks.
+
+Each job has a window of its own, since none waits for another. If its lock is lost and the job is delivered here again,
+the new delivery joins that window's lane, and so starts only after the old one has ended.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final, cast
+
+from ottla.client.consumer.deserializing import Deserializers, Preparations
+from ottla.client.consumer.records import ConsumerRecord
+from ottla.client.registry.errors import RegistryError
+from ottla.client.runtime.outage import is_outage
+from ottla.client.share.locks import RecordLock
+from ottla.client.share.member import ShareGroupMember
+from ottla.client.worker.jobs import Intake, Job, JobWindow
+from ottla.client.worker.queue.acknowledgements import Acknowledgements, warn_of_redelivery
+from ottla.client.worker.registry_wait import RegistryWait
+from ottla.client.worker.worker import Worker
+from ottla.errors import KafkaError
+from ottla.model import NO_LEADER_EPOCH, AcknowledgeType, TopicPartition
+
+WAITING_JOBS: Final = 100
+"""No job is acquired while this many wait for a retry, or as many as the handlers take at once if that is more."""
+
+
+class QueueSource:
+    """`wait_for_end` returns when the call should stop."""
+
+    def __init__(
+        self,
+        worker: Worker,
+        member: ShareGroupMember,
+        deserializers: Deserializers | Preparations,
+        wait_for_end: Callable[[], Awaitable[None]] | None,
+    ) -> None:
+        self.worker = worker
+        self._schedule = worker.schedule
+        self._member = member
+        self._locks = member.locks
+        self._deserializers = deserializers
+        self._wait_for_end = wait_for_end
+        self._loop = asyncio.get_running_loop()
+        preparations = deserializers if isinstance(deserializers, Preparations) else None
+        self._registry = RegistryWait(worker, preparations, self._locks.changed.set)
+        self._acknowledgements = Acknowledgements(member)
+        self._unprepared: deque[RecordLock] = deque()
+        """The jobs that wait for their deserializers."""
+        self._windows: dict[tuple[str, int, int], JobWindow] = {}
+        """For the topic, partition and offset of each unfinished job, its deliveries."""
+        self._lock_of: dict[Job, RecordLock] = {}
+        """The lock of each unfinished delivery, until its loss is reported."""
+        self._finished = self._schedule.report_finished()
+        self._end: asyncio.Task[None] | None = None
+
+    # ---- called by the worker
+
+    def start(self) -> asyncio.Task[None]:
+        self._locks.start_worker()
+        if self._wait_for_end is not None:
+            self._end = asyncio.create_task(self._stop_at_end(self._wait_for_end))
+        return asyncio.create_task(self._read())
+
+    def on_progress(self) -> None:
+        self._accept_finished()
+        self._ask_for_jobs()
+
+    def check(self) -> None:
+        """Report a lost lock when it is lost, and not only when its job ends."""
+        self._take_held([job for job, lock in self._lock_of.items() if not self._locks.is_held(lock)])
+
+    async def drain(self) -> None:
+        self._ask_for_jobs()
+        await self.worker.drain(set(self._windows.values()))
+
+    def abandon(self) -> None:
+        self.worker.abandon(self._windows.values())
+
+    def give_back(self) -> None:
+        self._accept_finished()
+        unfinished = [*self._take_held(list(self._lock_of)), *filter(self._locks.is_held, self._unprepared)]
+        self._acknowledgements.send(AcknowledgeType.RELEASE, unfinished)
+        self._windows.clear()
+        self._unprepared.clear()
+
+    async def complete(self) -> None:
+        await self._acknowledgements.wait()
+
+    def close(self) -> None:
+        self._locks.end_worker()
+        self._acknowledgements.close()
+        if self._end is not None:
+            self._end.cancel()
+
+    # ---- acquiring jobs
+
+    async def _stop_at_end(self, wait_for_end: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await wait_for_end()
+        except Exception as error:
+            self.worker.fail(error)
+        self.worker.request_stop()
+
+    async def _read(self) -> None:
+        while not self.worker.is_stopping:
+            self._locks.changed.clear()
+            try:
+                self._take_acquired()
+                self._schedule_prepared()
+            except KafkaError as error:
+                if self.worker.options.until_end or not is_outage(error):
+                    raise
+                self.worker.report_outage(error)
+                continue
+            except RegistryError as error:
+                self._registry.rest_or_raise(error)
+            self._ask_for_jobs()
+            await self._locks.changed.wait()
+
+    def _take_acquired(self) -> None:
+        """From here on, the member renews the locks."""
+        self._member.check()
+        for record in self._locks.take(sys.maxsize):
+            if (lock := self._locks.find(record)) is not None:
+                self._locks.start_processing(lock, self)
+                self._unprepared.append(lock)
+        self._locks.raise_error()
+
+    def _schedule_prepared(self) -> None:
+        while self._unprepared and (functions := self._deserializers_of(self._unprepared[0])) is not None:
+            self._add(self._unprepared.popleft(), functions)
+            self._registry.end_outage()
+        self.worker.dispatch()
+
+    def _deserializers_of(self, lock: RecordLock) -> Deserializers | None:
+        if isinstance(self._deserializers, Deserializers):
+            return self._deserializers
+        if self._registry.is_resting or self._deserializers.is_waiting():
+            return None
+        return self._deserializers.for_record(lock.record.key, lock.record.value, lock.record.headers)
+
+    def _add(self, lock: RecordLock, functions: Deserializers) -> None:
+        record = lock.record
+        if (window := self._windows.get(record[:3])) is None:
+            window = self._windows[record[:3]] = JobWindow(TopicPartition(record.topic, record.partition))
+        intake = Intake(functions if any(functions) else None, NO_LEADER_EPOCH, self._loop.time())
+        (job,) = self._schedule.add(window, [cast(ConsumerRecord, record)], intake)  # it has the same fields first
+        self._lock_of[job] = lock
+
+    def _ask_for_jobs(self) -> None:
+        schedule = self._schedule
+        room = schedule.capacity + max(WAITING_JOBS, schedule.capacity) - len(self._windows)
+        self._locks.demand = max(0, min(schedule.count_vacancies(), room) - len(self._unprepared))
+        self._member.wake_sessions()
+
+    # ---- finishing jobs
+
+    def _accept_finished(self) -> None:
+        jobs = [self._finished.popleft() for _ in range(len(self._finished))]  # threads may be adding more
+        self._acknowledgements.send(AcknowledgeType.ACCEPT, self._take_held(jobs))
+        for job in jobs:
+            place = job.record[:3]
+            if self._windows.get(place) is job.window and self._schedule.oldest(job.window) is None:
+                del self._windows[place]
+
+    def _take_held(self, jobs: Iterable[Job]) -> list[RecordLock]:
+        """Forget the locks of these jobs. Return those that are still held, and report the lost ones."""
+        held: list[RecordLock] = []
+        lost: list[RecordLock] = []
+        for job in jobs:
+            lock = self._lock_of.pop(job, None)
+            if lock is None or lock.block is not self:  # the loss is reported, or the handler has acknowledged it
+                continue
+            (held if self._locks.is_held(lock) else lost).append(lock)
+        if lost:
+            warn_of_redelivery(lost, "lost the lock of", "it has expired, or the connection to its broker was lost")
+        return held
+
+    # ---- called by the consumer
+
+    def pending(self) -> dict[TopicPartition, list[float]]:
+        """Return the loop times at which the unfinished jobs of each partition were acquired."""
+        times: dict[TopicPartition, list[float]] = {}
+        for window in self._windows.values():
+            if (job := self._schedule.oldest(window)) is not None:
+                times.setdefault(window.partition, []).append(job.intake.read_at)
+        return times
+
+    def problems(self) -> dict[str, str | None]:
+        """Return a sentence, or None, for each kind of problem that only a worker can have."""
+        return {
+            "registry": self._registry.describe_outage(),
+            "handler": self.worker.describe_failing(self._windows.values()),
+        }

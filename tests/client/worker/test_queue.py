@@ -1,0 +1,279 @@
+"""`ShareConsumer.process`: an outage uses up no attempt, a bad job costs only itself, and a deployment repeats none."""
+
+import asyncio
+from collections import Counter
+from contextlib import asynccontextmanager
+
+import pytest
+from prometheus_client import CollectorRegistry
+
+from ottla.client import Admin, Batched, ConsumerCollector, DeadLetters, Retry, ShareConsumer
+from ottla.client.admin import ConfigResource, ResourceType
+from ottla.client.errors import NotAssigned
+from ottla.client.registry.errors import RegistryUnavailable
+from ottla.client.serializers import PreparedDeserializer
+from ottla.client.worker.queue.source import WAITING_JOBS
+from ottla.protocol.messages.share_acknowledge import ShareAcknowledgeRequest
+from ottla.protocol.messages.share_fetch import ShareFetchRequest
+from tests.client.worker.processing import FOREVER, T0, Handler, dead_letters, distinct, fill, member
+from tests.simulation.applications.network import PLAIN_ADDRESS
+from tests.simulation.applications.scripted import staged
+
+
+class BadJob(Exception):
+    pass
+
+
+POLICY = DeadLetters("dead", bad=BadJob)
+
+
+@pytest.fixture(autouse=True)
+def rare_checks(monkeypatch):
+    """Each simulated fetch costs real time."""
+    monkeypatch.setattr("ottla.client.share.session.BUSY_WAIT_MS", 400)
+
+
+class Jobs(Handler):
+    """Also notes the delivery count of each call."""
+
+    def __init__(self, *arguments, **options):
+        super().__init__(*arguments, **options)
+        self.deliveries = []
+
+    async def __call__(self, record):
+        self.deliveries.append(record.delivery_count)
+        await super().__call__(record)
+
+
+async def prepare(script, count, *, start="earliest"):
+    await fill(script, distinct(count))
+    async with Admin(PLAIN_ADDRESS) as admin:
+        await admin.alter_configs({ConfigResource(ResourceType.GROUP, "g"): {"share.auto.offset.reset": start}})
+        await admin.create_topic("dead", partitions=1, configs={"message.timestamp.type": "LogAppendTime"})
+
+
+async def lag():
+    async with Admin(PLAIN_ADDRESS) as admin:
+        return (await admin.share_groups.offsets("g"))[T0].lag
+
+
+def worker(**options):
+    return ShareConsumer(PLAIN_ADDRESS, group="g", **options)
+
+
+async def work(handler, consumer=None, **options):
+    async with consumer or worker() as consumer:
+        await consumer.subscribe("t")
+        await consumer.process(handler, until_end=True, **options)
+
+
+@asynccontextmanager
+async def working(handler, consumer=None, **options):
+    """Process in a task. The block begins once there is an assignment, and closes the consumer at its end."""
+    async with consumer or worker() as consumer:
+        await consumer.subscribe("t")
+        task = asyncio.create_task(consumer.process(handler, **options))
+        while not consumer.status().partitions:
+            await asyncio.sleep(0.1)
+        await asyncio.sleep(0.5)
+        yield consumer
+    await task
+
+
+@staged
+async def test_each_job_runs_once_and_acknowledgements_join_fetches(script):
+    await prepare(script, 64)
+    handler, requests = Jobs(default=0), Counter()
+    script.on_request = lambda request: requests.update([type(request)])
+    await work(handler, concurrency=16)
+    assert (sorted(handler.finished), await lag(), script.warnings) == ([*range(64)], 0, [])
+    assert (requests[ShareFetchRequest] <= 8, requests[ShareAcknowledgeRequest]) == (True, 1)  # the one that closes
+
+
+@staged
+async def test_a_busy_worker_keeps_no_job_from_an_idle_one_and_keeps_its_locks(script):
+    await prepare(script, 5)
+    slow, quick = Jobs(default=70), Jobs()
+    async with working(slow, concurrency=2):
+        await work(quick)
+        assert (slow.finished, quick.finished) == ([0, 1], [2, 3, 4])  # `until_end` has waited for the other worker
+    assert (slow.deliveries + quick.deliveries, script.warnings) == ([1] * 5, [])
+
+
+@staged
+async def test_an_outage_uses_up_no_delivery_attempt_and_only_some_jobs_wait(script):
+    count = WAITING_JOBS + 20
+    await prepare(script, count)
+    handler = Jobs(errors=dict.fromkeys(range(count), ConnectionError()), default=0)
+    async with working(handler, concurrency=4, on_error=POLICY) as consumer:
+        await asyncio.sleep(45)
+        status = consumer.status()
+        assert (list(status.problems), status.partitions[T0].pending_records) == (["handler"], WAITING_JOBS + 4)
+        handler.errors.clear()
+        await asyncio.sleep(40)
+        assert consumer.status().is_healthy
+    assert (sorted(handler.finished), set(handler.deliveries), await lag()) == ([*range(count)], {1}, 0)
+
+
+@pytest.mark.parametrize("is_batched", [False, True])
+@staged
+async def test_a_bad_or_undecodable_job_becomes_a_letter_that_a_consumer_replays(script, is_batched):
+    async def handle_all(records):
+        if any(record.offset == 1 for record in records):
+            raise BadJob
+        handler.finished += [record.offset for record in records]
+
+    await prepare(script, 5)
+    handler, consumer = Jobs(errors={1: BadJob()}), worker(value_deserializer=lambda data: 1 / (int(data) - 3))
+    await work(Batched(handle_all) if is_batched else handler, consumer, on_error=POLICY)
+    origins = [dict(letter.headers)["ottla.dead.origin"] for letter in await dead_letters()]
+    assert (handler.finished, origins, await lag()) == ([0, 2, 4], [b"t-0@1", b"t-0@3"], 0)
+    assert consumer.status().dead_letters == 2
+    async with member() as replayer:
+        assert await replayer.replay(Handler(), POLICY) == (2, 0)
+
+
+@staged
+async def test_a_job_is_not_accepted_while_its_letter_cannot_be_stored(script):
+    await prepare(script, 2)
+    handler = Jobs(errors={0: BadJob()})
+    async with working(handler, on_error=DeadLetters("missing.dead", bad=BadJob)):  # its timestamps are refused
+        await asyncio.sleep(20)
+    assert (handler.finished, await lag()) == ([1], 1)
+
+
+@staged
+async def test_without_on_error_the_job_is_released_and_the_error_raised(script):
+    await prepare(script, 3)
+    again = Jobs()
+    async with worker() as consumer:
+        await consumer.subscribe("t")
+        with pytest.raises(BadJob):
+            await consumer.process(Jobs(errors={1: BadJob()}))
+        assert consumer.status().problems == {"stopped": "`process` has ended with BadJob"}
+        began = script.loop.now
+        await consumer.process(again, until_end=True)
+    assert (again.finished, again.deliveries, script.loop.now - began < 10) == ([1, 2], [2, 1], True)
+
+
+@staged
+async def test_a_stop_accepts_the_running_jobs_and_releases_the_waiting_ones(script):
+    await prepare(script, 5)
+    first, second = Jobs(seconds={0: 0}, errors={0: OSError()}, default=10), Jobs()
+    async with working(first, concurrency=2, on_error=lambda _: Retry(FOREVER)):
+        await asyncio.sleep(1)
+    await work(second)
+    assert (first.finished, second.finished, second.deliveries) == ([1, 2], [0, 3, 4], [2, 1, 1])
+    assert script.warnings == []
+
+
+@staged
+async def test_a_job_that_outlasts_the_stop_is_cancelled_and_released(script):
+    await prepare(script, 1)
+    handler = Jobs(default=FOREVER)
+    async with working(handler, drain_timeout_ms=2000):
+        pass
+    assert (handler.cancelled, await lag(), "abandoned 1 handlers" in script.warnings[0]) == ([0], 1, True)
+
+
+@staged
+async def test_a_handler_may_close_the_consumer_or_acknowledge_its_job_itself(script):
+    async def handle(record):
+        if record.offset == 0:
+            await consumer.reject(record)
+        else:
+            await consumer.close()
+            await consumer.renew(record)
+
+    await prepare(script, 3)
+    consumer = worker()
+    await work(handle, consumer)
+    assert (await lag(), script.warnings) == (1, [])
+    await consumer.process(handle)
+
+
+@staged
+async def test_a_job_whose_lock_is_lost_is_reported_and_does_not_run_twice_at_once(script):
+    await prepare(script, 1)
+    handler = Jobs(default=20)
+    async with working(handler, concurrency=2):
+        for socket in list(script.sockets):
+            socket.broker_end.abort()
+        await asyncio.sleep(3)
+        assert sum("lost the lock of offset 0 of t-0" in warning for warning in script.warnings) == 1
+        await asyncio.sleep(30)
+    assert (handler.deliveries, handler.most, await lag()) == ([1, 2], 1, 0)
+
+
+@staged
+async def test_a_job_is_not_retried_after_its_lock_is_lost(script):
+    await prepare(script, 1)
+    first, second = Jobs(errors={0: OSError()}), Jobs(default=20)
+    async with working(first, on_error=lambda _: Retry(10_000)) as consumer:
+        await consumer.subscribe("other")
+        await asyncio.sleep(2)
+        for socket in list(script.sockets):
+            socket.broker_end.abort()
+        await work(second)
+    assert (first.deliveries, second.deliveries) == ([1], [2])
+
+
+@staged
+async def test_an_outage_of_the_registry_uses_up_no_delivery_attempt(script):
+    class Deserializer(PreparedDeserializer):
+        is_ready = False
+
+        def prepared(self, data, headers, *, is_key):
+            return int if self.is_ready else None
+
+        async def prepare(self, data, headers, *, is_key):
+            if script.loop.now < back_at:
+                raise RegistryUnavailable("down")
+            self.is_ready = True
+
+    await prepare(script, 2)
+    handler, back_at = Jobs(), script.loop.now + 400
+    async with working(handler, worker(value_deserializer=Deserializer())) as consumer:
+        await asyncio.sleep(60)
+        assert list(consumer.status().problems) == ["registry"]
+        await asyncio.sleep(350)
+    assert (handler.finished, handler.deliveries) == ([0, 1], [1, 1])
+
+
+@pytest.mark.parametrize(("count", "start"), [(0, "earliest"), (3, "latest")])
+@staged
+async def test_until_end_returns_if_no_job_is_waiting(script, count, start):
+    await prepare(script, count, start=start)
+    handler = Jobs()
+    await work(handler)
+    assert handler.started == []
+
+
+@staged
+async def test_the_collector_shows_an_outage_of_the_broker_until_it_ends(script):
+    await prepare(script, 1)
+    registry = CollectorRegistry()
+    async with working(Jobs(default=5), concurrency=2) as consumer:
+        registry.register(ConsumerCollector(consumer))
+        assert registry.get_sample_value("consumer_pending_records", {"topic": "t", "partition": "0"}) == 1
+        await asyncio.sleep(6)
+        assert (registry.get_sample_value("consumer_healthy"), consumer.status().seconds_since_commit < 3) == (1, True)
+        await script.world.machine.stop()
+        await asyncio.sleep(20)
+        assert set(consumer.status().problems) == {"membership", "fetch"}
+        await script.world.machine.start()
+        await asyncio.sleep(20)
+        assert registry.get_sample_value("consumer_healthy") == 1
+
+
+@staged
+async def test_process_needs_a_subscription_and_the_consumer_to_itself(script):
+    await prepare(script, 0)
+    async with worker() as consumer:
+        with pytest.raises(NotAssigned):
+            await consumer.process(print)
+    async with working(print) as consumer:
+        with pytest.raises(RuntimeError, match="already running"):
+            await consumer.process(print)
+        with pytest.raises(RuntimeError, match="cannot poll"):
+            await consumer.next_record(0)
