@@ -13,7 +13,7 @@ from ottla.mirror.model import Messages, Selection
 from ottla.mirror.promotion import Promotion
 from ottla.mirror.side import Side
 from ottla.model import IsolationLevel
-from tests.mirror.harness import ORDERS, append, commit, committed, settings, transact, values
+from tests.mirror.harness import ORDERS, append, commit, committed, settings, transact, trim, values
 
 
 def before(monkeypatch, step, action):
@@ -173,15 +173,67 @@ def test_the_source_must_stay_quiet_for_a_while_unless_it_is_forced(orders, monk
     assert len(quiet_periods) == waits
 
 
-def test_a_forced_promotion_copies_no_offsets_into_a_log_with_other_records(orders):
+def replace_the_last_record(orders):
     snapshot = orders.source.snapshot()
     orders.source.produce("orders", "d")
     orders.copy()
     orders.source.restore(snapshot)
     orders.source.produce("orders", "x")
     commit(orders.source, "billing", 4)
+
+
+def promote_halfway(orders, monkeypatch, *words):
+    async def fail(*_):
+        raise NotLeaderOrFollower
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Promotion, "_remove_marks", fail)
+        assert orders.try_to_promote("--force", *words).code == 1
+
+
+def test_a_forced_promotion_copies_no_offsets_into_a_log_with_other_records(orders):
+    replace_the_last_record(orders)
     assert "the source has lost or replaced records" in orders.promote("--force").err
     assert committed(orders.target, "billing") is None
+
+
+def test_a_repeated_promotion_remembers_a_divergence_whose_records_the_source_has_deleted(orders, monkeypatch):
+    replace_the_last_record(orders)
+    promote_halfway(orders, monkeypatch)
+    trim(orders.source, 4)
+    result = orders.try_to_promote()
+    assert (result.code, is_mirror(orders), committed(orders.target, "billing")) == (1, False, None)
+    assert "orders-0: no group offsets are copied" in result.err
+
+
+def test_a_repeated_promotion_compares_a_source_that_the_first_could_not_reach(orders, monkeypatch):
+    transact(orders.source, 7, b"open")
+    replace_the_last_record(orders)
+    orders.source.stop()
+    promote_halfway(orders, monkeypatch, "--source-property", "default.api.timeout.ms=1")
+    orders.source.restart()
+    assert "orders-0: no group offsets are copied" in orders.promote("--force").err
+    assert committed(orders.target, "billing") is None
+
+
+def test_a_repeated_promotion_does_not_take_its_abort_markers_for_a_divergence(orders, monkeypatch):
+    transact(orders.source, 7, b"open")
+    transact(orders.source, 8, b"open too")
+    orders.copy()
+    promote_halfway(orders, monkeypatch)
+    commit(orders.source, "billing", 3)
+    orders.promote()
+    assert committed(orders.target, "billing").offset == 3
+
+
+def test_a_repeated_promotion_needs_force_if_it_cannot_compare_the_copy(orders, monkeypatch):
+    orders.copy()
+    promote_halfway(orders, monkeypatch)
+    monkeypatch.setattr(promotion, "CHECK_ATTEMPTS", 1)
+    orders.source.faults.error("Fetch", "UNKNOWN_SERVER_ERROR", times=None)
+    result = orders.try_to_promote()
+    assert (result.code, is_mirror(orders)) == (1, True)
+    assert "orders-0: the copy cannot be checked" in result.err
 
 
 def test_a_promotion_copies_the_latest_settings(orders):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from ottla.config.values import ConfigError
@@ -13,6 +14,8 @@ COPYING: Final = "copying"
 """The topic accepts copied batches and no other writes."""
 PROMOTING: Final = "promoting"
 """The topic accepts only the markers that abort its open transactions."""
+MAX_DIVERGED: Final = 2_000
+"""The most partitions that a mark lists, since a setting has at most 32,767 bytes."""
 
 
 class MirrorMark(NamedTuple):
@@ -24,7 +27,7 @@ class MirrorMark(NamedTuple):
         address: The source's bootstrap addresses. Credentials are never stored.
         state: `COPYING` or `PROMOTING`.
         complete_ms: For a compacted topic, a time at which the copy had missed no tombstone or marker.
-        diverged: The partitions of a compacted topic whose records the source has lost.
+        diverged: Partitions whose records the source has lost. A copier lists only those of a compacted topic.
         is_first_pass: Whether the copy has never been complete. Left out once false, so that older brokers can read it.
     """
 
@@ -35,6 +38,10 @@ class MirrorMark(NamedTuple):
     complete_ms: int = 0
     diverged: tuple[int, ...] = ()
     is_first_pass: bool = False
+
+    def with_diverged(self, partitions: Iterable[int]) -> MirrorMark:
+        """Return the mark with these partitions added to `diverged`."""
+        return self._replace(diverged=tuple(sorted({*self.diverged, *partitions})[:MAX_DIVERGED]))
 
     def format(self) -> str:
         """Return the setting's value."""

@@ -127,6 +127,20 @@ async def compare(
     return found
 
 
+async def compare_promoting(
+    source: Side, target: Side, survey: Survey, *, attempts: int
+) -> dict[TopicPartition, Verdict]:
+    """Compare the mirrors whose promotion has begun, which `compare` leaves out because they take no more copies."""
+    pairs = [
+        pair
+        for name, mirror in survey.mirrors.items()
+        if name in survey.originals and name not in survey.copying
+        for pair in pairs_of(survey.originals[name], mirror)
+    ]
+    stored = [pair.key for pair in pairs if pair.key.partition in survey.mirrors[pair.key.topic].mark.diverged]
+    return await _judge(source, target, pairs, attempts) | dict.fromkeys(stored, DIVERGED)
+
+
 async def _judge(
     source: Side, target: Side, pairs: Sequence[Pair], attempts: int, *, reads_batches: bool = True
 ) -> dict[TopicPartition, Verdict]:

@@ -63,8 +63,6 @@ MIN_FETCH_BYTES: Final = 1024 * 1024
 MAX_FETCH_BYTES: Final = 4 * 1024 * 1024
 MARK_INTERVAL_MS: Final = 10_000
 """The least time between two updates of a mark's `complete_ms`, which are metadata changes."""
-MAX_DIVERGED: Final = 2_000
-"""The most partitions that a mark lists, since a setting has at most 32,767 bytes."""
 MAX_PROBLEM_CHARS: Final = 250
 """Keeps a report for each of many topics within the size of a request."""
 _NO_TOPICS: Final = "the source has no selected topic that this user can see"
@@ -359,7 +357,7 @@ class Copier:
             if (copy := self._copies.get(key)) is not None and copy.pair.target_id == target_id
         ]
         lost = {copy.pair.key.partition for copy in copies if copy.stop is not None and copy.stop.has_diverged}
-        mark = mark._replace(diverged=tuple(sorted({*mark.diverged, *lost})[:MAX_DIVERGED]))
+        mark = mark.with_diverged(lost)
         times = [copy.complete_ms for copy in copies if copy.pair.key.partition not in lost]
         complete_ms = min(min(times, default=0), wall_ms())
         return mark._replace(complete_ms=complete_ms) if complete_ms > mark.complete_ms + interval_ms else mark

@@ -15,14 +15,14 @@ from typing import Final, NamedTuple
 
 from ottla.client.requests.chunks import chunks
 from ottla.client.requests.results import all_or_raise
-from ottla.config.mirror_mark import COPYING, PROMOTING
+from ottla.config.mirror_mark import COPYING, PROMOTING, MirrorMark
 from ottla.errors import InvalidTxnState, InvalidUpdateVersion, KafkaError, RequestTimedOut
 from ottla.mirror.access import AccessCopier
-from ottla.mirror.comparison import MirrorComparison, compare, describe
+from ottla.mirror.comparison import MirrorComparison, compare, compare_promoting, describe
 from ottla.mirror.groups import GroupCopier
 from ottla.mirror.holes import find_losses
 from ottla.mirror.model import Messages, MirrorError, Selection, some
-from ottla.mirror.resume import CopyPosition, Stop
+from ottla.mirror.resume import CopyPosition, Stop, Verdict
 from ottla.mirror.settings import copy_settings, failures_of
 from ottla.mirror.side import PARTITIONS_PER_REQUEST, Side
 from ottla.mirror.status import PartitionStatus, read_status, selected_mirrors, source_ends
@@ -34,6 +34,7 @@ QUIET_SECONDS: Final = 2.0
 """How long the source must receive no record."""
 CHECK_ATTEMPTS: Final = 20
 _NOT_QUIET: Final = "producers still write to the source; stop them"
+_NO_OFFSETS: Final = "no group offsets are copied, because the source has other records than the copy"
 
 
 class ForcedAbort(NamedTuple):
@@ -75,6 +76,7 @@ class Promotion:
         self._checked = Survey({})
         self._same_history: dict[TopicPartition, TopicId] = {}
         """The partitions whose offsets mean the same in both clusters."""
+        self._diverged: list[TopicPartition] = []
 
     async def run(self, mirrors: Mapping[str, Mirror], quiet_seconds: float = QUIET_SECONDS) -> Promoted:
         """Promote the mirrors. Raises `Incomplete` unless it is forced, `MirrorError` or `KafkaError`."""
@@ -127,13 +129,17 @@ class Promotion:
         if before and not self._is_forced:
             await asyncio.sleep(quiet_seconds)
             survey = await take_survey(source, self._target, self._selection)
-        found = await compare(source, self._target, survey, attempts=1 if self._is_forced else CHECK_ATTEMPTS)
+        attempts = 1 if self._is_forced else CHECK_ATTEMPTS
+        found = await compare(source, self._target, survey, attempts=attempts)
+        begun = await compare_promoting(source, self._target, survey, attempts=attempts)
         self._checked = survey
-        self._note_same_history(found)
+        self._note_history(survey, found.verdicts | begun)
         problems = describe(found.blocked) + describe(found.pending) + describe(found.problems())
         unfinished = await _unfinished(source, found, before, is_backup=source.is_backup_of(self._target))
         self._require_none([*survey.unmatched.values(), *problems, *unfinished])
-        self._problems += describe(found.too_late)
+        errors = {key: one for key, one in begun.items() if isinstance(one, KafkaError)}
+        self._require_none(describe({key: f"the copy cannot be checked: {one}" for key, one in errors.items()}))
+        self._problems += describe(found.too_late) + describe(dict.fromkeys(self._diverged, _NO_OFFSETS))
         await self._check_whole_copy(source, survey, before)
         if topics := [name for name in survey.copying if name in survey.originals]:
             access = AccessCopier(source, self._target, self._selection)
@@ -155,17 +161,12 @@ class Promotion:
             now = await source_ends(source, survey.copying)
             self._require_none(describe({key: _NOT_QUIET for key, end in now.items() if end != ends.get(key)}))
 
-    def _note_same_history(self, found: MirrorComparison) -> None:
-        for name, mirror in found.survey.mirrors.items():
-            if name not in found.survey.originals:
-                continue
-            for key, topic_id in mirror.partitions.items():
-                verdict = found.verdicts.get(key)  # none if its promotion has begun
-                has_diverged = key.partition in mirror.mark.diverged or (
-                    isinstance(verdict, Stop) and verdict.has_diverged
-                )
-                if not has_diverged and not isinstance(verdict, KafkaError):
-                    self._same_history[key] = topic_id
+    def _note_history(self, survey: Survey, verdicts: Mapping[TopicPartition, Verdict]) -> None:
+        for key, verdict in verdicts.items():
+            if isinstance(verdict, Stop) and verdict.has_diverged:
+                self._diverged.append(key)
+            elif not isinstance(verdict, KafkaError):
+                self._same_history[key] = survey.mirrors[key.topic].topic.topic_id
 
     # ---- 2. to 5.
 
@@ -179,11 +180,16 @@ class Promotion:
             if not copying:
                 return mirrors
             try:
-                await self._target.change_mirrors([one.change(one.mark._replace(state=PROMOTING)) for one in copying])
+                await self._target.change_mirrors([one.change(self._promoting_mark(one)) for one in copying])
             except InvalidUpdateVersion:
                 conflicts += 1
                 if conflicts == CHECK_ATTEMPTS:
                     raise
+
+    def _promoting_mark(self, mirror: Mirror) -> MirrorMark:
+        """Store a divergence, whose evidence retention or compaction may remove before the command is repeated."""
+        diverged = [key.partition for key in self._diverged if key.topic == mirror.topic.name]
+        return mirror.mark.with_diverged(diverged)._replace(state=PROMOTING)
 
     async def _remove_marks(self, mirrors: Mapping[str, Mirror]) -> None:
         await self._target.change_mirrors([mirror.change(None) for mirror in mirrors.values()])

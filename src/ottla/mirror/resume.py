@@ -11,7 +11,9 @@ from typing import Final, NamedTuple, TypeAlias
 
 from ottla.client.requests.chunks import chunks
 from ottla.client.requests.results import or_raise
+from ottla.config.mirror_mark import PROMOTING
 from ottla.errors import KafkaError, OffsetNotAvailable
+from ottla.mirror.forward_reader import is_abort
 from ottla.mirror.model import wall_ms
 from ottla.mirror.side import NO_RETRIES, Side
 from ottla.mirror.survey import COPY_AGAIN, Mirror, Original, Survey
@@ -33,12 +35,14 @@ class Pair(NamedTuple):
     is_compacted: bool
     is_first_pass: bool = False
     """Whether the copy has never been complete, so that records which the source has deleted are no loss."""
+    is_promoting: bool = False
+    """Whether its promotion has begun, so that the copy may end with abort markers that the source lacks."""
 
 
 def pairs_of(original: Original, mirror: Mirror) -> list[Pair]:
-    is_compacted = original.delete_retention_ms is not None
+    is_compacted, mark = original.delete_retention_ms is not None, mirror.mark
     return [
-        Pair(key, original.topic.topic_id, target_id, is_compacted, mirror.mark.is_first_pass)
+        Pair(key, original.topic.topic_id, target_id, is_compacted, mark.is_first_pass, mark.state == PROMOTING)
         for key, target_id in mirror.partitions.items()
     ]
 
@@ -149,8 +153,8 @@ async def find_resume_points(
             results[key] = OffsetNotAvailable("the target has not flushed the last copy yet")
         else:
             states[key], state.log_end = state, state.high_watermark
-    filled = [one for one in pairs if one.key in states and states[one.key].log_start < states[one.key].log_end]
-    copied = await target.batches_at({one.key: (one.target_id, states[one.key].log_end - 1) for one in filled})
+    copied = await _read_last_copies(target, [one for one in pairs if one.key in states], states)
+    filled = [one for one in pairs if one.key in copied]
     # A new leader withholds its high watermark until that has caught up (KIP-207), so a lower one is a loss.
     ends = await source.offsets(list(states), LATEST_TIMESTAMP, NO_RETRIES)
     wanted = {one.key: (one.source_id, states[one.key].log_end - 1) for one in filled if reads_batches}
@@ -170,6 +174,28 @@ async def find_resume_points(
             except KafkaError as error:
                 results[key] = error
     return results
+
+
+async def _read_last_copies(
+    target: Side, pairs: Sequence[Pair], states: Mapping[TopicPartition, MirrorPartitionState]
+) -> dict[TopicPartition, bytes | KafkaError]:
+    """Return the last copied batch of each partition that has any.
+
+    An interrupted promotion may have appended abort markers. They are skipped, and `log_end` is lowered to the first.
+    """
+    copied: dict[TopicPartition, bytes | KafkaError] = {}
+    while pairs := [one for one in pairs if states[one.key].log_start < states[one.key].log_end]:
+        batches = await target.batches_at({one.key: (one.target_id, states[one.key].log_end - 1) for one in pairs})
+        pairs = [one for one in pairs if one.is_promoting and _is_abort_marker(batches[one.key])]
+        for key in (one.key for one in pairs):
+            states[key].log_end -= 1
+            del batches[key]
+        copied |= batches
+    return copied
+
+
+def _is_abort_marker(result: bytes | KafkaError) -> bool:
+    return isinstance(result, bytes) and bool(result) and is_abort(RecordBatch(result))
 
 
 def _batch(result: bytes | KafkaError | None) -> RecordBatch | None:
