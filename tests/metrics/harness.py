@@ -10,7 +10,7 @@ from ottla.server import Server
 
 @asynccontextmanager
 async def monitored(directory, settings=None, **options):
-    properties = {"listeners": "PLAINTEXT://127.0.0.1:0", **(settings or {}), "log.dirs": str(directory / "data")}
+    properties = {"listeners": "PLAINTEXT://127.0.0.1:0", "log.dirs": str(directory / "data"), **(settings or {})}
     server = Server(BrokerConfig.from_properties(properties), with_metrics=True, **options)
     await server.start()
     try:

@@ -7,6 +7,7 @@ import os
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
 from typing import Final, Protocol
 
 from ottla.storage.backup.responder import spare_bytes
@@ -103,9 +104,14 @@ class LocalBackupFiles(LocalFileSystem):
 
     def create_public(self, path: str, data: bytes) -> None:
         mode = 0o644 if data else 0o666  # an empty one is a lock, which the broker opens for writing
-        with naming(path), open(path, "xb") as file:
-            os.chmod(file.fileno() if os.chmod in os.supports_fd else path, mode)
-            file.write(data)
+        # The file has its mode from the start. A kill before the `chmod` would leave a lock that fails all backups.
+        umask = os.umask(0)
+        try:
+            with naming(path), open(path, "xb", opener=partial(os.open, mode=mode)) as file:
+                os.chmod(file.fileno() if os.chmod in os.supports_fd else path, mode)  # despite a default ACL
+                file.write(data)
+        finally:
+            os.umask(umask)
 
 
 @contextmanager
@@ -269,6 +275,8 @@ def is_kept_after_stop(name: str) -> bool:
 def _empty(files: BackupFiles, directory: str) -> None:
     for path in [f"{directory}/{name}" for name in own_names(files, directory) if name != STATE_FILE]:
         if files.is_directory(path):
+            if files.exists(f"{path}/{STATE_FILE}"):  # without that file, a part of it would pass for a broker's data
+                _empty(files, path)
             files.remove_tree(path)
         else:
             files.remove(path)
