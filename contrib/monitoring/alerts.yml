@@ -83,6 +83,16 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The lag of {{ $labels.consumergroup }} on {{ $labels.topic }} keeps growing."
+      # The counter first appears with a discarded record, which `increase` cannot see. The second line covers that, and the
+      # third a counter that is back at its old value after a restart.
+      - alert: OttlaJobsDiscarded
+        expr: >-
+          increase(ottla_share_group_discarded_records_total[1h]) > 0
+          or (ottla_share_group_discarded_records_total > 0 unless last_over_time(ottla_share_group_discarded_records_total[15m] offset 1h))
+          or (ottla_share_group_discarded_records_total > 0 and on (job, instance) time() - process_start_time_seconds < 4500)
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.consumergroup }} has given up records of {{ $labels.topic }} without a dead letter; see the log of {{ $labels.instance }}."
       - alert: OttlaRequestsFailing
         expr: sum by (instance, api) (rate(ottla_request_errors_total{api=~"Produce|Fetch|OffsetCommit"}[5m])) / sum by (instance, api) (rate(ottla_requests_total[5m])) > 0.05
         for: 10m

@@ -74,7 +74,8 @@ def prometheus(tmp_path):
 
 def test_every_query_finds_data_and_the_right_alerts_start(prometheus):
     (group,) = wait_until(lambda: prometheus("rules")["groups"])
-    tested_below = ("OttlaOperationHung", "OttlaSizeCapDeleting", "OttlaSamplesMissing")  # these find nothing here
+    # These find nothing here.
+    tested_below = ("OttlaOperationHung", "OttlaSizeCapDeleting", "OttlaSamplesMissing", "OttlaJobsDiscarded")
     rules = [rule for rule in group["rules"] if rule["name"] not in tested_below]
     without_thresholds = [re.sub(r" (==|<|>) [\d.]+$", "", rule["query"]) for rule in rules]
     panels = json.loads((CONTRIB / "grafana-dashboard.json").read_text())["panels"]
@@ -144,6 +145,23 @@ def test_each_deletion_by_the_size_cap_raises_an_alert_also_the_first(tmp_path):
     """A scrape fails at minute 80, which must not make the counter look new an hour later."""
     series = {'ottla_log_cap_deleted_bytes_total{instance="b",topic="t"}': "_x10 5x69 stale 5x118 9x99"}
     check_firing(tmp_path, "OttlaSizeCapDeleting", series, {5: False, 11: True, 75: False, 140: False, 205: True})
+
+
+@pytest.mark.parametrize(
+    ("discarded", "started", "firing_by_minute"),
+    [
+        ("_x99 1x79 stale 1x118 2x99", "0x399", {95: False, 100: True, 165: False, 240: False, 305: True}),
+        ("_x99 0x99 1x99", "0x299", {105: False, 205: True}),
+        ("1x199 stale _ 1x99", "0x199 12000x101", {195: False, 203: True, 285: False}),
+    ],
+    ids=["first and later", "only dead letters at first", "the same count after a restart"],
+)
+def test_each_discarded_job_raises_an_alert(tmp_path, discarded, started, firing_by_minute):
+    series = {
+        'ottla_share_group_discarded_records_total{instance="b",job="ottla",consumergroup="g",topic="t"}': discarded,
+        'process_start_time_seconds{instance="b",job="ottla"}': started,
+    }
+    check_firing(tmp_path, "OttlaJobsDiscarded", series, firing_by_minute)
 
 
 def test_a_failed_backup_raises_an_alert_until_the_next_success_even_if_there_never_was_one(tmp_path):

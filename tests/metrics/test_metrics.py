@@ -23,7 +23,7 @@ from ottla.security.development import create_setup
 from tests.metrics.harness import monitored, scrape
 from tests.security.support import asynchronous
 from tests.support.pages import ROOT
-from tests.support.share import ACCEPT, Queue
+from tests.support.share import ACCEPT, RELEASE, Queue
 from tests.support.wire import broker_at
 
 ORDERS = TopicPartition("orders", 0)
@@ -52,6 +52,23 @@ async def test_a_share_groups_lag_counts_unfinished_records(tmp_path):
         await worker.fetch(max_wait_ms=8000)
         await worker.ack((0, 0, ACCEPT), (2, 2, ACCEPT))
         assert await lag(server) == (1, 5)
+
+
+@asynchronous
+async def test_records_that_a_share_group_gives_up_are_counted_by_group_and_topic(tmp_path):
+    async with monitored(tmp_path) as server, broker_at(server.address) as broker:
+        await broker.create("dlq.orders", configs={"errors.deadletterqueue.group.enable": "true"})
+        queue = await Queue.create(broker, {"share.delivery.count.limit": 2}, name="orders")
+        worker = await queue.worker()
+        for offset, letters in enumerate(["", "dlq.orders"]):
+            await queue.configure({"errors.deadletterqueue.topic.name": letters})
+            await queue.add(1)
+            for _ in range(2):
+                await worker.fetch(max_wait_ms=8000)
+                await worker.ack((offset, offset, RELEASE))
+        samples, labels = await scrape(server), {"consumergroup": "orders", "topic": "orders"}
+        assert samples("ottla_share_group_exhausted_records_total", **labels) == [2]
+        assert samples("ottla_share_group_discarded_records_total", **labels) == [1]
 
 
 @asynchronous

@@ -180,6 +180,11 @@ class Broker:
             self._shares = ShareManager(self)
         return self._shares
 
+    @property
+    def started_shares(self) -> ShareManager | None:
+        """The same, or None if no share group has fetched from this broker."""
+        return self._shares
+
     def share_calls(self, is_wanted: Callable[[], bool]) -> PeerCalls:
         """Return the peer calls for a share partition or group shard, which are retried while `is_wanted`."""
         from ottla.broker.runtime.peer_calls import PeerCalls

@@ -18,7 +18,7 @@ from ottla.dialects.kafka.request_monitor import RequestMonitor
 from ottla.dialects.listener import ProtocolListener
 from ottla.dialects.request_memory import RequestMemory
 from ottla.engines.base import Engine, StorageOperation
-from ottla.metrics.groups import collect_groups
+from ottla.metrics.groups import collect_given_up, collect_groups
 from ottla.metrics.lag import LagReader
 from ottla.metrics.mirrors import collect_mirrors
 from ottla.metrics.network import collect_listeners, collect_memory, collect_requests
@@ -125,6 +125,7 @@ class BrokerMetrics:
         collect_listeners(scrape, self._server.listeners, self._server.secure_listeners)
         collect_memory(scrape, self._server.request_memory, self._broker)
         await collect_groups(scrape, self._broker, self._lag)
+        await collect_given_up(scrape, self._broker)
         unstable = await collect_topics(scrape, self._broker)  # after the groups, so that no commit exceeds its end
         self._transactions.collect(scrape, unstable)
         await collect_mirrors(scrape, self._broker)

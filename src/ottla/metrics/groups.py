@@ -34,6 +34,16 @@ LAG_SECONDS: Final = Family("ottla_consumergroup_lag_seconds", "Age of the next 
 LOADING: Final = Family(
     "ottla_coordinator_loading_partitions", "Partitions whose groups or transactions are not loaded yet.", ("topic",)
 )
+EXHAUSTED: Final = Family(
+    "ottla_share_group_exhausted_records_total",
+    "Records that have reached the delivery limit. Reported by their leader, until a day after the last one.",
+    _TOPIC,
+)
+DISCARDED: Final = Family(
+    "ottla_share_group_discarded_records_total",
+    "Those of them that got no dead letter, and rejected ones whose dead letter could not be written.",
+    _TOPIC,
+)
 SHARE_STATE_SECONDS: Final = 2.0
 """How long a scrape waits for share coordinators in total."""
 LOADING_SECONDS: Final = 2.0
@@ -69,6 +79,15 @@ async def collect_groups(scrape: Scrape, broker: Broker, reader: LagReader) -> N
         for topic, offsets in committed.items():
             if offsets and broker.find_topic(topic) is not None:
                 await _collect_lag(scrape, reader, group.group_id, topic, offsets, progress=progress)
+
+
+async def collect_given_up(scrape: Scrape, broker: Broker) -> None:
+    if (shares := broker.started_shares) is None:
+        return
+    for labels, tally in list(shares.given_up.tallies.items()):
+        await scrape.pause()
+        scrape.add(EXHAUSTED, tally.exhausted, *labels)
+        scrape.add(DISCARDED, tally.discarded, *labels)
 
 
 async def _share_progress(broker: Broker) -> dict[str, Mapping[TopicPartition, ShareProgress]]:

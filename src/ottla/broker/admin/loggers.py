@@ -42,6 +42,7 @@ MODULES: Final = (
     "ottla.broker.security.delegation_tokens",
     "ottla.broker.security.review",
     "ottla.broker.share.dead_letters",
+    "ottla.broker.share.given_up",
     "ottla.broker.share.share_partition",
     "ottla.broker.topics",
     "ottla.broker.transactions.shard",

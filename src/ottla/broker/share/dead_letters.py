@@ -19,6 +19,7 @@ from ottla.broker.runtime.peer_calls import PeerCalls
 from ottla.broker.runtime.share_state import ARCHIVING
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably, wait_for, when_available
+from ottla.broker.share.given_up import GivenUp
 from ottla.broker.share.host import ShareHost
 from ottla.broker.share.log_reader import MAX_CHUNK_BYTES, LogReader
 from ottla.broker.share.settings import Rules
@@ -44,11 +45,14 @@ Letter = tuple[int, int]
 
 
 class DeadLetters:
-    def __init__(self, broker: ShareHost, group_id: str, source: Partition, calls: PeerCalls) -> None:
+    def __init__(
+        self, broker: ShareHost, group_id: str, source: Partition, calls: PeerCalls, given_up: GivenUp
+    ) -> None:
         self._broker = broker
         self._group_id = group_id
         self._source = source
         self._calls = calls
+        self._given_up = given_up
         self._subject = f"group {group_id!r} in {source.topic_partition}"
 
     def resolve_problem(self) -> None:
@@ -76,6 +80,7 @@ class DeadLetters:
                 yield from self._calls.sleep(RETRY_MS)
                 return
             _log.error("archiving %d records without dead letters: %s", len(letters), error, extra=where)
+            self._given_up.note_without_letters(self._group_id, self._source.topic_partition.topic, len(letters))
         else:
             self.resolve_problem()
         for offset, _ in letters:

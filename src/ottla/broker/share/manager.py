@@ -15,6 +15,7 @@ from ottla.broker.groups.group_settings import LiveGroupSettings
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.purgatory import Purgatory
 from ottla.broker.runtime.share_state import ShareKey
+from ottla.broker.share.given_up import GivenUp
 from ottla.broker.share.host import ShareHost
 from ottla.broker.share.settings import GroupRules, Rules
 from ottla.broker.share.share_partition import SharePartition
@@ -69,6 +70,7 @@ class ShareManager:
         self.session_count = 0
         self.broker = broker
         self.settings = LiveGroupSettings(broker.image, broker.metadata.settings)
+        self.given_up = GivenUp(broker.timers, broker.clock)
         self._groups: dict[str, _Group] = {}
         self._by_connection: dict[object, dict[ShareSession, None]] = {}  # dicts as ordered sets
         self._by_partition: dict[Partition, dict[SharePartition, Callable[[], None]]] = {}
@@ -129,7 +131,9 @@ class ShareManager:
         group, share = session.group, self._find(session, partition)
         if share is None:
             key = ShareKey(group.group_id, partition.topic_id, partition.topic_partition.partition)
-            share = SharePartition(self.broker, key, partition, group.rules, lambda it: self._on_change(group, it))
+            share = SharePartition(
+                self.broker, key, partition, group.rules, self.given_up, partial(self._on_change, group)
+            )
             group.partitions[key[1:]] = share
             self._by_partition.setdefault(partition, {})[share] = partial(self.purgatory.wake, share)
             is_new = True
@@ -161,6 +165,7 @@ class ShareManager:
     def close(self) -> None:
         for partition in list(self._by_partition):
             self.drop(partition, NotLeaderOrFollower())
+        self.given_up.close()
 
     def _find(self, session: ShareSession, partition: Partition) -> SharePartition | None:
         share = session.group.partitions.get((partition.topic_id, partition.topic_partition.partition))

@@ -20,6 +20,7 @@ from ottla.broker.runtime.waiting import when_available
 from ottla.broker.share import acquisition
 from ottla.broker.share.acquisition import Demand
 from ottla.broker.share.dead_letters import DeadLetters
+from ottla.broker.share.given_up import GivenUp
 from ottla.broker.share.host import ShareHost
 from ottla.broker.share.log_reader import LogReader
 from ottla.broker.share.settings import GroupRules, Rules
@@ -49,6 +50,7 @@ class SharePartition:
         key: ShareKey,
         partition: Partition,
         rules: GroupRules,
+        given_up: GivenUp,
         on_change: Callable[[SharePartition], None],
     ) -> None:
         self.key = key
@@ -59,10 +61,11 @@ class SharePartition:
         self.is_loading = False
         self._broker = broker
         self._rules = rules
+        self._given_up = given_up
         self._on_change = on_change
         self._calls = broker.share_calls(lambda: self.error is None)
         self._reader = LogReader(partition, broker.offload)
-        self._dead_letters = DeadLetters(broker, key.group_id, partition, self._calls)
+        self._dead_letters = DeadLetters(broker, key.group_id, partition, self._calls, given_up)
         self._window = Window(UNSET)
         self._writer = StateWriter(key, ShareState(), self._window, self._calls)
         self._expiry = Deadline(broker.timers, broker.clock, self._expire_locks)
@@ -221,6 +224,9 @@ class SharePartition:
     def _store(self) -> None:
         if self.error is not None:
             return
+        if exhausted := self._window.exhausted:
+            self._window.exhausted = []
+            self._given_up.note_exhausted(self.key.group_id, self.partition.topic_partition, exhausted)
         if not self._writer.is_writing and self._writer.is_dirty:
             self._spawn(self._writer.write())
         if self._window.has_dead_letters and not self._is_archiving:

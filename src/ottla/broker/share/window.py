@@ -69,6 +69,7 @@ class Window:
         "changes",
         "complete_count",
         "end_offset",
+        "exhausted",
         "has_dead_letters",
         "start_offset",
     )
@@ -77,6 +78,8 @@ class Window:
         self.start_offset = self.end_offset = self._search_from = start_offset
         self.complete_count = 0
         self.changes: list[StateRun] = []
+        self.exhausted: list[StateRun] = []
+        """The records that have reached the delivery limit, which the owner takes and reports."""
         self.has_dead_letters = any(run.delivery_state == ARCHIVING for run in stored)
         """Set whenever records become `ARCHIVING`."""
         self._spans: list[OffsetSpan] = []
@@ -139,7 +142,7 @@ class Window:
             if kind == AcknowledgeType.RENEW:
                 span.expires_at = now + rules.lock_ms / 1000
             else:
-                self._settle(span, _state_after(kind, span, rules))
+                self._unlock(span, kind, rules)
         self._advance()
 
     def _held_spans(self, owner: str, batch: Acknowledgement, rules: Rules) -> Iterator[tuple[OffsetSpan, int]]:
@@ -154,7 +157,7 @@ class Window:
     def release(self, is_released: Callable[[OffsetSpan], bool], rules: Rules) -> None:
         """End locks that have expired or whose owner is gone."""
         for span in filter(is_released, self.in_state(ACQUIRED)):
-            self._settle(span, _state_after(AcknowledgeType.RELEASE, span, rules))
+            self._unlock(span, AcknowledgeType.RELEASE, rules)
         self._advance()
 
     def archive(self, start: int, stop: int, state: int = AVAILABLE) -> None:
@@ -171,6 +174,12 @@ class Window:
             if span.state not in FINISHED:
                 self._settle(span, ARCHIVED)
         self._advance()
+
+    def _unlock(self, span: OffsetSpan, kind: int, rules: Rules) -> None:
+        state = _state_after(kind, span, rules)
+        if kind == AcknowledgeType.RELEASE and state != AVAILABLE:
+            append_run(self.exhausted, span.start, span.stop - 1, state, span.delivery_count)
+        self._settle(span, state)
 
     def _settle(self, span: OffsetSpan, state: int) -> None:
         span.state = state
