@@ -50,9 +50,9 @@ def test_a_dry_run_lists_what_is_and_is_not_copied_and_changes_nothing(orders):
 
     found = json.loads(orders.copy("--dry-run", "--json").out)["preview"]
     assert found["topics"] == [{"topic": "orders", "is_new": True, "partitions": 1, "offsets": 3}]
-    assert found["groups"] == ["billing"]
+    assert found["groups"] == ["billing", "workers"]
     omitted = [(one["kind"], one["name"]) for one in found["not_copied"]]
-    assert omitted == [("share group", "workers"), ("SCRAM user", "ann"), ("transactional id", "loader")]
+    assert omitted == [("SCRAM user", "ann"), ("transactional id", "loader")]
     assert "orders\tcreate\t1\t3\n" in orders.copy("--dry-run").out
     with sync.Admin(orders.target.address) as admin:
         assert (admin.list_topics(include_internal=True), admin.acquire_producer_id()) == ([], 0)

@@ -286,11 +286,3 @@ def test_a_pattern_that_matches_nothing_fails_status_and_promote_but_no_copy(ord
     assert orders.is_identical()
     with orders.following(topics=patterns[1::2]) as running:
         running.wait_for("--topic paymnts* matches no topic")
-
-
-def test_a_promotion_names_the_share_groups_that_it_leaves_behind(orders):
-    with sync.ShareConsumer(orders.source.address, group="workers") as consumer:
-        consumer.subscribe("orders")
-        wait_until(lambda: consumer.next_record(10) or orders.source.requests("ShareFetch"))
-    orders.copy()
-    assert "share groups are not copied; set their start offsets: workers" in orders.promote().err

@@ -174,19 +174,22 @@ def allow(resource, name, *operations):
     return [Acl(ANONYMOUS, Operation[one], resource, name) for one in operations]
 
 
-def test_the_permissions_in_the_guide_are_sufficient(guarded):
+@pytest.mark.parametrize("has_configs", [True, False], ids=["now", "as-up-to-0.9.0"])
+def test_the_permissions_in_the_guide_are_sufficient(guarded, has_configs):
     pair, source, target = guarded
     pair.source.produce("orders", "a")
     commit(pair.source, "billing", 1)
+    source.share_groups.alter_offsets("workers", {ORDERS: 1})
+    source.alter_configs({ConfigResource.group("workers"): {"share.delivery.count.limit": "3"}})
     source.users.alter_quotas({QuotaEntity("ann"): {"producer_byte_rate": 1000}})
     source.acls.create(
         allow(Resource.TOPIC, "*", "READ", "DESCRIBE_CONFIGS")
-        + allow(Resource.GROUP, "*", "DESCRIBE")
+        + allow(Resource.GROUP, "*", "DESCRIBE", *["DESCRIBE_CONFIGS"] * has_configs)
         + allow(Resource.CLUSTER, CLUSTER_NAME, "DESCRIBE", "DESCRIBE_CONFIGS")
     )
     target.acls.create(
         allow(Resource.TOPIC, "*", "CREATE", "READ", "DESCRIBE_CONFIGS", "ALTER_CONFIGS")
-        + allow(Resource.GROUP, "*", "READ")
+        + allow(Resource.GROUP, "*", "READ", *["ALTER_CONFIGS"] * has_configs)
         + allow(Resource.TRANSACTIONAL_ID, "*", "DESCRIBE")
         + allow(Resource.CLUSTER, CLUSTER_NAME, "CLUSTER_ACTION", "ALTER", "ALTER_CONFIGS")
     )
@@ -198,8 +201,10 @@ def test_the_permissions_in_the_guide_are_sufficient(guarded):
     ):
         restricted = Pair(source, target, pair.ottla)
         restricted.copy()
-        restricted.promote()
+        assert ("the settings of share group workers" not in restricted.promote().err) == has_configs
         assert committed(target, "billing").offset == 1
+        with sync.Admin(target.address) as admin:
+            assert admin.share_groups.offsets("workers")[ORDERS].start_offset == 1
 
 
 OPEN = AUTHORIZER | {"allow.everyone.if.no.acl.found": "true"}

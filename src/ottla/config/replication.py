@@ -8,10 +8,11 @@ from typing import Final
 from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC
 
 OFFSETS_FACTOR: Final = "offsets.topic.replication.factor"
+SHARE_STATE_FACTOR: Final = "share.coordinator.state.topic.replication.factor"
 REPLICATION_FACTORS: Final = {
     OFFSETS_FACTOR: (OFFSETS_TOPIC, "no group can form"),
     "transaction.state.log.replication.factor": (TRANSACTION_TOPIC, "no transaction can begin"),
-    "share.coordinator.state.topic.replication.factor": ("__share_group_state", "no share group can consume"),
+    SHARE_STATE_FACTOR: ("__share_group_state", "no share group can consume"),
     "default.replication.factor": (None, "no topic can be created with default settings"),
 }
 """For each setting, the internal topic that it applies to and the consequence of too high a value."""

@@ -1,4 +1,4 @@
-"""Copies the committed offsets of groups. While a topic is a mirror, the source's offsets are the valid ones."""
+"""Copies the offsets of groups of all types. While a topic is a mirror, the source's offsets are the valid ones."""
 
 from __future__ import annotations
 
@@ -11,8 +11,16 @@ from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import OffsetAndMetadata, commit_offsets, fetch_committed
 from ottla.client.requests.chunks import chunks
 from ottla.client.requests.results import or_raise
-from ottla.errors import GroupAuthorizationFailed, GroupIdNotFound, KafkaError, UnknownMemberId
+from ottla.errors import (
+    GroupAuthorizationFailed,
+    GroupIdNotFound,
+    KafkaError,
+    NonEmptyGroup,
+    UnknownMemberId,
+    UnsupportedVersion,
+)
 from ottla.mirror.model import GROUPS, Messages, Selection, some
+from ottla.mirror.queues import UNKNOWN, QueueCopier
 from ottla.mirror.side import NO_RETRIES, Side
 from ottla.model import NO_LEADER_EPOCH, TopicId, TopicPartition
 
@@ -23,10 +31,14 @@ _Offsets = dict[TopicPartition, OffsetAndMetadata]
 
 
 class GroupGaps(NamedTuple):
-    """`missing` has the groups without an offset on the target, by partition. `behind` have an older one there."""
+    """`missing` has the groups without an offset on the target, by partition. `behind` have an older one there.
+
+    Share groups without an offset are in `missing_queues` instead, because earlier releases did not copy them.
+    """
 
     missing: dict[TopicPartition, list[str]]
     behind: set[str]
+    missing_queues: set[str]
 
 
 def is_share_group(group: GroupListing) -> bool:
@@ -45,6 +57,7 @@ class GroupCopier:
         self._target = target
         self._selection = selection
         self._messages = messages
+        self._queues = QueueCopier(source, target, messages)
         self._links: dict[str, tuple[CoordinatorLink, CoordinatorLink]] = {}
         self.active: list[str] = []
         """The groups of the last pass that had members on the source."""
@@ -65,38 +78,51 @@ class GroupCopier:
         if is_final:  # Kafka omits the groups of a coordinator that is just moving
             known = await self._target.admin.groups.list_groups()
             listed += [one._replace(state="") for one in known if one.group_id not in names]
-            shared = [one.group_id for one in listed if is_share_group(one) and one.group_id in names]
-            if shared := list(filter(self._selection.has_group, shared)):
-                self._messages.warn(f"share groups are not copied; set their start offsets: {some(sorted(shared))}")
         groups = self._select(listed)
         self.active, self.copied = [], []
-        failures: dict[str, KafkaError] = {}
+        failures: dict[GroupListing, KafkaError] = {}
         for chunk in chunks(groups, GROUPS_AT_ONCE):
-            found = await asyncio.gather(*(self._read(one.group_id, partitions, is_final) for one in chunk))
+            found = await asyncio.gather(*(self._read(one, partitions, is_final) for one in chunk))
             wanted = {}
             for group, offsets in zip(chunk, found, strict=True):
-                if isinstance(offsets, GroupAuthorizationFailed) and group.group_id not in names:
+                if isinstance(offsets, GroupAuthorizationFailed | UnsupportedVersion) and group.group_id not in names:
                     continue  # one of the target's own
                 if isinstance(offsets, KafkaError):
-                    failures[group.group_id] = offsets
+                    failures[group] = offsets
                 elif offsets:
-                    wanted[group.group_id] = offsets
+                    wanted[group] = offsets
                     self.active += [group.group_id] if has_members(group) else []
             ends = await self._ends({key: partitions[key] for one in wanted.values() for key in one}, is_final)
-            errors = await asyncio.gather(*(self._write(name, offsets, ends) for name, offsets in wanted.items()))
-            failures |= {name: error for name, error in zip(wanted, errors, strict=True) if error is not None}
-        return [f"the offsets of group {name} were not copied: {error}" for name, error in failures.items()]
+            errors = await asyncio.gather(*(self._write(*one, ends, is_final) for one in wanted.items()))
+            failures |= {group: error for group, error in zip(wanted, errors, strict=True) if error is not None}
+        return [
+            f"the offsets of group {group.group_id} were not copied: {error}"
+            for group, error in failures.items()
+            if not (is_share_group(group) and self._queues.excuse(group.group_id, error))
+        ]
 
     async def compare(self, partitions: Mapping[TopicPartition, TopicId]) -> GroupGaps:
         """Find the offsets in these partitions that a pass would add or advance. Raises `KafkaError`."""
-        gaps = GroupGaps({}, set())
+        gaps = GroupGaps({}, set(), set())
         if GROUPS in self._selection.skipped or not partitions:
             return gaps
         if (listed := await self._list()) is None:
             raise GroupAuthorizationFailed(HIDDEN_GROUPS)
 
-        async def check(group_id: str) -> None:
-            if offsets := or_raise(await self._read(group_id, partitions, is_final=False)):
+        async def check_queue(group: GroupListing) -> None:
+            try:
+                if offsets := or_raise(await self._read(group, partitions, is_final=False)):
+                    copied = await self._queues.read(self._target, group.group_id)
+                    if offsets.keys() - copied.keys():
+                        gaps.missing_queues.add(group.group_id)
+                    elif any(copied[key] < original.offset for key, original in offsets.items()):
+                        gaps.behind.add(group.group_id)
+            except KafkaError as error:
+                self._messages.warn(f"the offsets of share group {group.group_id} were not checked: {error}")
+
+        async def check(group: GroupListing) -> None:
+            group_id = group.group_id
+            if offsets := or_raise(await self._read(group, partitions, is_final=False)):
                 copied = await fetch_committed(self._links[group_id][1], None, require_stable=False)
                 for key, original in offsets.items():
                     if key not in copied:
@@ -105,7 +131,7 @@ class GroupCopier:
                         gaps.behind.add(group_id)
 
         for chunk in chunks(self._select(listed), GROUPS_AT_ONCE):
-            await asyncio.gather(*(check(one.group_id) for one in chunk))
+            await asyncio.gather(*(check_queue(one) if is_share_group(one) else check(one) for one in chunk))
         return gaps
 
     async def _list(self) -> list[GroupListing] | None:
@@ -118,7 +144,7 @@ class GroupCopier:
         return listed
 
     def _select(self, listed: list[GroupListing]) -> list[GroupListing]:
-        groups = [one for one in listed if not is_share_group(one) and self._selection.has_group(one.group_id)]
+        groups = [one for one in listed if self._selection.has_group(one.group_id)]
         self._links = {one.group_id: self._links.get(one.group_id) or self._link(one.group_id) for one in groups}
         return groups
 
@@ -126,10 +152,14 @@ class GroupCopier:
         return CoordinatorLink(self._source.cluster, group_id), CoordinatorLink(self._target.cluster, group_id)
 
     async def _read(
-        self, group_id: str, partitions: Mapping[TopicPartition, TopicId], is_final: bool
+        self, group: GroupListing, partitions: Mapping[TopicPartition, TopicId], is_final: bool
     ) -> _Offsets | KafkaError:
         try:
-            offsets = await fetch_committed(self._links[group_id][0], None, require_stable=is_final)
+            if is_share_group(group):
+                starts = await self._queues.read(self._source, group.group_id)
+                offsets = {key: OffsetAndMetadata(start) for key, start in starts.items()}
+            else:
+                offsets = await fetch_committed(self._links[group.group_id][0], None, require_stable=is_final)
         except GroupIdNotFound:
             return {}
         except KafkaError as error:
@@ -147,20 +177,26 @@ class GroupCopier:
                 ends[key] = state.high_watermark
         return ends
 
-    async def _write(self, group_id: str, offsets: _Offsets, ends: Mapping[TopicPartition, int]) -> KafkaError | None:
+    async def _write(
+        self, group: GroupListing, offsets: _Offsets, ends: Mapping[TopicPartition, int], is_final: bool
+    ) -> KafkaError | None:
+        group_id = group.group_id
         # Java's consumer hangs on a leader epoch that the target has not reached.
         capped = {
             key: OffsetAndMetadata(min(one.offset, ends[key]), NO_LEADER_EPOCH, one.metadata)
             for key, one in offsets.items()
             if key in ends
         }
-        link = self._links[group_id][1]
+        if not capped:
+            return None
         try:
-            current = await fetch_committed(link, None, require_stable=False)
-            changed = {key: one for key, one in capped.items() if current.get(key) != one}
-            for error in filter(None, (await commit_offsets(link, changed)).values()):
-                raise error
-        except UnknownMemberId:
+            if is_share_group(group):
+                rewound = await self._queues.write(group_id, {key: one.offset for key, one in capped.items()})
+                if is_final and (unknown := [key for key in capped if ends[key] and capped[key].offset == UNKNOWN]):
+                    await self._queues.warn_of_unknown(group_id, unknown)
+            else:
+                rewound = await self._commit(group_id, capped)
+        except (UnknownMemberId, NonEmptyGroup):
             self._messages.warn(
                 f"group {group_id} has members on the target, so it keeps its offsets there; "
                 "stop them, or use --exclude-group if it has moved"
@@ -168,10 +204,19 @@ class GroupCopier:
         except KafkaError as error:
             return error
         else:
-            self.copied += [group_id] if capped else []
-            if rewound := [key for key, one in changed.items() if key in current and current[key].offset > one.offset]:
+            self.copied.append(group_id)
+            if rewound:
                 self._messages.warn(
                     f"group {group_id} was further on the target than on the source, and now has the source's offsets "
                     f"in {some(sorted({key.topic for key in rewound}))}; if it has moved, use --exclude-group"
                 )
         return None
+
+    async def _commit(self, group_id: str, offsets: _Offsets) -> list[TopicPartition]:
+        """Return the partitions in which the group was further on the target."""
+        link = self._links[group_id][1]
+        current = await fetch_committed(link, None, require_stable=False)
+        changed = {key: one for key, one in offsets.items() if current.get(key) != one}
+        for error in filter(None, (await commit_offsets(link, changed)).values()):
+            raise error
+        return [key for key, one in changed.items() if key in current and current[key].offset > one.offset]

@@ -120,11 +120,11 @@ async def future_timestamps(source: Side, target: Side, settings: Settings) -> d
     return found | {name: f"the source {'has' if name in ahead else 'accepts'} timestamps {remedy}" for name in exposed}
 
 
-async def refused_groups(target: Side) -> str | None:
-    """Return why the target cannot create the topic for committed offsets, if so."""
-    factor = await _broker_setting(target, OFFSETS_FACTOR, 1)
+async def refused_groups(target: Side, setting: str = OFFSETS_FACTOR) -> str | None:
+    """Return why the target cannot create the topic for offsets whose replication factor is `setting`, if so."""
+    factor = await _broker_setting(target, setting, 1)
     count = len((await target.admin.describe_cluster()).brokers)
-    return next(iter(replication_problems({OFFSETS_FACTOR: factor}, count, target.cluster.topics)), None)
+    return next(iter(replication_problems({setting: factor}, count, target.cluster.topics)), None)
 
 
 async def _broker_setting(target: Side, name: str, default: int) -> int:

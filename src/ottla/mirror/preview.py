@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from ottla.client.requests.chunks import chunks
+from ottla.config.replication import SHARE_STATE_FACTOR
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled, UnsupportedVersion
 from ottla.mirror.access import PERMISSIONS, read_acls, read_quotas
 from ottla.mirror.comparison import UP_TO_DATE, compare
@@ -69,14 +70,13 @@ async def preview(
     if not listed and GROUPS not in selection.skipped and await source.lacks_cluster_describe():
         failures.append(Omission("group", "all", HIDDEN_GROUPS))
     groups = [one for one in listed if selection.has_group(one.group_id)]
-    omissions += [
-        Omission("share group", one.group_id, "set its start offsets on the target before it consumes")
-        for one in groups
-        if is_share_group(one)
-    ]
+    queues = [one.group_id for one in groups if is_share_group(one)]
+    if queues and (reason := await refused_groups(target, SHARE_STATE_FACTOR)):
+        omissions += [Omission("share group", name, f"on the target, {reason}") for name in queues]
+        groups = [one for one in groups if not is_share_group(one)]
     acls, quotas = await _count_access(source, target, selection, failures)
     omissions += await _secrets_and_transactions(source)
-    copied_groups = [one.group_id for one in groups if not is_share_group(one)]
+    copied_groups = [one.group_id for one in groups]
     if copied_groups and (reason := await refused_groups(target)):
         failures.append(Omission("group", some(copied_groups), f"on the target, {reason}"))
     return Preview(

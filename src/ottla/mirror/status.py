@@ -181,6 +181,8 @@ async def _check_groups(
             problems = dict.fromkeys(partitions, f"the group offsets cannot be checked: {error}")
             break
         problems = {key: _NO_OFFSETS.format(some(sorted(names))) for key, names in gaps.missing.items()}
+        if gaps.missing_queues and not attended:
+            messages.warn(f"the target lacks start offsets of {some(sorted(gaps.missing_queues))}; run the copier")
         if gaps.behind and not attended:
             problem = f"the copied offsets of {some(sorted(gaps.behind))} are older than those on the source"
             messages.warn(f"{problem}; run the copier to update them")

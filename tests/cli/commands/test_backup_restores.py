@@ -119,11 +119,13 @@ def test_a_deleted_topic_comes_back_into_the_running_broker(ottla, request):
             producer.send("other", value)
         admin.delete_records({parcels: 1})
         admin.groups.commit("billing", {parcels: 2, other: 1})
+        admin.share_groups.alter_offsets("workers", {parcels: 2, other: 1})
         assert ottla("acls", "add", "User:ann", "read", "--topic", "parcels", "-b", live.address).code == 0
         with packer.transaction():
             packer.send("parcels", b"open at the backup", partition=0)
             assert ottla("backup", "create", "nightly", "--data", "data").code == 0
         admin.groups.commit("billing", {parcels: 5, other: 3})
+        admin.share_groups.alter_offsets("workers", {other: 3})
         admin.delete_acls([AclFilter(*one) for one in admin.describe_acls()])
         admin.delete_topic("parcels")
 
@@ -144,6 +146,8 @@ def test_a_deleted_topic_comes_back_into_the_running_broker(ottla, request):
         assert records(live.address, "parcels") == {1: b"one", 2: b"two", 5: b"three"}
         assert records(live.address, "parcels", 1) == {}
         assert positions(admin, "billing") == {"parcels-0": 2, "other-0": 3}
+        starts = {key: one.start_offset for key, one in admin.share_groups.offsets("workers").items()}
+        assert starts == {parcels: 2, other: 3}
         assert admin.describe_acls() == []
         (configs,) = admin.describe_configs([ConfigResource.topic("parcels")]).values()
         assert (configs["max.message.bytes"].value, configs["retention.ms"].value) == ("5000", "-1")

@@ -341,6 +341,19 @@ def test_a_group_does_not_wait_for_a_topic_that_is_not_there(ottla: Ottla) -> No
     assert (code, out, err) == (1, "", "ottla: topic 'nope' does not exist; see `ottla topics list`\n")
 
 
+def test_a_reset_creates_a_share_group_only_on_request(ottla: Ottla, address: str) -> None:
+    reset = ("groups", "reset", "queue", "--to", "start", "--topic", "shared")
+    assert ottla("configs", "set", "group", "queue", "share.delivery.count.limit=3").code == 0
+    doubted = ottla(*reset, "--strict")
+    assert (doubted.code, "share consumers cannot join; use --share" in doubted.err) == (1, True)
+    assert ottla(*reset, "--strict", "--share").code == 0
+    assert len(ottla("consume", "shared", "--share-group", "queue", "-n", "6", "-q").out.split()) == 6
+
+    commit(address, "no-queue", p0=2)
+    refused = ottla("groups", "reset", "no-queue", "--to", "start", "--share")
+    assert (refused.code, "is not a share group" in refused.err) == (1, True)
+
+
 def test_a_reset_may_be_for_some_partitions_or_a_new_topic(ottla: Ottla, address: str) -> None:
     commit(address, "some", p0=2, p1=2)
     assert ottla("groups", "reset", "some", "--to", "start", "--partition", "1").code == 0

@@ -71,6 +71,7 @@ async def _predict(
 )
 @topic_option
 @partition_option
+@click.option("--share", "is_share", is_flag=True, help="If the group does not exist, create it as a share group.")
 @dry_run_option
 @json_option
 @bootstrap_option
@@ -79,6 +80,7 @@ def reset(
     where: str,
     topics: tuple[str, ...],
     partitions: tuple[int, ...],
+    is_share: bool,
     dry_run: bool,
     as_json: bool,
     bootstrap: str,
@@ -93,10 +95,12 @@ def reset(
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             try:
-                changes, is_new = await plan_reset(admin, name, to, topics, partitions)
+                changes, is_new = await plan_reset(admin, name, to, topics, partitions, is_share=is_share)
                 offsets = {change.row.partition: change.offset for change in changes}
                 results = await (
-                    _predict(admin, name, offsets, Operation.READ) if dry_run else apply_reset(admin, name, offsets)
+                    _predict(admin, name, offsets, Operation.READ)
+                    if dry_run
+                    else apply_reset(admin, name, offsets, is_share=is_share)
                 )
             except ResetRefused as error:
                 raise Refused(f"{error} with --topic" if isinstance(error, TopicRequired) else str(error)) from None

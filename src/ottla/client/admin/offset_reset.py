@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
+from ottla.client.admin.configs import ConfigResource, ConfigSource
 from ottla.client.admin.groups import SHARE, GroupDescription, PartitionLag
 from ottla.client.group.offsets import OffsetAndMetadata
 from ottla.client.requests.positions import RESET, Anchor, Position, check_one_offset, resolve
+from ottla.client.requests.results import or_raise
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.inputs.doubts import doubt
 from ottla.model import TopicPartition
@@ -40,13 +43,22 @@ class ResetPlan(NamedTuple):
 
 
 async def plan_reset(
-    admin: Admin, name: str, to: Position, topics: Sequence[str], partitions: Sequence[int]
+    admin: Admin, name: str, to: Position, topics: Sequence[str], partitions: Sequence[int], *, is_share: bool = False
 ) -> ResetPlan:
     """Plan a reset without changing anything, and doubt one that skips records by mistake.
 
-    Empty `topics` or `partitions` select all. Raises `ResetRefused` or `KafkaError`.
+    Empty `topics` or `partitions` select all. `is_share` requires a share group, or asks for one if the group is new.
+    Raises `ResetRefused` or `KafkaError`.
     """
     _check_is_idle(group := await _find_group(admin, name))
+    if is_share and group is not None and group.group_type != SHARE:
+        raise ResetRefused(f"group {name!r} is not a share group; if it was created by mistake, delete it first")
+    if not is_share and group is None and await _has_share_settings(admin, name):
+        doubt(
+            f"group {name!r} has the settings of a share group, but a reset creates it as a consumer group, which "
+            "share consumers cannot join",
+            option="use --share",
+        )
     rows = {row.partition: row for row in await _rows_of(admin, name, topics, partitions)}
     logs = {key: range(row.beginning or 0, row.high_watermark or 0) for key, row in rows.items()}
     committed = {key: row.committed for key, row in rows.items() if row.committed is not None}
@@ -62,12 +74,12 @@ async def plan_reset(
 
 
 async def apply_reset(
-    admin: Admin, name: str, offsets: Mapping[TopicPartition, int]
+    admin: Admin, name: str, offsets: Mapping[TopicPartition, int], *, is_share: bool = False
 ) -> Mapping[TopicPartition, KafkaError | None]:
     """Set the offsets of a group of any type, and return each partition's error. Raises like `plan_reset`."""
     group = await _find_group(admin, name)
     _check_is_idle(group)
-    if group is not None and group.group_type == SHARE:
+    if is_share or (group is not None and group.group_type == SHARE):
         return await admin.share_groups.alter_offsets(name, offsets)
     return await admin.groups.commit(name, {key: OffsetAndMetadata(offset) for key, offset in offsets.items()})
 
@@ -77,6 +89,15 @@ async def _find_group(admin: Admin, name: str) -> GroupDescription | None:
     if isinstance(found, KafkaError) and not isinstance(found, GroupIdNotFound):
         raise found
     return found if isinstance(found, GroupDescription) else None
+
+
+async def _has_share_settings(admin: Admin, name: str) -> bool:
+    """False also if the settings cannot be read, as on a Kafka before 4.0."""
+    resource = ConfigResource.group(name)
+    with suppress(KafkaError):
+        entries = or_raise((await admin.describe_configs([resource]))[resource]).values()
+        return any(one.source is ConfigSource.GROUP and one.name.startswith("share.") for one in entries)
+    return False
 
 
 def _check_is_idle(group: GroupDescription | None) -> None:

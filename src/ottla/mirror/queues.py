@@ -1,0 +1,119 @@
+"""The part of `GroupCopier` that is specific to share groups: their start offsets, and their settings.
+
+Kafka's protocol shows only a share group's start offset, below which all records are finished. Records that were
+finished beyond it are delivered again on the target.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
+from ottla.client.requests.results import all_or_raise, or_raise
+from ottla.config.replication import SHARE_STATE_FACTOR
+from ottla.errors import (
+    GroupAuthorizationFailed,
+    GroupIdNotFound,
+    InvalidReplicationFactor,
+    KafkaError,
+    TopicAuthorizationFailed,
+    UnsupportedVersion,
+)
+from ottla.mirror.hazards import refused_groups
+from ottla.mirror.model import Messages, some
+from ottla.mirror.side import Side
+from ottla.mirror.survey import value_of
+from ottla.model import TopicPartition
+
+UNKNOWN: Final = -1
+"""Kafka stores no start offset for a partition until the group has acknowledged or released a record of it."""
+_SETTING_PREFIXES: Final = ("share.", "errors.deadletterqueue.")
+_REMEDIES: Final[Mapping[type[KafkaError], str]] = {
+    GroupAuthorizationFailed: "grant Describe on the source's group and Read on the target's",
+    TopicAuthorizationFailed: "grant Read on the target's topics",
+    GroupIdNotFound: "the target has another type of group with this id; delete it with `ottla groups delete`",
+    UnsupportedVersion: "the source is older than Kafka 4.1, or one side has share groups turned off",
+    InvalidReplicationFactor: f"lower the target's {SHARE_STATE_FACTOR} to the number of its brokers",
+}
+"""Causes that no retry removes. They only draw a warning, because earlier releases succeeded with such a set-up."""
+
+
+class QueueCopier:
+    """The methods that send requests raise `KafkaError`."""
+
+    def __init__(self, source: Side, target: Side, messages: Messages) -> None:
+        self._source = source
+        self._target = target
+        self._messages = messages
+
+    async def read(self, side: Side, group_id: str) -> dict[TopicPartition, int]:
+        """Return the start offsets, any of which may be `UNKNOWN`."""
+        found = await side.admin.share_groups.offsets(group_id)
+        return {key: UNKNOWN if one.start_offset is None else one.start_offset for key, one in found.items()}
+
+    async def write(self, group_id: str, offsets: Mapping[TopicPartition, int]) -> list[TopicPartition]:
+        """Set the start offsets and the settings on the target, and return the partitions that were further there.
+
+        An unknown offset becomes the beginning of the partition. The default, `latest`, would skip waiting records.
+        """
+        current = await self.read(self._target, group_id)
+        wanted = {key: max(offset, 0) for key, offset in offsets.items()}
+        changed = {key: offset for key, offset in wanted.items() if current.get(key) != offset}
+        if changed:
+            if not current and (problem := await refused_groups(self._target, SHARE_STATE_FACTOR)):
+                raise InvalidReplicationFactor(problem)  # the request would wait until its timeout
+            all_or_raise(await self._target.admin.share_groups.alter_offsets(group_id, changed))
+        if not self._source.is_backup_of(self._target):  # a backup would undo later changes
+            await self._copy_settings(group_id)
+        return [key for key, offset in changed.items() if current.get(key, UNKNOWN) > offset]
+
+    def excuse(self, group_id: str, error: KafkaError) -> bool:
+        """Warn of an error that must not fail the command, and return whether it is one."""
+        remedy = _REMEDIES.get(type(error))
+        if remedy is not None:
+            self._messages.warn(
+                f"share group {group_id} is not copied, so its workers could skip the waiting records on the target: "
+                f"{remedy}. Or leave it out with --exclude-group, and set its offsets with `ottla groups reset --share`"
+            )
+        return remedy is not None
+
+    async def warn_of_unknown(self, group_id: str, partitions: list[TopicPartition]) -> None:
+        """Say where the group starts at the beginning although it may have started later on the source."""
+        settings = await _settings(self._source, group_id)
+        if isinstance(settings, KafkaError) or value_of(settings, "share.auto.offset.reset") != "earliest":
+            self._messages.warn(
+                f"the source has stored no start offset of share group {group_id} in {some(partitions)}, so all their "
+                "records will be delivered; to skip older ones, use `ottla groups reset` before the workers start"
+            )
+
+    async def _copy_settings(self, group_id: str) -> None:
+        """Copy the group's own settings, such as its dead letter topic. Each is set alone, as one may be refused."""
+        resource = ConfigResource.group(group_id)
+        try:
+            chosen = _chosen(or_raise(await _settings(self._source, group_id)))
+            current = _chosen(or_raise(await _settings(self._target, group_id))) if chosen else {}
+            for name, value in sorted(chosen.items() - current.items()):
+                error = (await self._target.admin.alter_configs({resource: {name: value}}))[resource]
+                if error is not None and (error.retriable or isinstance(error, GroupAuthorizationFailed)):
+                    raise error
+                if error is not None:
+                    self._messages.warn(f"the target refuses {name}={value} for share group {group_id}: {error}")
+        except GroupAuthorizationFailed:
+            self._messages.warn(
+                f"the settings of share group {group_id}, such as a dead letter topic, are not copied; grant "
+                "DescribeConfigs on the source's group and AlterConfigs on the target's"
+            )
+
+
+async def _settings(side: Side, group_id: str) -> dict[str, ConfigEntry] | KafkaError:
+    resource = ConfigResource.group(group_id)
+    return (await side.admin.describe_configs([resource]))[resource]
+
+
+def _chosen(settings: Mapping[str, ConfigEntry]) -> dict[str, str]:
+    return {
+        name: entry.value
+        for name, entry in settings.items()
+        if entry.source is ConfigSource.GROUP and entry.value is not None and name.startswith(_SETTING_PREFIXES)
+    }
