@@ -174,6 +174,7 @@ def sweep(request, orders, monkeypatch):
     sweep.admin.close()
 
 
+@pytest.mark.slow
 def test_a_promotion_that_is_interrupted_at_any_change_is_completed_by_the_next(sweep):
     _, steps = sweep.find_steps()
     assert len(steps) >= 8
@@ -183,6 +184,7 @@ def test_a_promotion_that_is_interrupted_at_any_change_is_completed_by_the_next(
 
 
 @pytest.mark.soak
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("interrupt", [kill_at, fail_at])
 def test_a_promotion_that_is_interrupted_at_any_request_is_completed_by_the_next(sweep, interrupt):
     requests, _ = sweep.find_steps()

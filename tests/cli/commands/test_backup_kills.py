@@ -167,6 +167,7 @@ def leave_an_attempt(host):
     return lambda: shutil.copytree("leftovers", BACKUP)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("broker", ["stopped", "online"])
 def test_a_backup_that_is_killed_at_any_step_is_refused_and_can_be_repeated(request, broker):
     sweep(request.getfixturevalue(broker), kill, lambda change: change.occurrence == 1)
@@ -187,11 +188,13 @@ def test_the_state_of_an_earlier_attempt_is_removed_last(stopped, monkeypatch):
 
 
 @pytest.mark.soak
+@pytest.mark.timeout(900)
 def test_a_backup_that_is_killed_while_it_removes_an_earlier_attempt_can_be_repeated(stopped):
     sweep(stopped, kill, lambda change: "<_empty:" in change.place, leave_an_attempt(stopped))
 
 
 @pytest.mark.soak
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("interrupt", [kill, press_ctrl_c, fail])
 @pytest.mark.parametrize("broker", ["stopped", "online"])
 def test_a_backup_that_is_interrupted_at_any_change_is_refused_and_can_be_repeated(request, broker, interrupt):

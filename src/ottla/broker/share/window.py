@@ -177,7 +177,7 @@ class Window:
 
     def _unlock(self, span: OffsetSpan, kind: int, rules: Rules) -> None:
         state = _state_after(kind, span, rules)
-        if kind == AcknowledgeType.RELEASE and state != AVAILABLE:
+        if state != AVAILABLE and kind == AcknowledgeType.RELEASE:
             append_run(self.exhausted, span.start, span.stop - 1, state, span.delivery_count)
         self._settle(span, state)
 
