@@ -6,6 +6,7 @@ MEMBERSHIP, CLASSIC = "client/group/membership.py", "client/group/classic.py"
 GROUP, CONSUMER = "client/consumer/group_consumer.py", "client/consumer/consumer.py"
 PARTITIONS, COMMITS = "client/worker/partitions/", "client/consumer/commits.py"
 FINISHED_LIST, STAGE = "client/consumer/finished_list.py", "client/worker/stage/transactions.py"
+SCHEDULE, ATTEMPTS = "client/worker/schedule.py", "client/worker/attempts.py"
 PLANTED_IN_CLIENT = {
     # Membership
     "no_heartbeats_in_a_rebalance": Planted(
@@ -59,7 +60,7 @@ PLANTED_IN_CLIENT = {
         44,
     ),
     "process_skips_one_record_too_many": Planted(FINISHED_LIST, "runs[0].end <= offset", "runs[0].end < offset", 44),
-    "process_ignores_keys": Planted("client/worker/schedule.py", "record.key if by_key else lane", "lane", 52),
+    "process_ignores_keys": Planted(SCHEDULE, "record.key if by_key else lane", "lane", 52),
     "revocation_waits_for_no_handler": Planted(
         GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 37
     ),
@@ -83,6 +84,22 @@ PLANTED_IN_CLIENT = {
     ),
     "transaction_names_no_member": Planted(
         COMMITS, "GroupMetadata(self._settings.group_id, self._committer)", "GroupMetadata(self._settings.group_id)", 8
+    ),
+    # `Batched`
+    "batch_has_one_record_too_many": Planted(SCHEDULE, "len(jobs) < self.batch_size", "len(jobs) <= self.batch_size"),
+    "batch_is_in_the_order_of_its_lanes": Planted(SCHEDULE, "jobs.sort(key=_NUMBER)", "pass"),
+    "two_batches_share_a_lane": Planted(
+        SCHEDULE, "(last := lanes.get(job.lane)) is None:", "(last := lanes.get(job.lane)) is None or last.batch:"
+    ),
+    "second_half_overtakes_a_retry": Planted(SCHEDULE, "(not job.is_blocked or job in followers)", "True"),
+    "outage_splits_a_batch": Planted(ATTEMPTS, "self._dead_letters.is_bad(failed):", "True:"),
+    "bad_record_takes_its_neighbour_along": Planted(ATTEMPTS, "if len(jobs) == 1:", "if len(jobs) <= 2:"),
+    "cancelled_batch_counts_as_finished": Planted(
+        ATTEMPTS, "self._repeat(work, [work.jobs])", "self._schedule.end(work, is_finished=isinstance(work, Batch))"
+    ),
+    "kept_record_loses_its_outputs": Planted(SCHEDULE, "= earlier.outputs, earlier", "= (), earlier"),
+    "unfinished_record_is_kept": Planted(
+        SCHEDULE, "for job in window.jobs if job.is_finished}", "for job in window.jobs}"
     ),
     # Several brokers
     "seek_forgets_the_epochs": Planted(

@@ -4,8 +4,11 @@ import asyncio
 from collections import defaultdict
 from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import NamedTuple
+from unittest.mock import patch
 
 from ottla.client import (
+    Batched,
     Consumer,
     DeadLetters,
     FetchSettings,
@@ -15,14 +18,17 @@ from ottla.client import (
     Skip,
     TopicPartition,
 )
+from ottla.client.worker.letters.writer import DeadLetterWriter
 from ottla.errors import KafkaError
 from ottla.model import ZERO_TOPIC_ID, IsolationLevel
 from ottla.protocol.messages.offset_commit import OffsetCommitRequest
+from tests.simulation.applications.batches import check_offset_order, choose_handler
 from tests.simulation.applications.front import DOOMED
 from tests.simulation.applications.members import PROTOCOLS, Gap, Member
 from tests.simulation.applications.process import Application, Bug
 from tests.simulation.applications.scripted import Script
 from tests.simulation.applications.stage import FICKLE, MAX_POLL_SECONDS, SESSION_SECONDS
+from tests.simulation.loop import PROCESS
 from tests.simulation.model import require
 
 DIVERGENCE = "those that replace them are skipped"
@@ -32,6 +38,16 @@ DEAD = "dead"
 
 class BadRecord(Bug):
     """`DeadLetters` stores the record, while it retries any other `Bug`."""
+
+
+def watching_decisions():
+    """Return a patch that shows a `Processor` what `DeadLetters` decides about single records."""
+
+    async def decide(writer, failed, decide=DeadLetterWriter.decide):
+        application, deciding = PROCESS.get(), decide(writer, failed)
+        return await (application.watch(failed, deciding) if isinstance(application, Processor) else deciding)
+
+    return patch.object(DeadLetterWriter, "decide", decide)
 
 
 class Workshop:
@@ -78,14 +94,35 @@ class Tenure:
 
     last: dict = field(default_factory=dict)
     """For each lane, the offset that started last in this call of `process`."""
-    unfinished: dict = field(default_factory=dict)
-    """For each lane, the record that has started and is not finished."""
+    unfinished: dict = field(default_factory=lambda: defaultdict(list))
+    """For each lane, the log and offset of the records that have started and are not finished, in order."""
+    retried: dict = field(default_factory=dict)
+    """For each record of a batch that `DeadLetters` must retry whole, this partition's records in that batch."""
     finished: set = field(default_factory=set)
     """The log and offset of each record that has finished in this call of `process`."""
     cancelled: set = field(default_factory=set)
     """The log and offset of each record whose last handler was cancelled."""
     sent: dict = field(default_factory=dict)
     """For each log, the offset in the last commit request."""
+
+    def unfinished_in(self, log):
+        return [offset for places in self.unfinished.values() for other, offset in places if other == log]
+
+
+class Started(NamedTuple):
+    """A record in a call of the handler."""
+
+    tenure: Tenure
+    lane: object
+    place: tuple
+    """Its log and offset. The log is None if an unclean election will remove the record."""
+
+
+def _places_by(field, started):
+    groups = defaultdict(list)
+    for one in started:
+        groups[field(one)].append(one.place)
+    return groups
 
 
 class Processor(Application, RebalanceListener):
@@ -106,13 +143,14 @@ class Processor(Application, RebalanceListener):
         }
         self._commits_offsets = self.world.chance(0.3)
         """Whether its handlers and its listener commit offsets, as a program for Kafka's consumer does."""
+        self._handler = choose_handler(self, self.handle)
         self.consumer = None
         self.tenures = {}
         self.failure = None
         """The error that the current call of `process` must raise."""
         self._handlers = {}
-        """For the task of each running handler: its tenure, its lane, and its log and offset."""
-        self._last_handler = None
+        """For the task of each running handler: its records, as `Started`."""
+        self._last_handler = []
         self._is_closing = self._next_handler_hangs = False
         self._started_at = self._stalled_until = self.loop.now
         group.members.append(self)
@@ -137,27 +175,20 @@ class Processor(Application, RebalanceListener):
             isolation_level=IsolationLevel.READ_COMMITTED,
             auto_offset_reset="earliest",
         )
-        consumer = Consumer(self.address, settings=fetching, group=settings, cluster=self.cluster, clock=self.loop)
-        open_writer = consumer._open_dead_letters
-        consumer._open_dead_letters = lambda policy: self._watch_decisions(open_writer(policy))
-        return consumer
+        return Consumer(self.address, settings=fetching, group=settings, cluster=self.cluster, clock=self.loop)
 
-    def _watch_decisions(self, writer):
+    async def watch(self, failed, deciding):
         """A record that `DeadLetters` skips counts as finished. The audit then looks for it in the topic."""
-
-        async def decide(failed, decide=writer.decide):
-            handler, record = self._last_handler, failed.record
-            decision = await decide(failed)
-            self.trace("decides", decision, "for offset", record.offset)
-            if isinstance(decision, Skip):
-                self.checked(require, isinstance(failed.error, BadRecord), "good record is skipped", self, record)
-                origin = f"{record.topic}-{record.partition}@{record.offset}".encode()
-                self.group.dead_letters.add((origin, record.key, record.value))
-                self._finish(handler)
-            return decision
-
-        writer.decide = decide
-        return writer
+        started, record = self._last_handler, failed.record
+        decision = await deciding
+        self.trace("decides", decision, "for offset", record.offset)
+        if isinstance(decision, Skip):
+            is_bad = isinstance(failed.error, BadRecord) and len(started) == 1
+            self.checked(require, is_bad, "good record is skipped", self, record)
+            origin = f"{record.topic}-{record.partition}@{record.offset}".encode()
+            self.group.dead_letters.add((origin, record.key, record.value))
+            self._finish(started)
+        return decision
 
     async def main(self):
         self.trace("uses", {**self.options, "on_error": bool(self.options["on_error"])})
@@ -169,10 +200,10 @@ class Processor(Application, RebalanceListener):
     async def _process(self):
         began, until_end, self.failure = self.loop.now, self.misbehaves(0.3), None
         for tenure in self.tenures.values():
-            tenure.last, tenure.unfinished, tenure.finished = {}, {}, set()
+            tenure.last, tenure.unfinished, tenure.retried, tenure.finished = {}, defaultdict(list), {}, set()
         self.trace("processes", "until the end" * until_end)
         try:
-            await self.consumer.process(self.handle, until_end=until_end, **self.options)
+            await self.consumer.process(self._handler, until_end=until_end, **self.options)
         except KafkaError as error:
             require(until_end or not error.retriable, "gave up in an outage", self, error)
             self.tolerate(error, began - 2 * MAX_POLL_SECONDS)
@@ -221,28 +252,34 @@ class Processor(Application, RebalanceListener):
 
     # ---- handlers
 
-    async def handle(self, record):
+    async def handle(self, records):
         task = asyncio.current_task()
-        self._handlers[task] = self.checked(self._begin, record)
+        started = self._handlers[task] = self.checked(self._begin, records) or []  # none after a violation
         try:
-            await self._work(record)
+            await self._work(records[-1])
         except (Bug, SystemExit) as error:
             if self.options["on_error"] is None or isinstance(error, SystemExit):
                 self.failure = self.failure or error
+            elif isinstance(self.options["on_error"], DeadLetters) and not isinstance(error, BadRecord):
+                for tenure, places in _places_by(lambda one: one.tenure, started).items():
+                    tenure.retried |= dict.fromkeys(places, places)
             raise
         except asyncio.CancelledError:
-            self.trace("cancelled", record.topic, record.partition, record.offset)
-            if self._handlers[task]:  # None after a violation
-                tenure, _, place = self._handlers[task]
-                tenure.cancelled.add(place)
+            for record, one in zip(records, started, strict=False):
+                self.trace("cancelled", record.topic, record.partition, record.offset)
+                one.tenure.cancelled.add(one.place)
             if not self.misbehaves(0.3):
                 raise
         else:
-            self._finish(self._handlers[task])
+            self._finish(started)
         finally:
             self._last_handler = self._handlers.pop(task)
 
+    def _running(self):
+        return [one for started in self._handlers.values() for one in started]
+
     async def _work(self, record):
+        """`record` is the last of its batch."""
         seconds = self.random.choice((0, 0, 0.001, 0.3, 1))
         if self.misbehaves(0.08):
             seconds = self.random.choice((3, SESSION_SECONDS + 4, MAX_POLL_SECONDS + 15))
@@ -255,23 +292,25 @@ class Processor(Application, RebalanceListener):
         partition = TopicPartition(record.topic, record.partition)
         self.checked(self._check_status, partition, record.offset)
         if self.misbehaves(0.5 if self._commits_offsets else 0.03):
-            if self._commits_offsets:
-                self._claim(*self._handlers[asyncio.current_task()])
+            if self._commits_offsets and not isinstance(self._handler, Batched):
+                self._claim(*self._handlers[asyncio.current_task()][0])
             with suppress(KafkaError):
                 await self.consumer.commit({partition: record.offset + 1} if self._commits_offsets else None)
         if isinstance(self.options["on_error"], DeadLetters) and self.misbehaves(0.4):
             raise BadRecord
+        if isinstance(self._handler, Batched) and self.options["on_error"] and self.misbehaves(0.25):
+            raise Bug  # often enough for the parts of a split batch to fail too
         self.maybe_fail(0.04)
 
     def _claim(self, tenure, lane, place):
         """A handler may commit its own record, unless an earlier one is unfinished."""
         log, offset = place
-        if not any(other == log and one < offset for other, one in tenure.unfinished.values()):
+        if not any(one < offset for one in tenure.unfinished_in(log)):
             self.group.claimed[log].add(offset)
 
     def _check_status(self, partition, offset):
         """The position stops before a running handler's record, and only a fault explains a failing request."""
-        tenure, *_ = self._handlers[asyncio.current_task()] or (None,)
+        tenure = self._handlers[asyncio.current_task()][-1].tenure
         if tenure is not self.tenures.get(partition) or partition not in self.consumer.assignment:
             return
         position = self.consumer.known_position(partition)
@@ -282,6 +321,7 @@ class Processor(Application, RebalanceListener):
         require(is_explained or problems.keys().isdisjoint(("fetch", "commit")), "false alarm", self, problems)
 
     def on_error(self, failed):
+        self.checked(require, len(self._last_handler) == 1, "decision about a batch", self, failed.record)
         decision = self.random.choice((Retry(0), Retry(4000), Retry(4000), Skip(), None))
         self.trace("decides", decision, "for offset", failed.record.offset)
         if decision is None:
@@ -290,34 +330,51 @@ class Processor(Application, RebalanceListener):
             self._finish(self._last_handler)
         return decision
 
-    def _begin(self, record):
-        partition, is_doomed = TopicPartition(record.topic, record.partition), record.key == DOOMED
+    def _begin(self, records):
+        started = [self._identify(record) for record in records]
+        require(self.failure is None, "start after an error", self, records[0])
+        require(not self._is_closing, "start after close", self, records[0])
+        require(len(self._handlers) < self.options["concurrency"], "too many handlers", self)
+        check_offset_order(self, records)
+        for (tenure, lane), places in _places_by(lambda one: one[:2], started).items():
+            self._begin_lane(tenure, lane, places)
+        for tenure, places in _places_by(lambda one: one.tenure, started).items():
+            tenure.cancelled.difference_update(places)
+            for place in places:
+                earlier = tenure.retried.pop(place, places)
+                require(earlier == places or place[0] is None, "outage splits a batch", self, earlier, "is now", places)
+                if (log := place[0]) is not None:
+                    self._check_other_owners(log)
+                    self._check_takeover(tenure, log)
+                    self._check_repeat(place)
+        return started
+
+    def _identify(self, record):
+        partition = TopicPartition(record.topic, record.partition)
         self.trace("starts", partition, record.offset, record.key)
         require(partition in self.tenures, "record without an assignment", self, partition)
-        require(self.failure is None, "start after an error", self, partition, record.offset)
-        require(not self._is_closing, "start after close", self, partition, record.offset)
-        require(len(self._handlers) < self.options["concurrency"], "too many handlers", self)
-        source = None if is_doomed else self.stage.source_of(*partition, record)
-        log = None if is_doomed else (source.topic.topic_id, source.index)
-        tenure, place = self.tenures[partition], (log, record.offset)
+        source = None if record.key == DOOMED else self.stage.source_of(*partition, record)
+        place = source and (source.topic.topic_id, source.index), record.offset
         lane = {"key": record.key, "partition": True, "none": None}[self.options["order"]] or place
-        is_retry = tenure.unfinished.get(lane) == place
-        require(is_retry or lane not in tenure.unfinished, "overtaking", self, partition, record.offset)
-        if not is_doomed:  # those are replaced by real records with the same offsets
-            require(is_retry or record.offset > tenure.last.get(lane, -1), "disorder", self, partition, record.offset)
-            require(all(one[2] != place for one in self._handlers.values() if one[0] is tenure), "runs twice", self)
-            tenure.last[lane] = record.offset
-            self._check_other_owners(log)
-            self._check_takeover(tenure, log)
-            self._check_repeat(place)
-        tenure.unfinished[lane] = place
-        tenure.cancelled.discard(place)
-        return tenure, lane, place
+        return Started(self.tenures[partition], lane, place)
+
+    def _begin_lane(self, tenure, lane, places):
+        """A call takes a lane's unfinished records from the first on, and new ones only after all of those."""
+        unfinished, is_real = tenure.unfinished[lane], any(log is not None for log, _ in places)
+        is_running = any(one.tenure is tenure and one.lane == lane for one in self._running())
+        require(not is_running or not is_real, "lane runs twice", self, lane, places)
+        is_in_turn = places[: len(unfinished)] == unfinished[: len(places)]
+        require(is_in_turn, "overtaking", self, lane, places, "start before", unfinished)
+        for log, offset in places[len(unfinished) :]:
+            unfinished.append((log, offset))
+            if log is not None:  # the others are replaced by real records with the same offsets
+                require(offset > tenure.last.get(lane, -1), "disorder", self, log, offset)
+                tenure.last[lane] = offset
 
     def _check_other_owners(self, log):
         for other in self.group.members:
             if other is not self and other.is_alive and other.cancellations < 2:
-                is_working = any(place[0] == log for _, _, place in other._handlers.values())
+                is_working = any(one.place[0] == log for one in other._running())
                 require(not is_working or self.stage.was_disturbed(other._started_at), "two owners", self, other, log)
 
     def _check_takeover(self, tenure, log):
@@ -332,12 +389,13 @@ class Processor(Application, RebalanceListener):
             is_reset = any(RESET in warning for one in self.group.members for warning in one.warnings)
             require(is_reset, "repeat after a graceful revocation", self, place)
 
-    def _finish(self, handler):
-        tenure, lane, (log, offset) = handler
-        tenure.unfinished.pop(lane, None)
-        if tenure in self.tenures.values() and log is not None:
-            self.group.finished[log].add(offset)
-            tenure.finished.add((log, offset))
+    def _finish(self, started):
+        for tenure, lane, (log, offset) in started:
+            with suppress(ValueError):  # a doomed record's offset may run twice at once
+                tenure.unfinished[lane].remove((log, offset))
+            if tenure in self.tenures.values() and log is not None:
+                self.group.finished[log].add(offset)
+                tenure.finished.add((log, offset))
 
     # ---- the listener
 
@@ -356,7 +414,8 @@ class Processor(Application, RebalanceListener):
 
     def _check_revocation(self, tenure):
         """Each handler has ended or is cancelled, and the commit has stopped only at an unfinished record."""
-        running = [one for task, one in self._handlers.items() if one[0] is tenure and not task.cancelling()]
+        running = [one for task, started in self._handlers.items() if not task.cancelling() for one in started]
+        running = [one for one in running if one.tenure is tenure]
         require(not running, "revoked while running", self, running)
         is_silent = not any("commit failed" in warning for warning in self.warnings)
         for log, offset in tenure.sent.items() if is_silent and not self.cancellations else ():
@@ -389,7 +448,7 @@ class Processor(Application, RebalanceListener):
     def _check_commit(self, log, offset):
         self.trace("commits", log[1], offset)
         group = self.group
-        started = {one for tenure in self.tenures.values() for other, one in tenure.unfinished.values() if other == log}
+        started = {one for tenure in self.tenures.values() for one in tenure.unfinished_in(log)}
         passable = group.finished[log] | group.claimed[log]
         unfinished = [one for one in started - passable if group.requested[log] <= one < offset]
         cancelled = {one for tenure in self.tenures.values() for other, one in tenure.cancelled if other == log}

@@ -64,7 +64,7 @@ class Writer(Application):
 
     async def send_some(self, producer, transaction=None):
         sent = []
-        for _ in range(self.random.randint(1, 6)):
+        for _ in range(self.random.randint(1, 12 if self.stage.has_batches else 6)):
             partition = self.random.choice([one for topic in self.stage.writable for one in topic.partitions])
             self.in_progress.append(partition)
             key = self.random.choice((b"a", b"a", b"b", b"c", None)) if self.stage.has_keys else None

@@ -9,7 +9,7 @@ from tests.simulation.applications import cluster, network
 from tests.simulation.applications.members import Group, Loner, Member
 from tests.simulation.applications.pipelines import Copier, Pipeline
 from tests.simulation.applications.process import Service
-from tests.simulation.applications.processors import DEAD, Processor, Workshop
+from tests.simulation.applications.processors import DEAD, Processor, Workshop, watching_decisions
 from tests.simulation.applications.producers import TransactionalWriter, Writer
 from tests.simulation.applications.stage import FICKLE, LATE, STEADY, Stage
 from tests.simulation.applications.stages import MAX_MESSAGE_BYTES, OUTPUT, Line, Transformer
@@ -20,6 +20,7 @@ from tests.simulation.model import require
 
 SUBSCRIPTIONS = ([STEADY], [STEADY, LATE], [LATE], [STEADY, FICKLE], [FICKLE])
 KINDS = ("group",) * 4 + ("workshop",) * 2 + ("pipeline",) * 2 + ("queue",) * 2 + ("loner",)
+WORKER_KINDS = ("workshop", "line")
 
 
 class Scenario:
@@ -33,12 +34,17 @@ class Scenario:
         self.network_faults = [name for name in network.KINDS if world.chance(0.5) and name not in excluded]
         self.kind = self.random.choice(KINDS)
         self.cluster = self.stage.network.cluster = self._choose_cluster(excluded)
-        if self.kind == "pipeline" and Random(f"line {world.seed}").random() < 0.75:  # leaves other seeds as they are
+        if self.kind == "pipeline" and self._has_variant("line", 0.75):
             self.kind = "line"
+        self.stage.has_batches = self.kind in WORKER_KINDS and self._has_variant("Batched", 0.45)
         if not self.cluster and world.chance(0.3):
             world.settings["max.incremental.fetch.session.cache.slots"] = 0
         self.writers, self.readers, self.groups, self.queues = [], [], [], []
         self.last_offsets = {}
+
+    def _has_variant(self, name, probability):
+        """This draws nothing from the run's generator, so a new variant leaves the other seeds as they are."""
+        return Random(f"{name} {self.world.seed}").random() < probability
 
     def _choose_cluster(self, excluded):
         """Share sessions need a real broker each, and no pipeline is exact after an unclean election."""
@@ -50,7 +56,7 @@ class Scenario:
 
     async def run(self):
         world, stage = self.world, self.stage
-        with stage.patched():
+        with stage.patched(), watching_decisions():
             await self._start_broker()
             await self.operator.add(STEADY)
             await self._deploy()

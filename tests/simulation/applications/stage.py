@@ -39,6 +39,8 @@ class Stage:
         """Whether applications stall, fail and exit."""
         self.has_keys = False
         """Whether writers give most records one of a few keys."""
+        self.has_batches = False
+        """Whether most workers have a `Batched` handler, and writers send enough to fill it."""
         self.disturbed_until = -1
         self.processes = []
         self.topics = []

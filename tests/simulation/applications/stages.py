@@ -18,6 +18,7 @@ from ottla.client.errors import ClientClosed
 from ottla.errors import KafkaError, MessageTooLarge
 from ottla.protocol.messages.offset_commit import OffsetCommitRequest
 from ottla.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest
+from tests.simulation.applications.batches import check_offset_order, choose_handler
 from tests.simulation.applications.members import PROTOCOLS, Member
 from tests.simulation.applications.process import Application, Bug
 from tests.simulation.applications.processors import DEAD, BadRecord
@@ -42,6 +43,16 @@ def outputs_of(origin, serial):
     return [f"{origin} {number}".encode() for number in range((1, 1, 2, 1, 2, 0)[serial % 6])]
 
 
+def _origin_of(record):
+    return f"{record.topic}-{record.partition}@{record.offset}"
+
+
+def _entry_of(record):
+    serial = int(record.value)
+    values = outputs_of(_origin_of(record), serial) + [bytes(MAX_MESSAGE_BYTES)] * has_large_output(serial)
+    return [NewRecord(OUTPUT, value, key=record.key) for value in values]
+
+
 class Line:
     """A group whose members transform records."""
 
@@ -60,12 +71,12 @@ class Line:
         script = Script(stage, "reader of results")
         outputs, letters = defaultdict(list), defaultdict(list)
         offsets = defaultdict(list)
-        for record in await script.run(_read(script, OUTPUT)):
+        for record in await script.run(read_committed(script, OUTPUT)):
             origin = record.value.split()[0].decode()
             outputs[origin].append(record.value)
             source, _, offset = origin.partition("@")
             offsets[source].append(int(offset))
-        for record in await script.run(_read(script, DEAD)):
+        for record in await script.run(read_committed(script, DEAD)):
             letters[dict(record.headers)["ottla.dead.origin"].decode()].append(record.value)
         for source, end in committed_offsets.items():
             for offset, write in source.by_offset.items():
@@ -81,7 +92,7 @@ class Line:
             require(order == sorted(order), "reordered outputs", source, order)
 
 
-async def _read(script, topic):
+async def read_committed(script, topic):
     settings = FetchSettings(auto_offset_reset="earliest", fetch_max_bytes=16_000, isolation_level="read_committed")
     async with Consumer(script.address, settings=settings, cluster=script.cluster) as consumer:
         await consumer.assign_topics(topic)
@@ -103,6 +114,9 @@ class Transformer(Application):
             "max_pending_records": choose((2, 6, 1000, 1000)),
             "drain_timeout_ms": choose((0, 2000, 30_000)),
         }
+        self._handler = choose_handler(self, self.handle)
+        self._lanes = {}
+        """For the task of each running handler, the lanes of its records."""
         self.consumer = None
         self._is_closing = False
         group.members.append(self)
@@ -140,10 +154,10 @@ class Transformer(Application):
 
     async def _transform(self, producer):
         began, until_end = self.loop.now, self.misbehaves(0.3)
-        on_error = DeadLetters(DEAD, bad=(BadRecord, MessageTooLarge))
+        options = self.options | {"on_error": DeadLetters(DEAD, bad=(BadRecord, MessageTooLarge))}
         self.trace("transforms", "until the end" * until_end)
         try:
-            await self.consumer.transform(self.handle, producer, until_end=until_end, on_error=on_error, **self.options)
+            await self.consumer.transform(self._handler, producer, until_end=until_end, **options)
         except KafkaError as error:
             require(until_end or not error.retriable, "gave up in an outage", self, error)
             if not error.retriable or isinstance(error, ClientClosed):
@@ -169,10 +183,30 @@ class Transformer(Application):
         with suppress(KafkaError):
             await self.consumer.close()
 
-    async def handle(self, record):
-        origin, serial = f"{record.topic}-{record.partition}@{record.offset}", int(record.value)
-        self.trace("starts", origin)
-        self.checked(self.stage.source_of, record.topic, record.partition, record)
+    async def handle(self, records):
+        task = asyncio.current_task()
+        self._lanes[task] = self.checked(self._begin, records) or set()  # none after a violation
+        try:
+            await self._work()
+        finally:
+            del self._lanes[task]
+        if any(is_bad(int(record.value)) for record in records):
+            raise BadRecord
+        return [_entry_of(record) for record in records]
+
+    def _begin(self, records):
+        """Return the lanes of the records. A cancelled handler may still hold one, in a partition that was regained."""
+        self.trace("starts", *map(_origin_of, records))
+        check_offset_order(self, records)
+        lanes = set()
+        for record in records:
+            lane = {"key": record.key, "partition": True, "none": None}[self.options["order"]] or _origin_of(record)
+            lanes.add((self.stage.source_of(record.topic, record.partition, record), lane))
+        for task, others in self._lanes.items():
+            require(task.cancelling() or lanes.isdisjoint(others), "lane runs twice", self, lanes & others)
+        return lanes
+
+    async def _work(self):
         seconds = self.random.choice((0, 0, 0.001, 0.3, 1))
         if self.misbehaves(0.05):
             seconds = self.random.choice((3, SESSION_SECONDS + 4, MAX_POLL_SECONDS + 15))
@@ -182,10 +216,6 @@ class Transformer(Application):
         if self.misbehaves(0.04):
             raise Bug
         self.maybe_fail(0.01)
-        if is_bad(serial):
-            raise BadRecord
-        values = outputs_of(origin, serial) + [bytes(MAX_MESSAGE_BYTES)] * has_large_output(serial)
-        return [NewRecord(OUTPUT, value, key=record.key) for value in values]
 
     def on_request(self, request):
         require(not isinstance(request, OffsetCommitRequest), "commit outside a transaction", self)
