@@ -7,6 +7,7 @@ GROUP, CONSUMER = "client/consumer/group_consumer.py", "client/consumer/consumer
 PARTITIONS, COMMITS = "client/worker/partitions/", "client/consumer/commits.py"
 FINISHED_LIST, STAGE = "client/consumer/finished_list.py", "client/worker/stage/transactions.py"
 SCHEDULE, ATTEMPTS = "client/worker/schedule.py", "client/worker/attempts.py"
+REPLAY = "client/worker/replay.py"
 PLANTED_IN_CLIENT = {
     # Membership
     "no_heartbeats_in_a_rebalance": Planted(
@@ -86,21 +87,50 @@ PLANTED_IN_CLIENT = {
         COMMITS, "GroupMetadata(self._settings.group_id, self._committer)", "GroupMetadata(self._settings.group_id)", 8
     ),
     # `Batched`
-    "batch_has_one_record_too_many": Planted(SCHEDULE, "len(jobs) < self.batch_size", "len(jobs) <= self.batch_size"),
-    "batch_is_in_the_order_of_its_lanes": Planted(SCHEDULE, "jobs.sort(key=_NUMBER)", "pass"),
+    "batch_has_one_record_too_many": Planted(
+        SCHEDULE, "len(jobs) < self.batch_size", "len(jobs) <= self.batch_size", 52
+    ),
+    "batch_is_in_the_order_of_its_lanes": Planted(SCHEDULE, "jobs.sort(key=_NUMBER)", "pass", 77),
     "two_batches_share_a_lane": Planted(
-        SCHEDULE, "(last := lanes.get(job.lane)) is None:", "(last := lanes.get(job.lane)) is None or last.batch:"
+        SCHEDULE, "(last := lanes.get(job.lane)) is None:", "(last := lanes.get(job.lane)) is None or last.batch:", 94
     ),
-    "second_half_overtakes_a_retry": Planted(SCHEDULE, "(not job.is_blocked or job in followers)", "True"),
-    "outage_splits_a_batch": Planted(ATTEMPTS, "self._dead_letters.is_bad(failed):", "True:"),
-    "bad_record_takes_its_neighbour_along": Planted(ATTEMPTS, "if len(jobs) == 1:", "if len(jobs) <= 2:"),
+    "second_half_overtakes_a_retry": Planted(SCHEDULE, "(not job.is_blocked or job in followers)", "True", 84),
+    "outage_splits_a_batch": Planted(ATTEMPTS, "self._dead_letters.is_bad(failed):", "True:", 94),
+    "bad_record_takes_its_neighbour_along": Planted(ATTEMPTS, "if len(jobs) == 1:", "if len(jobs) <= 2:", 77),
     "cancelled_batch_counts_as_finished": Planted(
-        ATTEMPTS, "self._repeat(work, [work.jobs])", "self._schedule.end(work, is_finished=isinstance(work, Batch))"
+        ATTEMPTS, "self._repeat(work, [work.jobs])", "self._schedule.end(work, is_finished=isinstance(work, Batch))", 77
     ),
-    "kept_record_loses_its_outputs": Planted(SCHEDULE, "= earlier.outputs, earlier", "= (), earlier"),
+    "kept_record_loses_its_outputs": Planted(SCHEDULE, "= earlier.outputs, earlier", "= (), earlier", 17),
     "unfinished_record_is_kept": Planted(
         SCHEDULE, "for job in window.jobs if job.is_finished}", "for job in window.jobs}"
     ),
+    # `replay`
+    "replay_waits_for_any_partition": Planted(REPLAY, "if all(stable_ends[", "if any(stable_ends["),
+    "replay_waits_for_the_first_partition": Planted(REPLAY, "transactions(partitions)", "transactions(partitions[:1])"),
+    "replay_waits_for_the_stable_ends": Planted(
+        REPLAY, " ends = await self._receipt_reader", " ends = await self._letter_reader"
+    ),
+    "replay_aborts_no_predecessor": Planted(REPLAY, "await options.producer.start()", "pass"),
+    "aborted_receipt_counts": Planted(
+        REPLAY, "_read_receipts(self._letter_reader", "_read_receipts(self._receipt_reader"
+    ),
+    "open_transaction_hides_receipts": Planted(
+        REPLAY, "IsolationLevel.READ_UNCOMMITTED", "IsolationLevel.READ_COMMITTED"
+    ),
+    "aborted_letter_is_replayed": Planted(REPLAY, "IsolationLevel.READ_COMMITTED", "IsolationLevel.READ_UNCOMMITTED"),
+    "receipts_of_one_partition_are_read": Planted(
+        REPLAY, "await reader.consumer.assign(partitions)", "await reader.consumer.assign(partitions[:1])"
+    ),
+    "offsets_of_two_partitions_are_compared": Planted(REPLAY, "if letter.partition == self.partition:", "if True:"),
+    "receipt_finishes_a_later_letter": Planted(REPLAY, "return letter.offset < self.offset", "return True"),
+    "receipt_finishes_no_late_copy": Planted(REPLAY, "return letter.timestamp_ms <= self.timestamp_ms", "return False"),
+    "letter_needs_all_its_receipts": Planted(
+        REPLAY, "is_finished = any(", "is_finished = letter_id in self._receipts and all("
+    ),
+    "each_copy_is_replayed": Planted(
+        REPLAY, "self._claims.setdefault(letter_id, place) != place", "not self._claims.setdefault(letter_id, place)"
+    ),
+    "batch_gets_one_receipt": Planted(REPLAY, "map(self._store_receipt, given)", "map(self._store_receipt, given[:1])"),
     # Several brokers
     "seek_forgets_the_epochs": Planted(
         "client/consumer/subscription.py", "or not 0 <= offset <= self.fetch_offset:", "or True:", 18

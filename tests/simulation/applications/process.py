@@ -3,6 +3,7 @@
 import asyncio
 import contextvars
 import types
+from contextlib import suppress
 
 from ottla.client import ClusterSettings, ConnectionSettings
 from ottla.errors import KafkaError
@@ -174,6 +175,30 @@ class Application:
             for socket in list(self.sockets):
                 socket.abort()
             self.exited.set_result(None)
+
+
+class WorkerApplication(Application):
+    """One whose worker runs until its consumer is closed."""
+
+    def __init__(self, stage, name):
+        super().__init__(stage, name)
+        self.consumer = None
+        self.is_closing = False
+
+    def stop(self):
+        """Like a signal handler."""
+        super().stop()
+        if self.consumer is not None:
+            self.close_soon()
+
+    def close_soon(self):
+        self.call_soon(lambda: self.loop.spawn(self.close_consumer()))
+
+    async def close_consumer(self):
+        self.trace("closes its consumer")
+        self.is_closing = True
+        with suppress(KafkaError):
+            await self.consumer.close()
 
 
 class Service:

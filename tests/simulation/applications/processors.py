@@ -25,7 +25,7 @@ from ottla.protocol.messages.offset_commit import OffsetCommitRequest
 from tests.simulation.applications.batches import check_offset_order, choose_handler
 from tests.simulation.applications.front import DOOMED
 from tests.simulation.applications.members import PROTOCOLS, Gap, Member
-from tests.simulation.applications.process import Application, Bug
+from tests.simulation.applications.process import Bug, WorkerApplication
 from tests.simulation.applications.scripted import Script
 from tests.simulation.applications.stage import FICKLE, MAX_POLL_SECONDS, SESSION_SECONDS
 from tests.simulation.loop import PROCESS
@@ -125,7 +125,7 @@ def _places_by(field, started):
     return groups
 
 
-class Processor(Application, RebalanceListener):
+class Processor(WorkerApplication, RebalanceListener):
     """Its handlers are slow, hang, fail and close the consumer, with options that the seed chooses."""
 
     EXPECTED_ERRORS = Member.EXPECTED_ERRORS
@@ -144,14 +144,13 @@ class Processor(Application, RebalanceListener):
         self._commits_offsets = self.world.chance(0.3)
         """Whether its handlers and its listener commit offsets, as a program for Kafka's consumer does."""
         self._handler = choose_handler(self, self.handle)
-        self.consumer = None
         self.tenures = {}
         self.failure = None
         """The error that the current call of `process` must raise."""
         self._handlers = {}
         """For the task of each running handler: its records, as `Started`."""
         self._last_handler = []
-        self._is_closing = self._next_handler_hangs = False
+        self._next_handler_hangs = False
         self._started_at = self._stalled_until = self.loop.now
         group.members.append(self)
 
@@ -194,7 +193,7 @@ class Processor(Application, RebalanceListener):
         self.trace("uses", {**self.options, "on_error": bool(self.options["on_error"])})
         async with self.new_consumer() as self.consumer:
             await self.consumer.subscribe(self.group.topics, listener=self)
-            while not self.is_stopping and not self._is_closing:
+            while not self.is_stopping and not self.is_closing:
                 await self._process()
 
     async def _process(self):
@@ -213,22 +212,10 @@ class Processor(Application, RebalanceListener):
                 raise
         else:
             require(self.failure is None, "swallowed error", self, self.failure)
-            require(until_end or self._is_closing, "returned early", self)
+            require(until_end or self.is_closing, "returned early", self)
         require(not self._handlers, "handler outlives the call", self, *self._handlers.values())
-        if not self._is_closing:
+        if not self.is_closing:
             await asyncio.sleep(1)
-
-    def stop(self):
-        """Like a signal handler."""
-        super().stop()
-        if self.consumer is not None:
-            self.call_soon(lambda: self.loop.spawn(self._close()))
-
-    async def _close(self):
-        self.trace("closes its consumer")
-        self._is_closing = True
-        with suppress(KafkaError):
-            await self.consumer.close()
 
     def can_finish_out_of_order(self):
         return self.options["concurrency"] > 1 and self.options["order"] != "partition"
@@ -238,7 +225,7 @@ class Processor(Application, RebalanceListener):
         self._next_handler_hangs = True
         await asyncio.sleep(SESSION_SECONDS)
         if self.is_alive:
-            self.call_soon(lambda: self.loop.spawn(self._close()))
+            self.close_soon()
         await asyncio.sleep(self.options["drain_timeout_ms"] / 1000 + SESSION_SECONDS)
 
     async def cut_off_with_backlog(self):
@@ -288,7 +275,7 @@ class Processor(Application, RebalanceListener):
         if seconds := max(seconds, self._stalled_until - self.loop.now):
             await asyncio.sleep(seconds)
         if self.misbehaves(0.005):
-            await self._close()
+            await self.close_consumer()
         partition = TopicPartition(record.topic, record.partition)
         self.checked(self._check_status, partition, record.offset)
         if self.misbehaves(0.5 if self._commits_offsets else 0.03):
@@ -333,7 +320,7 @@ class Processor(Application, RebalanceListener):
     def _begin(self, records):
         started = [self._identify(record) for record in records]
         require(self.failure is None, "start after an error", self, records[0])
-        require(not self._is_closing, "start after close", self, records[0])
+        require(not self.is_closing, "start after close", self, records[0])
         require(len(self._handlers) < self.options["concurrency"], "too many handlers", self)
         check_offset_order(self, records)
         for (tenure, lane), places in _places_by(lambda one: one[:2], started).items():

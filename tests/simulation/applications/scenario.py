@@ -11,6 +11,7 @@ from tests.simulation.applications.pipelines import Copier, Pipeline
 from tests.simulation.applications.process import Service
 from tests.simulation.applications.processors import DEAD, Processor, Workshop, watching_decisions
 from tests.simulation.applications.producers import TransactionalWriter, Writer
+from tests.simulation.applications.replays import Archive, Rejecter, Replayer, TransactionalRejecter
 from tests.simulation.applications.stage import FICKLE, LATE, STEADY, Stage
 from tests.simulation.applications.stages import MAX_MESSAGE_BYTES, OUTPUT, Line, Transformer
 from tests.simulation.applications.topics import Operator
@@ -20,7 +21,7 @@ from tests.simulation.model import require
 
 SUBSCRIPTIONS = ([STEADY], [STEADY, LATE], [LATE], [STEADY, FICKLE], [FICKLE])
 KINDS = ("group",) * 4 + ("workshop",) * 2 + ("pipeline",) * 2 + ("queue",) * 2 + ("loner",)
-WORKER_KINDS = ("workshop", "line")
+WORKER_KINDS = ("workshop", "line", "archive")
 
 
 class Scenario:
@@ -33,6 +34,8 @@ class Scenario:
         self.faults = Faults(world, excluded)
         self.network_faults = [name for name in network.KINDS if world.chance(0.5) and name not in excluded]
         self.kind = self.random.choice(KINDS)
+        if self.kind in ("group", "loner") and self._has_variant("archive", 0.2):
+            self.kind = "archive"
         self.cluster = self.stage.network.cluster = self._choose_cluster(excluded)
         if self.kind == "pipeline" and self._has_variant("line", 0.75):
             self.kind = "line"
@@ -40,6 +43,7 @@ class Scenario:
         if not self.cluster and world.chance(0.3):
             world.settings["max.incremental.fetch.session.cache.slots"] = 0
         self.writers, self.readers, self.groups, self.queues = [], [], [], []
+        self.archive = None
         self.last_offsets = {}
 
     def _has_variant(self, name, probability):
@@ -47,8 +51,8 @@ class Scenario:
         return Random(f"{name} {self.world.seed}").random() < probability
 
     def _choose_cluster(self, excluded):
-        """Share sessions need a real broker each, and no pipeline is exact after an unclean election."""
-        if not self.world.chance({"queue": 0, "pipeline": 0.3}.get(self.kind, 0.75)):
+        """Share sessions need a real broker each. An unclean election breaks a pipeline, and a stale node a replay."""
+        if not self.world.chance({"queue": 0, "archive": 0, "pipeline": 0.3}.get(self.kind, 0.75)):
             return None
         kinds = [name for name in cluster.KINDS if self.world.chance(0.6)] + ["unclean_election"]
         excluded = [*excluded, "unclean_election"] if self.kind == "pipeline" else excluded
@@ -59,7 +63,7 @@ class Scenario:
         with stage.patched(), watching_decisions():
             await self._start_broker()
             await self.operator.add(STEADY)
-            await self._deploy()
+            await (self._deploy_archive() if self.kind == "archive" else self._deploy())
             self.operator.start()
             interruptions = world.loop.spawn(self._interrupt())
             await asyncio.sleep(self.random.choice((10, 30) if self.cluster else (10, 60, 120)))
@@ -89,8 +93,7 @@ class Scenario:
             create = partial(Member, self.groups[-1])
             self._choose_versions(self.groups[-1])
         elif kind == "workshop":
-            await self.operator.create(DEAD, 1, {"retention.ms": -1})
-            del self.world.model.topics[DEAD]  # the model would take copies of records for invented ones
+            await self._create_unmodelled(DEAD)
             self.groups.append(Workshop(stage, kind, random.choice(SUBSCRIPTIONS)))
             create = partial(Processor, self.groups[-1])
         elif kind == "loner":
@@ -99,8 +102,7 @@ class Scenario:
             self._choose_versions(self.groups[-1])
         elif kind == "line":
             for name in (OUTPUT, DEAD):
-                await self.operator.create(name, 1, {"retention.ms": -1, "max.message.bytes": MAX_MESSAGE_BYTES})
-                del self.world.model.topics[name]
+                await self._create_unmodelled(name, settings={"max.message.bytes": MAX_MESSAGE_BYTES})
             self.groups.append(Line(stage, kind, random.choice(SUBSCRIPTIONS[:2])))
             create = partial(Transformer, self.groups[-1])
         elif kind == "pipeline":
@@ -112,6 +114,20 @@ class Scenario:
             self.queues.append(Queue(kind, random.choice(SUBSCRIPTIONS)))
             create, count = partial(Worker, self.queues[-1]), random.randint(1, 2)
         self.readers += [Service(stage, f"{kind}{number}", create) for number in range(count)]
+
+    async def _deploy_archive(self):
+        stage, partitions = self.stage, self.random.randint(2, 3)
+        await self._create_unmodelled(DEAD, partitions)
+        await self._create_unmodelled(OUTPUT)
+        self.archive = Archive(stage, self.kind, partitions)
+        self.writers.append(Service(stage, "rejecter", partial(Rejecter, self.archive)))
+        self.writers.append(Service(stage, "transactor", partial(TransactionalRejecter, self.archive)))
+        self.readers.append(Service(stage, "replayer", partial(Replayer, self.archive)))
+
+    async def _create_unmodelled(self, name, partitions=1, settings=()):
+        """The model would take outputs and dead letters for invented records."""
+        await self.operator.create(name, partitions, {"retention.ms": -1, **dict(settings)})
+        del self.world.model.topics[name]
 
     def _choose_versions(self, group):
         """Without topic ids and leader epochs, no client can notice a new topic, a truncation or a stale leader."""
@@ -179,6 +195,9 @@ class Scenario:
         await world.eventually(self._check_writers, world.loop.now)
         await asyncio.gather(*(service.stop() for service in self.writers))
         await world.eventually(self._check_readers)
+        if self.archive:
+            await world.eventually(operator.check_transactions_ended)
+            await world.eventually(self.archive.check_replayed, world.loop.now)
         await asyncio.gather(*(service.stop() for service in self.readers))
 
     async def _check_writers(self, since):
@@ -213,6 +232,8 @@ class Scenario:
         for gap in self.stage.gaps:
             if gap.log in logs:
                 gap.check(logs[gap.log])
+        if self.archive:
+            await self.archive.check_results()
         for group in self.groups:
             if isinstance(group, Workshop):
                 await group.check_dead_letters(self.stage)

@@ -3,7 +3,6 @@
 import asyncio
 import math
 from collections import defaultdict
-from contextlib import suppress
 
 from ottla.client import (
     Consumer,
@@ -20,7 +19,7 @@ from ottla.protocol.messages.offset_commit import OffsetCommitRequest
 from ottla.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest
 from tests.simulation.applications.batches import check_offset_order, choose_handler
 from tests.simulation.applications.members import PROTOCOLS, Member
-from tests.simulation.applications.process import Application, Bug
+from tests.simulation.applications.process import Bug, WorkerApplication
 from tests.simulation.applications.processors import DEAD, BadRecord
 from tests.simulation.applications.scripted import Script
 from tests.simulation.applications.stage import MAX_POLL_SECONDS, SESSION_SECONDS
@@ -99,7 +98,7 @@ async def read_committed(script, topic):
         return [record async for record in consumer.records(until_end=True)]
 
 
-class Transformer(Application):
+class Transformer(WorkerApplication):
     """Its handlers are slow, fail and close the consumer. In a storm, it is cut off in the middle of transactions."""
 
     EXPECTED_ERRORS = Member.EXPECTED_ERRORS
@@ -117,8 +116,6 @@ class Transformer(Application):
         self._handler = choose_handler(self, self.handle)
         self._lanes = {}
         """For the task of each running handler, the lanes of its records."""
-        self.consumer = None
-        self._is_closing = False
         group.members.append(self)
 
     def new_consumer(self):
@@ -149,7 +146,7 @@ class Transformer(Application):
         producer = Producer(self.address, settings=settings, cluster=self.cluster, clock=self.loop)
         async with producer, self.new_consumer() as self.consumer:
             await self.consumer.subscribe(self.group.topics)
-            while not self.is_stopping and not self._is_closing:
+            while not self.is_stopping and not self.is_closing:
                 await self._transform(producer)
 
     async def _transform(self, producer):
@@ -167,21 +164,9 @@ class Transformer(Application):
             if self.world.chance(0.5):
                 raise
         else:
-            require(until_end or self._is_closing, "returned early", self)
-        if not self._is_closing:
+            require(until_end or self.is_closing, "returned early", self)
+        if not self.is_closing:
             await asyncio.sleep(1)
-
-    def stop(self):
-        """Like a signal handler."""
-        super().stop()
-        if self.consumer is not None:
-            self.call_soon(lambda: self.loop.spawn(self._close()))
-
-    async def _close(self):
-        self.trace("closes its consumer")
-        self._is_closing = True
-        with suppress(KafkaError):
-            await self.consumer.close()
 
     async def handle(self, records):
         task = asyncio.current_task()
@@ -212,7 +197,7 @@ class Transformer(Application):
             seconds = self.random.choice((3, SESSION_SECONDS + 4, MAX_POLL_SECONDS + 15))
         await asyncio.sleep(seconds)
         if self.misbehaves(0.005):
-            await self._close()
+            await self.close_consumer()
         if self.misbehaves(0.04):
             raise Bug
         self.maybe_fail(0.01)

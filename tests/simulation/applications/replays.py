@@ -1,0 +1,278 @@
+"""Applications that store dead letters, and one that uses `Consumer.replay`: it handles each letter once."""
+
+import asyncio
+import math
+from collections import Counter
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+
+from ottla.client import Consumer, DeadLetters, FetchSettings, NewRecord, Producer, ProducerSettings
+from ottla.client.errors import ClientClosed
+from ottla.errors import KafkaError
+from tests.simulation.applications.batches import choose_handler
+from tests.simulation.applications.process import Application, Bug, WorkerApplication
+from tests.simulation.applications.processors import DEAD, BadRecord
+from tests.simulation.applications.producers import FATAL_ERRORS, new_producer
+from tests.simulation.applications.scripted import Script
+from tests.simulation.applications.stages import OUTPUT, read_committed
+from tests.simulation.model import require
+
+ORIGIN = "orders"
+
+
+@dataclass(eq=False)
+class Letter:
+    """One failure of a record. A crash may have stored it twice."""
+
+    serial: int
+    offset: int
+    """Of the record, which gets a new letter if it fails again after a replay."""
+    group: str
+    partitions: list
+    """That of each copy."""
+    written_at: float
+    may_be_committed: bool = False
+    stored_at: float = math.inf
+    """When all copies were acknowledged, or their transaction was."""
+    is_handled: bool = False
+    is_confirmed: bool = False
+    """Whether a replay has reported it as finished."""
+    has_late_copy: bool = False
+    """Whether a copy may follow the receipt in its partition, and so counts as a new letter."""
+    has_failed_again: bool = False
+
+    def __repr__(self):
+        return f"letter {self.serial}"
+
+    @property
+    def key(self):
+        return (b"a", b"b", None)[self.offset % 3]
+
+    def headers(self):
+        facts = {"origin": f"{ORIGIN}-0@{self.offset}", "timestamp": "5", "group": self.group, "error": "BadRecord"}
+        return {"serial": str(self.serial)} | {f"ottla.dead.{name}": text for name, text in facts.items()}
+
+
+class Archive:
+    """A dead-letter topic that two groups share. The letters of one are replayed."""
+
+    def __init__(self, stage, name, partitions):
+        self.name = name
+        self.partitions = range(partitions)
+        self.has_producer = stage.world.chance(0.6)
+        self.uses_kip_890 = stage.network.has_features = stage.world.seed % 3 != 0
+        stage.world.trace("archive:", vars(self))
+        self.letters = []
+        self.hidden_until = -1
+        """Until when a transaction of letters may be open."""
+        self.replayed_from = -1
+        """When the last replay began that has run to its end."""
+        self._stage = stage
+
+    def letter_of(self, record):
+        return self.letters[int(dict(record.headers)["serial"])]
+
+    def may_repeat(self, letter):
+        """Clocks relate a receipt to a copy in another partition."""
+        return letter.has_late_copy or (len(set(letter.partitions)) > 1 and self._stage.world.loop.stepped_back_ms > 0)
+
+    async def check_replayed(self, since):
+        require(self.replayed_from > since, "no progress", "no replay has run to its end")
+
+    async def check_results(self):
+        """Call this after a whole replay that no transaction and no bad letter has held up."""
+        script = Script(self._stage, "reader of results")
+        records = await script.run(read_committed(script, DEAD))
+        copies = Counter(self.letter_of(record) for record in records if "serial" in dict(record.headers))
+        outputs = Counter(map(self.letter_of, await script.run(read_committed(script, OUTPUT))))
+        for letter, count in copies.items():
+            require(count <= len(letter.partitions), "letter is stored again", letter)
+            if letter.group == self.name:
+                require(letter.is_handled, "lost letter", letter)
+                most = count if self.may_repeat(letter) else 1
+                is_once = 1 <= outputs[letter] <= most
+                require(is_once or not self.has_producer, "not exactly once", letter, "has", outputs[letter], "outputs")
+        require(all(one in copies for one in self.letters if one.is_handled), "aborted letter is handled")
+
+
+class Rejecter(Application):
+    """Stores letters, as the workers of `process` do."""
+
+    def __init__(self, archive, stage, name):
+        super().__init__(stage, name)
+        self.archive = archive
+        self.succeeded_at = -1
+
+    def new_producer(self):
+        return new_producer(self)
+
+    async def main(self):
+        async with self.new_producer() as producer:
+            while not self.is_stopping:
+                await asyncio.sleep(self.random.uniform(0, 15))
+                began, letters = self.loop.now, [self._new_letter() for _ in range(self.random.randint(1, 4))]
+                try:
+                    await self.store(producer, letters)
+                except FATAL_ERRORS:
+                    raise
+                except (KafkaError, Bug) as error:
+                    self.tolerate(error, began)
+                else:
+                    self.succeeded_at = self.loop.now
+                    for letter in letters:
+                        letter.stored_at = self.loop.now
+
+    def _new_letter(self):
+        choose, archive = self.random.choice, self.archive
+        serial = offset = len(archive.letters)
+        group, copies = choose((archive.name,) * 5 + ("other",)), choose((1, 1, 2))
+        if (finished := [one for one in archive.letters if self._may_fail_again(one)]) and self.world.chance(0.2):
+            earlier = choose(finished)
+            earlier.has_failed_again, offset, copies = True, earlier.offset, 1
+        partitions = [choose(archive.partitions) for _ in range(copies)]
+        archive.letters.append(letter := Letter(serial, offset, group, partitions, self.loop.now))
+        return letter
+
+    def _may_fail_again(self, letter):
+        """No copy or receipt of the earlier letter may be on its way, and no fault may have changed the clock."""
+        is_settled = letter.is_confirmed and letter.stored_at < math.inf and not letter.has_late_copy
+        return is_settled and not letter.has_failed_again and not self.stage.was_disturbed(letter.written_at)
+
+    async def store(self, producer, letters):
+        for letter in letters:
+            letter.may_be_committed = True
+        await self.send(producer, letters)
+
+    async def send(self, producer, letters):
+        """A second copy may arrive long after its timestamp, and a worker's clock may be ahead."""
+        now_ms = self.loop.wall_ms() + 1
+        await asyncio.sleep(0.002)
+        for letter in letters:
+            timestamp_ms = now_ms + 600_000 * (len(letter.partitions) == 1 and self.world.chance(0.2))
+            for copy, partition in enumerate(letter.partitions):
+                await asyncio.sleep(self.random.choice((0, 0, 8)) * copy)
+                self.trace("stores", letter, "of offset", letter.offset, "and", letter.group, "in", partition)
+                options = {"key": letter.key, "headers": letter.headers(), "timestamp_ms": timestamp_ms}
+                await producer.send_and_wait(DEAD, b"%d" % letter.offset, partition=partition, **options)
+
+
+class TransactionalRejecter(Rejecter):
+    """Stores letters as the workers of `transform` do. Its transactions stay open for a while, and some abort."""
+
+    def new_producer(self):
+        return new_producer(self, transactional_id=self.name)
+
+    async def store(self, producer, letters):
+        del letters[2:]  # a transaction must not time out
+        self.archive.hidden_until = math.inf
+        async with producer.transaction():
+            await self.send(producer, letters)
+            await asyncio.sleep(self.random.choice((0, 5, 20)))
+            self.maybe_fail(0.2)
+            for letter in letters:
+                letter.may_be_committed = True
+        self.archive.hidden_until = self.loop.now + 1  # the markers follow
+
+
+class Replayer(WorkerApplication):
+    """Replays again and again. It is often killed just when a handler has returned."""
+
+    def __init__(self, archive, stage, name):
+        super().__init__(stage, name)
+        choose = self.random.choice
+        self.archive = archive
+        self.options = {
+            "concurrency": choose((1, 3, 16)),
+            "order": choose(("key", "partition", "none")),
+            "max_pending_records": choose((2, 6, 1000)),
+            "drain_timeout_ms": choose((0, 30_000, 30_000)),
+        }
+        self._handler = choose_handler(self, self.handle)
+        self._tried, self._finished = set(), set()
+        """The letters of the current replay."""
+
+    async def main(self):
+        self.trace("uses", self.options)
+        fetching = FetchSettings(fetch_max_wait_ms=5000, max_partition_fetch_bytes=self.random.choice((500, 8000)))
+        common = {"cluster": self.cluster, "clock": self.loop}
+        async with AsyncExitStack() as stack:
+            producer = None
+            if self.archive.has_producer:  # only its successor aborts its transaction before a replay gives up
+                settings = ProducerSettings(transactional_id=self.name, transaction_timeout_ms=200_000)
+                producer = Producer(self.address, settings=settings, **common)
+                stack.push_async_callback(producer.close)
+            self.consumer = Consumer(self.address, group=self.archive.name, settings=fetching, **common)
+            await stack.enter_async_context(self.consumer)
+            while not self.is_stopping and not self.is_closing:
+                await self._replay(producer)
+                await asyncio.sleep(0 if self.is_closing else self.random.choice((1, 5, 15)))
+
+    async def _replay(self, producer):
+        began, warnings = self.loop.now, len(self.warnings)
+        reaches_all = producer is not None or (
+            self.archive.hidden_until < began and not self.stage.was_disturbed(began)
+        )
+        self._tried, self._finished = set(), set()
+        self.trace("replays")
+        try:
+            policy = DeadLetters(DEAD, bad=BadRecord)
+            result = await self.consumer.replay(self._handler, policy, producer=producer, **self.options)
+        except KafkaError as error:
+            if not error.retriable or isinstance(error, ClientClosed):
+                raise
+            self.tolerate(error, began)
+            return
+        self.trace("has replayed", result)
+        if not self.is_closing:
+            self._check_end(result, began, reaches_all)
+        elif producer is None and not self.stage.was_disturbed(began):
+            is_reported = self.cancellations or any("abandoned" in one for one in self.warnings[warnings:])
+            require(result.finished == len(self._finished) or is_reported, "stop leaves no receipt", self, result)
+        require(result.finished <= len(self._finished), "wrong result", self, result, "for", self._finished)
+        for letter in self._finished if result.finished == len(self._finished) else ():
+            letter.is_confirmed = True
+
+    def _check_end(self, result, began, reaches_all):
+        """Without a producer, a replay leaves the letters behind an open transaction to the next one."""
+        expected = len(self._finished), len(self._tried - self._finished)
+        require(result == expected, "wrong result", self, result, "for", expected)
+        for letter in self.archive.letters if reaches_all else ():
+            is_due = letter.group == self.archive.name and letter.stored_at < began and not letter.is_handled
+            require(letter in self._tried or not is_due, "letter is left out", self, letter)
+        if not result.unfinished:
+            self.archive.replayed_from = began
+
+    async def handle(self, records):
+        letters = [self.archive.letter_of(record) for record in records]
+        self.trace("starts", *letters)
+        for record, letter in zip(records, letters, strict=True):
+            self.checked(self._begin, record, letter)
+        await asyncio.sleep(self.random.choice((0, 0, 0.3, 1, 6)))
+        if self.misbehaves(0.02):
+            await self.close_consumer()
+        self.maybe_fail(0.04)
+        if self.stage.is_wild and any(letter.serial % 9 == 0 for letter in letters):
+            raise BadRecord
+        for letter in letters:
+            self._finished.add(letter)
+            letter.is_handled = True
+            letter.has_late_copy |= (
+                len(set(letter.partitions)) < len(letter.partitions) and letter.stored_at == math.inf
+            )
+        if self.misbehaves(0.1):
+            self.loop.call_later(self.random.uniform(0, 0.015), self._crash)
+        if self.archive.has_producer:
+            return [NewRecord(OUTPUT, b"", headers={"serial": str(letter.serial)}) for letter in letters]
+        return None
+
+    def _begin(self, record, letter):
+        require(letter.group == self.archive.name, "letter of another group", self, letter)
+        require(letter.may_be_committed, "uncommitted letter", self, letter)
+        require(record[:4] == (ORIGIN, 0, letter.offset, 5), "wrong origin", self, record)
+        require(letter not in self._finished, "letter runs twice in one replay", self, letter)
+        require(not letter.is_confirmed or self.archive.may_repeat(letter), "finished letter runs again", self, letter)
+        self._tried.add(letter)
+
+    def _crash(self):
+        self.trace("is killed")
+        self.kill()
