@@ -28,10 +28,12 @@ class Script(Application):
             for number in range(count):
                 await producer.send(topic, b"%d" % number, partition=partition)
 
-    def consumer(self, protocol, *, reset="earliest", address=PLAIN_ADDRESS, cluster=None, **settings):
+    def consumer(
+        self, protocol, *, reset="earliest", address=PLAIN_ADDRESS, cluster=None, isolation_level=None, **settings
+    ):
         """Return a consumer of group `g`, with default settings."""
         group = GroupSettings(group_id="g", **PROTOCOLS[protocol], **settings)
-        return Consumer(address, group=group, auto_offset_reset=reset, cluster=cluster)
+        return Consumer(address, group=group, auto_offset_reset=reset, cluster=cluster, isolation_level=isolation_level)
 
 
 def staged(test):

@@ -1,28 +1,37 @@
 """The producer as `Consumer.transform` uses it: a record is serialized once, and may join several transactions.
 
 A topic is looked up before its record waits for a transaction. A lookup inside the transaction would hold up the
-outputs of all partitions for as long as one topic is missing.
+outputs of all partitions for as long as one topic is missing. For the same reason, a write ends as soon as the metadata
+shows that one of its topics is gone, although the producer would keep trying.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from typing import Final
 
 from ottla.client.arguments.validation import wrong_type
+from ottla.client.group.membership import race
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
 from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.producer import Producer
 from ottla.client.producer.router import OutgoingRecord
 from ottla.client.producer.transactions import TransactionManager, TransactionPhase
-from ottla.errors import UnknownTopicOrPartition
-from ottla.model import TopicPartition
+from ottla.client.runtime.logs import client_logger
+from ottla.errors import KafkaError, TopicAuthorizationFailed, UnknownTopicId, UnknownTopicOrPartition
+from ottla.model import TopicId, TopicPartition
+
+_log = client_logger(__name__)
 
 TOPIC_WAIT_MS: Final = 5000
 """A handler's place is occupied while a topic is being created, so a missing one is not awaited for long."""
 RECORDS_PER_TURN: Final = 1000
 """Handlers, heartbeats and the sender run after this many records have been added to a transaction."""
+WATCH_SECONDS: Final = 0.25
+"""How often a write that has not ended looks for its topics in the cached metadata."""
+_ABSENCES: Final = (UnknownTopicOrPartition, TopicAuthorizationFailed)
+"""A broker reports a missing topic as forbidden if the producer asks for its creation without that permission."""
 
 
 def check_transactional(producer: Producer) -> TransactionManager:
@@ -84,9 +93,25 @@ class OutputWriter:
         patience_ms = 0 if topic in self._missing_topics else min(TOPIC_WAIT_MS, self._producer._settings.max_block_ms)
         try:
             await self._producer.partitions_of(topic, patience_ms)
-        except UnknownTopicOrPartition:
-            self._missing_topics.add(topic)
+        except _ABSENCES as error:
+            if topic not in self._missing_topics:
+                self._missing_topics.add(topic)
+                _log.warning("records with an output for topic %r fail until it is available: %s", topic, error)
             raise
+        self._missing_topics.discard(topic)
+
+    async def find_missing(self, topics: Set[str]) -> dict[str, KafkaError]:
+        """Look up the topics that have left the cached metadata, and return the error of each that is missing."""
+        unknown = sorted(topic for topic in topics if self._router.queues_of(topic) is None)
+        self._missing_topics -= topics - set(unknown)
+        missing: dict[str, KafkaError] = {}
+        results = await asyncio.gather(*map(self.look_up, unknown), return_exceptions=True)
+        for topic, result in zip(unknown, results, strict=True):
+            if isinstance(result, _ABSENCES):
+                missing[topic] = result
+            elif result is not None:
+                raise result
+        return missing
 
     # ---- a transaction
 
@@ -100,6 +125,10 @@ class OutputWriter:
         """Whether the producer can begin no further transaction."""
         return self._transactions.state is TransactionPhase.FAILED and not self._transactions.may_resume
 
+    @property
+    def timeout_ms(self) -> int:
+        return self._producer._settings.transaction_timeout_ms
+
     def reserve(self) -> None:
         """Keep the producer for the calling task, until that ends."""
         self._transactions.reserve()
@@ -108,7 +137,35 @@ class OutputWriter:
         await self._producer.begin_transaction()
 
     async def write(self, records: Sequence[OutgoingRecord]) -> None:
-        """Send records in the open transaction, and wait for their acknowledgements."""
+        """Send records in the open transaction, and wait for their acknowledgements.
+
+        Raises `UnknownTopicId` if one of their topics is deleted or replaced meanwhile. That blames no record: the
+        metadata may be stale, and a new topic may take all of them.
+        """
+        topics = {record.topic for record in records}
+        ids = {topic: info.topic_id if (info := self._topics.get(topic)) else None for topic in sorted(topics)}
+        try:
+            await race(self._send(records), self._watch(ids))
+        except UnknownTopicOrPartition:
+            self._check_unchanged(ids)
+            raise
+        self._check_unchanged(ids)
+
+    async def _watch(self, ids: Mapping[str, TopicId | None]) -> None:
+        """The producer refreshes the metadata whenever a broker does not know a partition."""
+        while True:
+            await asyncio.sleep(WATCH_SECONDS)
+            self._check_unchanged(ids)
+
+    def _check_unchanged(self, ids: Mapping[str, TopicId | None]) -> None:
+        for topic, topic_id in ids.items():
+            info, error = self._topics.get(topic), self.cluster.topic_errors.get(topic)
+            if info is not None and topic_id not in (None, info.topic_id):
+                raise UnknownTopicId(f"topic {topic!r} has been deleted and created again")
+            if info is None and error is not None and (isinstance(error, _ABSENCES) or not error.retriable):
+                raise UnknownTopicId(str(error))
+
+    async def _send(self, records: Sequence[OutgoingRecord]) -> None:
         producer, transactions = self._producer, self._transactions
         number, append = transactions.number, self._router.append
         for start in range(0, len(records), RECORDS_PER_TURN):
@@ -118,7 +175,6 @@ class OutputWriter:
             producer._accumulator.close_old_batches()
             for record in records[start : start + RECORDS_PER_TURN]:
                 if append(record) is None:
-                    await self.look_up(record.topic)
                     record.transaction = number
                     await producer._place_blocking(record)
         async with self.cluster.time_limit(progress=self.cluster.progress):

@@ -339,7 +339,7 @@ class TransactionManager:
         key = ApiKey.ADD_PARTITIONS_TO_TXN
         try:
             response = await self._link.call(
-                key, request, AddPartitionsToTxnResponse, _add_partitions_error, self.max_version(key)
+                key, request, AddPartitionsToTxnResponse, self._note_unadded, self.max_version(key)
             )
             raise_error(_add_partitions_error(response))
             self._added |= partitions
@@ -347,6 +347,14 @@ class TransactionManager:
             self.fail(error)
         finally:
             self._adding = None
+
+    def _note_unadded(self, response: AddPartitionsToTxnResponse) -> int:
+        """Return the error to retry. A deleted topic may never come back, so an abort does not wait for it."""
+        code = _add_partitions_error(response)
+        if code != UnknownTopicOrPartition.code:
+            return code
+        self._link.cluster.refresh_soon()  # no Produce request is sent, whose error would do this
+        return 0 if self.state is TransactionPhase.ABORTING else code
 
     async def send_offsets(
         self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata], group: GroupMetadata | str

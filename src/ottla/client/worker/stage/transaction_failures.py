@@ -64,3 +64,8 @@ def remedy_for(error: Exception, *, is_from_outputs: bool) -> Remedy:
     if isinstance(error, _FENCINGS):
         return Remedy.GIVE_WAY
     return Remedy.RETRY if error.retriable or isinstance(error, _PASSING) else Remedy.STOP
+
+
+def shows_abort(error: Exception) -> bool:
+    """Return whether the coordinator seems to have aborted the transaction. An idle producer's id merely expires."""
+    return isinstance(error, _FENCINGS) and not isinstance(error, errors.InvalidProducerIdMapping)

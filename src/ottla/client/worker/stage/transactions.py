@@ -10,6 +10,9 @@ into the next one, unless their partition has been taken away. Its next owner st
 A broker refuses a whole batch, and one error fails all batches of a transaction. Each failure therefore halves the next
 transaction, and each success doubles it, until the record at fault is alone in one. That also shrinks a transaction
 that is too large to end within its timeout.
+
+A missing topic needs no such search. Before a transaction begins, each run is cut at its first record with an output
+for that topic. The record is refused once it is the first of its window, and those behind it keep their outputs.
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage, outage_from
 from ottla.client.worker.jobs import Job, JobWindow
 from ottla.client.worker.schedule import Schedule
-from ottla.client.worker.stage.transaction_failures import Remedy, remedy_for
+from ottla.client.worker.stage.transaction_failures import Remedy, remedy_for, shows_abort
 from ottla.errors import KafkaError, RebalanceInProgress, UnknownTopicOrPartition
 from ottla.model import NO_OFFSET
 from ottla.system.timeouts import timeout_after
@@ -100,10 +103,12 @@ class Stage:
         """Those of the transaction that is under way, until its outcome is known."""
         self._is_writing = False
         """Whether that transaction is sending outputs, so that an error may be one of theirs."""
+        self._began_at: float | None = None
+        """The loop time at which it began, or None while its topics are looked up."""
         self._limit = MOST_RECORDS
         self._outage: Outage | None = None
         self._failures = 0
-        self._warned_at = -math.inf
+        self._warned_at: dict[str, float] = {}
         self._flushes = 0
         self._woken = asyncio.Event()
         self._changed = asyncio.Event()
@@ -210,6 +215,7 @@ class Stage:
                 await wait_for_event(self._woken, IDLE_SECONDS)
                 continue
             try:
+                await self._leave_out_missing_topics()
                 await self._transact(self._shares)
             except Exception as error:
                 await self._recover(error)
@@ -218,6 +224,24 @@ class Stage:
                 is_awaited = self._flushes or any(window.is_full for window in self._windows.values())
                 await asyncio.sleep(0 if is_awaited else PAUSE_SECONDS)
 
+    async def _leave_out_missing_topics(self) -> None:
+        self._is_writing, self._began_at = True, None
+        topics = {record.topic for share in self._shares for job in share.jobs for record in job.outputs}
+        if missing := await self._writer.find_missing(topics):
+            shares = [self._cut(share, missing) for share in self._shares if self._is_owned(share)]
+            self._shares = [share for share in shares if share is not None]
+
+    def _cut(self, share: Share, missing: Mapping[str, KafkaError]) -> Share | None:
+        """Return the part of a share before its first output for a missing topic."""
+        for count, job in enumerate(share.jobs):
+            for record in job.outputs:
+                if record.topic in missing:
+                    if count:
+                        return self._share_of(share.state, count)
+                    self._owner.on_refused(job, missing[record.topic])
+                    return None
+        return share
+
     async def _transact(self, shares: Sequence[Share]) -> None:
         """The coordinator accepts offsets only from a current member, and a new owner waits for their transaction.
 
@@ -225,6 +249,7 @@ class Stage:
         """
         self._is_writing = False
         await self._writer.begin()
+        self._began_at = self._loop.time()
         if records := [record for share in shares for job in share.jobs for record in job.outputs]:
             self._is_writing = True
             await self._writer.write(records)
@@ -269,6 +294,7 @@ class Stage:
         if await self._settle():
             self._end_committed()
             return
+        self._warn_of_timeout(error)
         shares, self._shares = self._shares, ()
         self._limit = max(1, len(jobs) // 2)
         self._changed.set()
@@ -298,6 +324,32 @@ class Stage:
             share.state.commit_outage = outage
         if outage.failed_at - outage.began_at >= self._patience_seconds:
             raise error
-        if outage.is_lasting and outage.failed_at - self._warned_at >= QUIET_SECONDS:
-            self._warned_at = outage.failed_at
-            _log.warning("the consumer cannot commit its transaction, and keeps trying: %s", error)
+        if outage.is_lasting:
+            self._warn("the consumer cannot commit its transaction, and keeps trying: %s", error)
+
+    def _warn_of_timeout(self, error: Exception) -> None:
+        """No error code means a timeout, and any error may come first. So an aborted transaction's age decides.
+
+        The coordinator has its own clock, so an abort that it has made earlier is reported too.
+        """
+        if self._began_at is None:
+            return
+        seconds, timeout_ms = self._loop.time() - self._began_at, self._writer.timeout_ms
+        if seconds >= timeout_ms / 1000:
+            message = (
+                "a transaction has timed out after %.1f s and is repeated; "
+                "if this recurs, raise transaction_timeout_ms, which is %d: %s"
+            )
+            self._warn(message, seconds, timeout_ms, error)
+        elif shows_abort(error):
+            message = (
+                "a transaction was aborted after %.1f s and is repeated; another client may have ended it, "
+                "or transaction_timeout_ms (%d) has passed on the broker's clock: %s"
+            )
+            self._warn(message, seconds, timeout_ms, error)
+
+    def _warn(self, message: str, *arguments: object) -> None:
+        now = self._loop.time()
+        if now - self._warned_at.get(message, -math.inf) >= QUIET_SECONDS:
+            self._warned_at[message] = now
+            _log.warning(message, *arguments)
