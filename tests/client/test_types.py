@@ -23,11 +23,21 @@ from ottla.client import (
     serializers,
     sync,
 )
+from ottla.client.admin.configs import ResourceTypeLike
+from ottla.client.admin.quorum import UpgradeTypeLike
+from ottla.client.admin.replicas import ElectionLike
+from ottla.client.admin.users import ScramMechanismLike
+from ottla.client.arguments.forms import IsolationLevelLike
+from ottla.client.arguments.validation import conform
+from ottla.client.registry.model import SchemaTypeLike
+from ottla.client.registry.serializers import SubjectStrategyLike
 from tests.support.packages import installed
-from tests.support.pages import ROOT, left_to
+from tests.support.pages import ROOT, blocks, left_to
 
 SHOP = ROOT / "examples/fastapi_shop"
 PROGRAM = Path(__file__).parent / "typed" / "inferred.py"
+NO_ANNOTATIONS_NEEDED = '# mypy: disable-error-code="no-untyped-def,no-untyped-call,var-annotated"\n'
+"""An example may leave out annotations for brevity. The bodies of its functions are still checked."""
 T = TypeVar("T")
 GENERIC_CLASSES = [
     value
@@ -35,6 +45,25 @@ GENERIC_CLASSES = [
     for name in getattr(module, "__all__", ("PreparedSerializer", "PreparedDeserializer"))
     if isinstance(value := getattr(module, name), type) and getattr(value, "__parameters__", ())
 ]
+
+
+def write_examples(directory):
+    """Write the manual's examples that use Ottla into files, which are named after their page and line.
+
+    The tutorial's are the files of `SHOP`. Those that another test runs as one program share a file.
+    """
+    programs = {}
+    for page in sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]):
+        if page.name == "tutorial.md" or page.parent == ROOT / "docs/reference/python":
+            continue
+        for block in blocks(page):
+            if block.language == "python" and "ottla" in block.text:
+                name = block.value if block.mark == "elsewhere" else str(block)
+                programs.setdefault(directory / (re.sub(r"\W", "_", name) + ".py"), []).append(block.text)
+    for path, texts in programs.items():
+        path.write_text("\n".join([*texts, NO_ANNOTATIONS_NEEDED]), encoding="utf-8")
+    assert len(programs) > 20
+    return list(programs)
 
 
 def check_with(*command, **environment):
@@ -48,20 +77,23 @@ def check_with(*command, **environment):
 
 
 @pytest.mark.timeout(600)
-def test_mypy_finds_exactly_the_wrong_lines_and_accepts_the_tutorial(tmp_path):
-    """One run does both, because most of its time goes into the libraries."""
-    name = "tests/client/test_types.py::test_mypy_finds_exactly_the_wrong_lines_and_accepts_the_tutorial"
+def test_mypy_finds_exactly_the_wrong_lines_and_accepts_the_manual(tmp_path):
+    """One run does all of it, because most of its time goes into the libraries."""
+    name = "tests/client/test_types.py::test_mypy_finds_exactly_the_wrong_lines_and_accepts_the_manual"
     (shown,) = left_to(ROOT / "docs/tutorial.md", name)
-    options = ["--config-file=", "--follow-imports=silent", f"--cache-dir={tmp_path}"]
-    check_with("mypy", *options, *shown.text.removeprefix("mypy").split(), MYPYPATH=str(ROOT / "src"))
+    options = ["--config-file=", "--follow-imports=silent", f"--cache-dir={os.devnull}"]
+    files = [*shown.text.removeprefix("mypy").split(), *write_examples(tmp_path)]
+    check_with("mypy", *options, *files, MYPYPATH=str(ROOT / "src"))
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(600)
-def test_pyright_finds_exactly_the_wrong_lines_and_accepts_the_tutorial():
+def test_pyright_finds_exactly_the_wrong_lines_and_accepts_the_manual(tmp_path):
     packages = installed(PROGRAM.with_name("requirements.txt"))
     path = os.pathsep.join(map(str, [packages, ROOT / "src", SHOP]))
-    check_with("pyright", "--pythonpath", sys.executable, *SHOP.glob("*.py"), PYTHONPATH=path)
+    check_with(
+        "pyright", "--pythonpath", sys.executable, *SHOP.glob("*.py"), *write_examples(tmp_path), PYTHONPATH=path
+    )
 
 
 @pytest.mark.parametrize(
@@ -70,6 +102,27 @@ def test_pyright_finds_exactly_the_wrong_lines_and_accepts_the_tutorial():
 )
 def test_an_annotation_with_type_parameters_can_be_evaluated(generic):
     assert generic[str, int].__args__ == (str, int)
+
+
+@pytest.mark.parametrize(
+    "alias",
+    [
+        ElectionLike,
+        IsolationLevelLike,
+        ResourceTypeLike,
+        SchemaTypeLike,
+        ScramMechanismLike,
+        SubjectStrategyLike,
+        UpgradeTypeLike,
+    ],
+)
+def test_type_checkers_know_the_names_that_are_converted_to_an_enum(alias):
+    enum, literal = get_args(alias)
+    names = set(enum.__members__) - {"UNKNOWN"}
+    assert set(get_args(literal)) == names | {name.lower() for name in names}
+    assert all(conform("it", name.title(), alias) is enum[name] for name in names)
+    with pytest.raises(TypeError, match=f"it has type NoneType; expected {enum.__name__}$"):
+        conform("it", None, alias)
 
 
 def test_a_serializers_type_takes_a_parameter():

@@ -1,13 +1,26 @@
 """Input for type checkers, which never runs. Exactly the lines that end in `# wrong` have an error."""
 
 import json
+from dataclasses import replace
 from typing import Annotated, Any, Literal, assert_type
 
 from google.protobuf.timestamp_pb2 import Timestamp
 from pydantic import BaseModel, Field
 
-from ottla.client import Batched, Consumer, ConsumerRecord, NewRecord, Producer, ShareConsumer, ShareRecord, sync
-from ottla.client.registry import RegistryClient, RegistryDeserializer, RegistrySerializer, Schema
+from ottla.client import (
+    Admin,
+    Batched,
+    Consumer,
+    ConsumerRecord,
+    FetchSettings,
+    IsolationLevel,
+    NewRecord,
+    Producer,
+    ShareConsumer,
+    ShareRecord,
+    sync,
+)
+from ottla.client.registry import RegistryClient, RegistryDeserializer, RegistrySerializer, Schema, SchemaType
 from ottla.client.serializers import deserialize_text, serialize_json, serialize_text
 
 
@@ -234,3 +247,22 @@ async def use_queue(queue: ShareConsumer[bytes, Order], blocking: sync.ShareCons
     await queue.process(Batched(store))
     await queue.process(lambda job: assert_type(job.value, Order))
     blocking.process(lambda job: job.value.quantiy)  # wrong
+
+
+async def name_members(admin: Admin, blocking: sync.Admin, registry: RegistryClient) -> None:
+    Consumer("", isolation_level="read_committed")
+    Consumer("", isolation_level="committed")  # wrong
+    sync.Consumer("", isolation_level="READ_COMMITTED")
+    FetchSettings(isolation_level=IsolationLevel.READ_COMMITTED)
+    FetchSettings(isolation_level="committed")  # wrong
+    settings = replace(FetchSettings(isolation_level="read_committed"), isolation_level="read_uncommitted")
+    assert_type(settings.isolation_level, IsolationLevel)
+    assert_type(Schema("{}", "JSON").type, SchemaType)
+    assert_type(Schema("{}").type, SchemaType)
+    RegistrySerializer(registry, Order, strategy="topic_record")
+    blocking.list_offsets({}, isolation_level="read_committed")
+    await admin.list_config_resources(["topic"])
+    await admin.replicas.elect_leaders(election="unclean")
+    await admin.quorum.update_features({}, upgrade_type="safe_downgrade")
+    await admin.users.set_scram_password("ann", "secret", "SHA_256")
+    await admin.users.remove_scram_password("ann", "sha_256")

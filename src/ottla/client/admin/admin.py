@@ -11,19 +11,20 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, NamedTuple, Self
+from typing import TYPE_CHECKING, Final, NamedTuple, Self, cast
 
 from ottla.client.admin.configs import (
     ConfigEntry,
     ConfigResource,
     ConfigValue,
     ResourceType,
+    ResourceTypeLike,
     alteration_rows,
     config_entries,
     describe_rows,
 )
 from ottla.client.admin.controller import ask_controller, known_node, named_error, only
-from ottla.client.arguments.forms import warn_of_doubtful_time
+from ottla.client.arguments.forms import IsolationLevelLike, warn_of_doubtful_time
 from ottla.client.arguments.validation import check_fields, checked_arguments
 from ottla.client.errors import raise_error
 from ottla.client.network.cluster import Cluster, ClusterSettings
@@ -384,19 +385,19 @@ class Admin:
     async def list_offsets(
         self,
         timestamps_ms: Mapping[TopicPartition, int],
-        isolation_level: IsolationLevel = IsolationLevel.READ_UNCOMMITTED,
+        isolation_level: IsolationLevelLike = IsolationLevel.READ_UNCOMMITTED,
     ) -> dict[TopicPartition, OffsetAndTimestamp | KafkaError]:
         """Look up the first offset at or after a time.
 
         Args:
             timestamps_ms: A timestamp, or a special value such as `ottla.model.LATEST_TIMESTAMP`, per partition.
-            isolation_level: With READ_COMMITTED, the latest offset is the last stable offset.
+            isolation_level: With "read_committed", the latest offset is the last stable offset.
 
         Returns:
             Each partition's offset or error.
         """
         warn_of_doubtful_time(timestamps_ms.values())
-        return await list_offsets(self._cluster, timestamps_ms, isolation_level)
+        return await list_offsets(self._cluster, timestamps_ms, cast(IsolationLevel, isolation_level))
 
     async def delete_records(
         self, before_offsets: Mapping[TopicPartition, int]
@@ -492,7 +493,7 @@ class Admin:
                 results[resource] = error_for_code(row.error_code, row.error_message)
         return results
 
-    async def list_config_resources(self, types: Iterable[ResourceType] = ()) -> list[ConfigResource]:
+    async def list_config_resources(self, types: Iterable[ResourceTypeLike] = ()) -> list[ConfigResource]:
         """List configurable resources (KIP-1142).
 
         Args:
@@ -501,7 +502,7 @@ class Admin:
         Returns:
             The resources, sorted.
         """
-        request = ListConfigResourcesRequest(resource_types=list(types))
+        request = ListConfigResourcesRequest(resource_types=[cast(ResourceType, one) for one in types])
         response = await self._cluster.call(ApiKey.LIST_CONFIG_RESOURCES, request, ListConfigResourcesResponse)
         raise_error(response.error_code)
         return sorted(ConfigResource.of(row.resource_type, row.resource_name) for row in response.config_resources)

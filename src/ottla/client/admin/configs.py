@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import NamedTuple, Self
+from typing import Literal, NamedTuple, Self, TypeAlias
 
 from ottla.protocol.messages.describe_configs import DescribeConfigsResource, DescribeConfigsResult
 from ottla.protocol.messages.incremental_alter_configs import AlterableConfig, AlterConfigsResource
@@ -23,6 +23,23 @@ class ResourceType(IntEnum):
     BROKER_LOGGER = 8
     CLIENT_METRICS = 16
     GROUP = 32
+
+
+ResourceTypeLike: TypeAlias = (
+    ResourceType
+    | Literal[
+        "topic",
+        "broker",
+        "broker_logger",
+        "client_metrics",
+        "group",
+        "TOPIC",
+        "BROKER",
+        "BROKER_LOGGER",
+        "CLIENT_METRICS",
+        "GROUP",
+    ]
+)
 
 
 class ConfigSource(IntEnum):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple, TypeAlias, cast
 
 from ottla.client.admin.controller import ask_controller
 from ottla.client.arguments.validation import checked_arguments
@@ -36,6 +36,12 @@ class UpgradeType(IntEnum):
     UPGRADE = 1
     SAFE_DOWNGRADE = 2
     UNSAFE_DOWNGRADE = 3
+
+
+UpgradeTypeLike: TypeAlias = (
+    UpgradeType
+    | Literal["upgrade", "safe_downgrade", "unsafe_downgrade", "UPGRADE", "SAFE_DOWNGRADE", "UNSAFE_DOWNGRADE"]
+)
 
 
 class QuorumReplica(NamedTuple):
@@ -92,7 +98,7 @@ class Quorum:
     async def update_features(
         self,
         levels: Mapping[str, int],
-        upgrade_type: UpgradeType = UpgradeType.UPGRADE,
+        upgrade_type: UpgradeTypeLike = UpgradeType.UPGRADE,
         *,
         validate_only: bool = False,
     ) -> dict[str, KafkaError | None]:
@@ -112,7 +118,7 @@ class Quorum:
         request = UpdateFeaturesRequest(
             timeout_ms=self._cluster.settings.connection.request_timeout_ms,
             feature_updates=[
-                FeatureUpdateKey(feature=name, max_version_level=level, upgrade_type=upgrade_type)
+                FeatureUpdateKey(feature=name, max_version_level=level, upgrade_type=cast(UpgradeType, upgrade_type))
                 for name, level in levels.items()
             ],
             validate_only=validate_only,

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Literal, NamedTuple, TypeAlias, cast
 
 from ottla.client.admin.controller import ask_controller, known_node, named_error
 from ottla.client.arguments.validation import checked_arguments
@@ -56,6 +56,9 @@ class Election(IntEnum):
 
     PREFERRED = 0
     UNCLEAN = 1
+
+
+ElectionLike: TypeAlias = Election | Literal["preferred", "unclean", "PREFERRED", "UNCLEAN"]
 
 
 class ReplicaSize(NamedTuple):
@@ -175,7 +178,7 @@ class Replicas:
     # ---- leaders and brokers
 
     async def elect_leaders(
-        self, partitions: Iterable[TopicPartition] | None = None, election: Election = Election.PREFERRED
+        self, partitions: Iterable[TopicPartition] | None = None, election: ElectionLike = Election.PREFERRED
     ) -> Outcomes:
         """Trigger leader elections.
 
@@ -189,6 +192,7 @@ class Replicas:
         topics = None
         if partitions is not None:
             topics = [TopicPartitions(topic=name, partitions=numbers) for name, numbers in by_topic(partitions).items()]
+        election = cast(Election, election)
         request = ElectLeadersRequest(election_type=election, topic_partitions=topics, timeout_ms=self._timeout_ms)
         response = await ask_controller(self._cluster, ApiKey.ELECT_LEADERS, request, ElectLeadersResponse)
         raise_error(response.error_code)

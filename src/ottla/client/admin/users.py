@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Iterable, Mapping
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple, TypeAlias, cast
 
 from ottla.client.admin.controller import ask_controller, named_error, only
 from ottla.client.arguments.validation import checked_arguments
@@ -72,6 +72,9 @@ class ScramMechanism(IntEnum):
 
     SHA_256 = 1
     SHA_512 = 2
+
+
+ScramMechanismLike: TypeAlias = ScramMechanism | Literal["sha_256", "sha_512", "SHA_256", "SHA_512"]
 
 
 class ScramCredential(NamedTuple):
@@ -201,7 +204,7 @@ class Users:
         self,
         user: str,
         password: str,
-        mechanism: ScramMechanism = ScramMechanism.SHA_512,
+        mechanism: ScramMechanismLike = ScramMechanism.SHA_512,
         iterations: int = DEFAULT_ITERATIONS,
     ) -> None:
         """Create or replace one SCRAM credential. The other mechanism keeps its password; see `set_password`.
@@ -215,6 +218,7 @@ class Users:
         Raises:
             UnacceptableCredential: The name or iteration count is invalid.
         """
+        mechanism = cast(ScramMechanism, mechanism)
         if not password:  # the broker sees only a hash, so it cannot refuse this
             raise ValueError("the password must not be empty")
         salt = secrets.token_bytes(SALT_BYTES)
@@ -227,7 +231,7 @@ class Users:
         )
         await self._alter_scram(AlterUserScramCredentialsRequest(deletions=[], upsertions=[upsertion]))
 
-    async def remove_scram_password(self, user: str, mechanism: ScramMechanism) -> None:
+    async def remove_scram_password(self, user: str, mechanism: ScramMechanismLike) -> None:
         """Delete a SCRAM credential.
 
         Args:
@@ -237,7 +241,7 @@ class Users:
         Raises:
             ResourceNotFound: The credential does not exist.
         """
-        deletion = ScramCredentialDeletion(name=user, mechanism=mechanism)
+        deletion = ScramCredentialDeletion(name=user, mechanism=cast(ScramMechanism, mechanism))
         await self._alter_scram(AlterUserScramCredentialsRequest(deletions=[deletion], upsertions=[]))
 
     async def _alter_scram(self, request: AlterUserScramCredentialsRequest) -> None:

@@ -5,14 +5,14 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Collection, Iterable, Mapping
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeAlias, TypeVar
 
 from ottla.client.arguments.validation import conform, wrong_type
 from ottla.client.runtime.logs import client_logger
 from ottla.client.serializers import as_bytes
 from ottla.config.values import INT32_MAX
 from ottla.inputs.times import MAX_TIMESTAMP_MS, ExactTime, doubt_about
-from ottla.model import TopicPartition
+from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Headers
 
 _log = client_logger("ottla.client.arguments")
@@ -20,6 +20,19 @@ _log = client_logger("ottla.client.arguments")
 Topics: TypeAlias = str | Collection[str]
 Partitions: TypeAlias = TopicPartition | Collection[TopicPartition]
 HeadersLike: TypeAlias = Iterable[tuple[str, bytes | str | None]] | Mapping[str, bytes | str | None]
+IsolationLevelLike: TypeAlias = (
+    IsolationLevel | Literal["read_uncommitted", "read_committed", "READ_UNCOMMITTED", "READ_COMMITTED"]
+)
+
+if TYPE_CHECKING:
+    GivenT = TypeVar("GivenT")
+    KeptT = TypeVar("KeptT")
+
+    class ConvertedField(Generic[GivenT, KeptT]):
+        """Tells type checkers that a dataclass takes a field with a default as one type, and keeps it as another."""
+
+        def __get__(self, instance: object, owner: object) -> KeptT: ...
+        def __set__(self, instance: object, value: GivenT) -> None: ...
 
 
 def flatten_topics(arguments: Iterable[Topics]) -> list[str]:

@@ -3,6 +3,7 @@
 An unambiguous equivalent is converted: a plain tuple to a named one, a number or name to an enum member, `1e6` to an
 integer. Anything else raises `TypeError` or `ValueError`. Annotations are evaluated on first use, so the types of
 checked parameters must be imported at run time. `Annotated[T, converter]` replaces the check of `T`.
+A `Literal` beside an enum lists its names for type checkers, and is not checked.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from enum import Enum
 from functools import cache, partial, wraps
 from numbers import Number, Real
 from types import FunctionType, MethodDescriptorType, NoneType, SimpleNamespace, UnionType
-from typing import Annotated, Any, Final, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 
 from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
 from ottla.inputs.times import ExactTime
@@ -173,7 +174,8 @@ def _converter(annotation: Any) -> Converter:
     if origin is Annotated:
         return cast("Converter", parts[1])
     if origin in (Union, UnionType):
-        return partial(_union, [_converter(part) for part in parts if part is not NoneType], NoneType in parts)
+        options = [_converter(part) for part in parts if part is not NoneType and get_origin(part) is not Literal]
+        return partial(_union, options, NoneType in parts)
     if origin is Callable:
         return check_callback if parts[1] is object else _function
     if origin is type or hasattr(origin, "__parameters__"):  # type parameters are left to type checkers

@@ -20,6 +20,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, overload
 
 from ottla.client.arguments.forms import (
+    IsolationLevelLike,
     Partitions,
     Topics,
     flatten_partitions,
@@ -97,7 +98,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         *,
         settings: FetchSettings | None = None,
         auto_offset_reset: str | None = None,
-        isolation_level: IsolationLevel | None = None,
+        isolation_level: IsolationLevelLike | None = None,
         key_deserializer: Deserializer[ReadKeyT] | PreparedDeserializer[ReadKeyT] | None = None,
         value_deserializer: Deserializer[ReadValueT] | PreparedDeserializer[ReadValueT] | None = None,
         group: GroupSettings | str | None = None,
@@ -1141,7 +1142,7 @@ def hold_position(consumer: Consumer) -> None:
 
 
 def _with_overrides(
-    settings: FetchSettings, auto_offset_reset: str | None, isolation_level: IsolationLevel | None
+    settings: FetchSettings, auto_offset_reset: str | None, isolation_level: IsolationLevelLike | None
 ) -> FetchSettings:
     if auto_offset_reset is not None:
         settings = replace(settings, auto_offset_reset=auto_offset_reset)

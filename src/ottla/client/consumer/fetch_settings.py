@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from ottla.client.arguments.validation import NON_NEGATIVE_INT32, POSITIVE, check_settings
 from ottla.model import IsolationLevel
+
+if TYPE_CHECKING:
+    from ottla.client.arguments.forms import ConvertedField, IsolationLevelLike
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,7 +22,7 @@ class FetchSettings:
         fetch_max_bytes: The size limit of a response.
         max_partition_fetch_bytes: The size limit per partition in a response.
         max_buffered_bytes: Fetching stops while unpaused partitions have this much buffered. Not a Kafka setting.
-        isolation_level: READ_COMMITTED hides open and aborted transactions.
+        isolation_level: "read_committed" hides open and aborted transactions.
         auto_offset_reset: Where to start without a valid position: "earliest", "latest", "none" (raise an error), or an
             ISO 8601 age such as "by_duration:P7D" (KIP-1106).
         check_crcs: Whether to verify batch checksums.
@@ -30,7 +34,10 @@ class FetchSettings:
     fetch_max_bytes: int = 52_428_800
     max_partition_fetch_bytes: int = 1_048_576
     max_buffered_bytes: int = 67_108_864
-    isolation_level: IsolationLevel = IsolationLevel.READ_UNCOMMITTED
+    if not TYPE_CHECKING:  # first, because the reference shows that one
+        isolation_level: IsolationLevel = IsolationLevel.READ_UNCOMMITTED
+    else:
+        isolation_level: ConvertedField[IsolationLevelLike, IsolationLevel] = ConvertedField()
     auto_offset_reset: str = "latest"
     check_crcs: bool = True
     client_rack: str = ""

@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
-from typing import Any, NamedTuple, Self
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Self, TypeAlias
 
 from ottla.client.arguments.validation import check_fields, conform
 from ottla.schemas.model import Reference, SchemaType
+
+if TYPE_CHECKING:
+    from ottla.client.arguments.forms import ConvertedField
+
+SchemaTypeLike: TypeAlias = SchemaType | Literal["avro", "json", "protobuf", "AVRO", "JSON", "PROTOBUF"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,7 +26,10 @@ class Schema:
     """
 
     text: str
-    type: SchemaType = SchemaType.AVRO
+    if not TYPE_CHECKING:  # first, because the reference shows that one
+        type: SchemaType = SchemaType.AVRO
+    else:
+        type: ConvertedField[SchemaTypeLike, SchemaType] = ConvertedField()
     references: Sequence[Reference] = ()
 
     def __post_init__(self) -> None:

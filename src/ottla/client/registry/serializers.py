@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, NoReturn, Protocol, TypeAlias, cast, overload
 
 from typing_extensions import TypeVar
 
@@ -60,6 +60,11 @@ class SubjectStrategy(StrEnum):
     TOPIC = "topic"
     RECORD = "record"
     TOPIC_RECORD = "topic_record"
+
+
+SubjectStrategyLike: TypeAlias = (
+    SubjectStrategy | Literal["topic", "record", "topic_record", "TOPIC", "RECORD", "TOPIC_RECORD"]
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +135,7 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
         schema: Schema | type[ModelT] | type[_Message] | None = None,
         *,
         subject: str | None = None,
-        strategy: SubjectStrategy = SubjectStrategy.TOPIC,
+        strategy: SubjectStrategyLike = SubjectStrategy.TOPIC,
         auto_register: bool = True,
         version: int | str | None = None,
         normalize: bool = False,
@@ -144,7 +149,7 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
         schema: ModelType[ModelT],
         *,
         subject: str | None = None,
-        strategy: SubjectStrategy = SubjectStrategy.TOPIC,
+        strategy: SubjectStrategyLike = SubjectStrategy.TOPIC,
         auto_register: bool = True,
         version: int | str | None = None,
         normalize: bool = False,
@@ -157,13 +162,14 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
         schema: Schema | type[ModelT] | type[_Message] | ModelType[ModelT] | None = None,
         *,
         subject: str | None = None,
-        strategy: SubjectStrategy = SubjectStrategy.TOPIC,
+        strategy: SubjectStrategyLike = SubjectStrategy.TOPIC,
         auto_register: bool = True,
         version: int | str | None = None,
         normalize: bool = False,
         message: str | None = None,
         from_json: bool = False,
     ) -> None:
+        strategy = cast(SubjectStrategy, strategy)
         if strategy is not SubjectStrategy.TOPIC and (schema is None or subject is not None):
             raise ValueError(f"strategy={strategy.value!r} needs a schema, and cannot be combined with a subject")
         if isinstance(version, str) and version != "latest":
