@@ -23,7 +23,7 @@ VALID = {
     "SentValueT": b"",
     "TopicPartition": PARTITION,
     "GroupMetadata": "g",
-    "ScramMechanism": 1,
+    "ScramMechanismLike": 1,
     "Mapping": {},
     "Iterable": [],
     "Sequence": [],
