@@ -1,10 +1,15 @@
 """How a queue's worker divides its free places among several brokers."""
 
+import asyncio
 from itertools import permutations
+from types import SimpleNamespace
 
 import pytest
 
 from ottla.client.share.fetch_plan import BUSY_WAIT_MS, IDLE_WAIT_MS, SessionFacts, plan_fetch
+from ottla.client.share.locks import Locks
+from ottla.client.share.session import OVERDUE_SECONDS, ShareSessionHandler
+from tests.simulation.applications.scripted import staged
 
 
 def plan_in_turn(places, order, had_records=()):
@@ -33,3 +38,17 @@ def test_a_single_broker_gets_all_places():
 
 def test_a_turn_does_not_wait_while_another_broker_probably_has_jobs():
     assert plan_in_turn(1, [0, 1], had_records=[1]) == {0: (1, 1)}
+
+
+@staged
+async def test_a_broker_that_hangs_outside_a_fetch_is_left_out_too(script):
+    """The other sessions would otherwise keep their fetches short for its sake."""
+    locks, frozen = Locks(), SimpleNamespace(connection_to=lambda *_: asyncio.Future())
+    session = ShareSessionHandler(frozen, 1, "g", "m", locks, [])
+    locks.demand, session.partitions = 1, {("t", 0)}
+    task = asyncio.create_task(session.run())
+    await asyncio.sleep(OVERDUE_SECONDS)
+    assert session.is_healthy
+    await asyncio.sleep(OVERDUE_SECONDS)
+    assert not session.is_healthy
+    task.cancel()

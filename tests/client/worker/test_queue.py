@@ -7,12 +7,14 @@ from contextlib import asynccontextmanager
 import pytest
 from prometheus_client import CollectorRegistry
 
-from ottla.client import Admin, Batched, ConsumerCollector, DeadLetters, Retry, ShareConsumer
+from ottla.client import Admin, Batched, ClusterSettings, ConsumerCollector, DeadLetters, Retry, ShareConsumer, sync
 from ottla.client.admin import ConfigResource, ResourceType
+from ottla.client.admin.share_groups import ShareGroups, ShareOffset
 from ottla.client.errors import NotAssigned
 from ottla.client.registry.errors import RegistryUnavailable
 from ottla.client.serializers import PreparedDeserializer
 from ottla.client.worker.queue.source import WAITING_JOBS
+from ottla.errors import OffsetNotAvailable, RequestTimedOut, UnsupportedVersion
 from ottla.protocol.messages.share_acknowledge import ShareAcknowledgeRequest
 from ottla.protocol.messages.share_fetch import ShareFetchRequest
 from tests.client.worker.processing import FOREVER, T0, Handler, dead_letters, distinct, fill, member
@@ -247,6 +249,88 @@ async def test_until_end_returns_if_no_job_is_waiting(script, count, start):
     handler = Jobs()
     await work(handler)
     assert handler.started == []
+
+
+@staged
+async def test_until_end_gives_a_new_group_its_place_in_an_empty_topic(script):
+    await prepare(script, 0, start="latest")
+    await work(handler := Jobs())
+    await script.append("t", 2)
+    await work(handler)
+    assert handler.finished == [0, 1]
+
+
+@pytest.fixture
+def no_stored_offsets(monkeypatch):
+    """Kafka has none before the first acknowledgement."""
+
+    async def offsets(*_):
+        return {T0: ShareOffset(None, None)}
+
+    monkeypatch.setattr(ShareGroups, "offsets", offsets)
+
+
+@pytest.mark.usefixtures("no_stored_offsets")
+@pytest.mark.parametrize(("start", "finished"), [("latest", []), ("earliest", [0])])
+@staged
+async def test_until_end_asks_the_leader_if_no_start_offset_is_stored(script, start, finished):
+    await prepare(script, 1, start=start)
+    async with working(other := Jobs(default=6)), asyncio.timeout(15):
+        await work(Jobs())
+        assert (other.finished, script.warnings) == (finished, [])
+
+
+@pytest.mark.usefixtures("no_stored_offsets")
+@pytest.mark.parametrize("is_created_again", [False, True])
+@staged
+async def test_until_end_does_not_wait_for_a_deleted_topic(script, is_created_again):
+    async def delete_topic(_):
+        async with Admin(PLAIN_ADDRESS) as admin:
+            await admin.delete_topic("t")
+            if is_created_again:
+                await admin.create_topic("t", partitions=1)
+        await asyncio.sleep(6)  # a heartbeat ends the assignment
+
+    await prepare(script, 3)
+    async with asyncio.timeout(20):
+        await work(delete_topic)
+    assert "topic t was deleted, so `until_end` no longer waits for its jobs" in script.warnings
+
+
+@staged
+async def test_until_end_raises_if_a_partition_keeps_failing(script, monkeypatch):
+    """Kafka does this while no record is recent enough for the group's `by_duration`."""
+
+    def fail(*_):
+        raise OffsetNotAvailable
+
+    monkeypatch.setattr("ottla.broker.share.share_partition.SharePartition._find_reset_offset", fail)
+    await prepare(script, 1)
+    with pytest.raises(RequestTimedOut, match="cannot fetch from broker"):
+        async with asyncio.timeout(30):
+            await work(Jobs(), worker(cluster=ClusterSettings(api_timeout_ms=5000)))
+
+
+@staged
+async def test_a_lost_lock_is_reported_with_the_error_of_its_renewal(script):
+    await prepare(script, 1)
+    async with Admin(PLAIN_ADDRESS) as admin:
+        await admin.alter_configs(
+            {ConfigResource(ResourceType.GROUP, "g"): {"share.renew.acknowledge.enable": "false"}}
+        )
+    async with working(Jobs(default=35)):
+        await asyncio.sleep(32)
+    assert "could not be renewed: the group's share.renew.acknowledge.enable is false" in script.warnings[0]
+
+
+@pytest.mark.ottla(kafka_version="4.1")
+def test_a_broker_that_cannot_renew_locks_is_refused(ottla_broker):
+    ottla_broker.create_topic("t")
+    with sync.ShareConsumer(ottla_broker.address, group="g") as consumer:
+        consumer.subscribe("t")
+        with pytest.raises(UnsupportedVersion, match=r"cannot renew locks; `process` needs Kafka 4\.2"):
+            consumer.process(print, until_end=True)
+    assert not ottla_broker.requests("ShareFetch")
 
 
 @staged

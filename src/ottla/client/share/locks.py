@@ -14,6 +14,7 @@ from ottla.client.share.membership import PartitionId
 from ottla.client.share.records import ShareRecord
 from ottla.clock import real_monotonic
 from ottla.errors import KafkaError
+from ottla.model import TopicPartition
 
 MAX_IDLE_SECONDS: Final = 300.0
 """Buffered records are renewed for this long after the application's last activity."""
@@ -41,6 +42,8 @@ class RecordLock:
     """The number of the poll that returned the record, or 0."""
     block: object = None
     """Identifies the `processing` block or the worker that will acknowledge the record."""
+    renewal_error: KafkaError | None = None
+    """Why the last renewal has failed, if it has."""
 
     @property
     def is_expired(self) -> bool:
@@ -106,6 +109,9 @@ class Locks:
 
     def has_any_at(self, node_id: int) -> bool:
         return any(lock.node_id == node_id for lock in self._held.values())
+
+    def has_any_below(self, partition: TopicPartition, end_offset: int) -> bool:
+        return any((topic, number) == partition and offset < end_offset for topic, number, offset in self._held)
 
     def remove(self, lock: RecordLock) -> None:
         lock.block = None

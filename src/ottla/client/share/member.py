@@ -106,9 +106,10 @@ class ShareGroupMember:
         names = ((self._cluster.topic_name(topic_id), number) for topic_id, number in self.membership.assignment)
         return [TopicPartition(name, number) for name, number in names if name is not None]
 
-    def describe_fetch_outage(self, now: float) -> str | None:
+    def describe_fetch_outage(self, now: float, min_seconds: float = 0.0) -> str | None:
         for node_id, session in self._sessions.items():
-            if session.partitions and (outage := session.outage) is not None and outage.is_lasting:
+            outage = session.outage if session.partitions else None
+            if outage is not None and outage.is_lasting and outage.failed_at - outage.began_at >= min_seconds:
                 return f"cannot fetch from broker {node_id} for {now - outage.began_at:.0f} s: {outage.reason}"
         return None
 
@@ -150,7 +151,9 @@ class ShareGroupMember:
 
     async def _renew(self, locks: list[RecordLock]) -> None:
         self._renewing.update(locks)
-        await self.acknowledge(AcknowledgeType.RENEW, filter(self.locks.is_held, locks))
+        failed = await self.acknowledge(AcknowledgeType.RENEW, filter(self.locks.is_held, locks))
+        for lock in locks:
+            lock.renewal_error = failed.get(lock)
         self._renewing.difference_update(locks)
 
     def _route(self) -> None:

@@ -64,7 +64,7 @@ RECORD_LIMIT_MODE: Final = 1
 RENEW_FROM_VERSION: Final = 2
 MAX_BYTES: Final = 50 << 20
 OVERDUE_SECONDS: Final = 1.0
-"""This long after its `max_wait_ms`, a fetch no longer keeps a worker's places from the other brokers."""
+"""This long after it was due to answer, a broker no longer counts when a worker's places are divided."""
 
 
 @dataclass(slots=True, eq=False)
@@ -111,7 +111,7 @@ class ShareSessionHandler:
         self._is_closing = False
         self._sessions = sessions
         self._is_idle = self._had_records = False
-        self._fetched_at = self._reserved_until = -math.inf
+        self._fetched_at, self._overdue_at = -math.inf, math.inf
         self._reserved = 0
 
     def acknowledge(self, acknowledgement: PendingAcknowledgement) -> None:
@@ -150,6 +150,7 @@ class ShareSessionHandler:
     async def _step(self) -> None:
         self.check_connection()
         plan = self._plan()
+        self._overdue_at = real_monotonic() + plan.max_wait_ms / 1000 + OVERDUE_SECONDS
         if self._queue and not (plan.max_records and all(map(self._may_join_fetch, self._queue))):
             await self._acknowledge()
         elif plan.max_records:
@@ -175,8 +176,8 @@ class ShareSessionHandler:
 
     @property
     def is_healthy(self) -> bool:
-        """False while the session backs off, or its fetch is overdue."""
-        return self._backoff is None and (not self._reserved or real_monotonic() < self._reserved_until)
+        """False while the session backs off, or a request or a connection is overdue."""
+        return self._backoff is None and (self._is_idle or real_monotonic() < self._overdue_at)
 
     def facts(self) -> SessionFacts:
         return SessionFacts(self._reserved, self._is_idle, self._fetched_at, self._had_records)
@@ -213,6 +214,9 @@ class ShareSessionHandler:
         if self._connection is None:
             self._connection = await self._cluster.connection_to(self._node_id, CHANNEL)
             return  # the demand may have changed
+        if self._locks.has_worker and self._connection.version_for(ApiKey.SHARE_ACKNOWLEDGE) < RENEW_FROM_VERSION:
+            # It would also hand out whole batches, whose jobs would use up their attempts while they wait.
+            raise UnsupportedVersion(f"broker {self._node_id} cannot renew locks; `process` needs Kafka 4.2 or later")
         added, removed = self.partitions - self._in_session, self._in_session - self.partitions
         self._in_session = set(self.partitions)
         sent_at = self._fetched_at = real_monotonic()
@@ -234,7 +238,7 @@ class ShareSessionHandler:
         )
         timeout_ms = self._connection.request_timeout_ms + request.max_wait_ms
         self._locks.fetch_deadlines.append(deadline)
-        self._reserved, self._reserved_until = plan.max_records, deadline + OVERDUE_SECONDS
+        self._reserved = plan.max_records
         try:
             response = await self._connection.call(ApiKey.SHARE_FETCH, request, ShareFetchResponse, timeout_ms)
         finally:
@@ -303,15 +307,19 @@ class ShareSessionHandler:
             member_id=self._member_id,
             share_session_epoch=self._take_epoch(),
             is_renew_ack=is_renewal,
-            topics=_acknowledge_topics(sent),
+            topics=acknowledge_topics(sent),
         )
-        response = await self._connection.call(ApiKey.SHARE_ACKNOWLEDGE, request, ShareAcknowledgeResponse)
-        raise_error(response.error_code, response.error_message)
-        return {
-            (TopicId(topic.topic_id), row.partition_index): error_for_code(row.error_code, row.error_message)
-            for topic in response.responses
-            for row in topic.partitions
-        }
+        return errors_of(await self._connection.call(ApiKey.SHARE_ACKNOWLEDGE, request, ShareAcknowledgeResponse))
+
+
+def errors_of(response: ShareAcknowledgeResponse) -> dict[PartitionId, KafkaError | None]:
+    """Return each partition's error, or raise that of the whole request."""
+    raise_error(response.error_code, response.error_message)
+    return {
+        (TopicId(topic.topic_id), row.partition_index): error_for_code(row.error_code, row.error_message)
+        for topic in response.responses
+        for row in topic.partitions
+    }
 
 
 def _by_topic(partitions: Iterable[PartitionId]) -> Iterable[tuple[TopicId, list[int]]]:
@@ -336,7 +344,7 @@ def _batches_of(
     return batches
 
 
-def _acknowledge_topics(acknowledgements: Sequence[PendingAcknowledgement]) -> list[AcknowledgeTopic]:
+def acknowledge_topics(acknowledgements: Sequence[PendingAcknowledgement]) -> list[AcknowledgeTopic]:
     batches = _batches_of(acknowledgements, AcknowledgementBatch)
     return [
         AcknowledgeTopic(

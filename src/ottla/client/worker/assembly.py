@@ -106,7 +106,7 @@ def assemble_for_queue(
         dead_letters.is_subscribed_to = lambda topic: topic in membership.topics
     preparations = deserializers if isinstance(deserializers, Preparations) else None
     worker = Worker(options, new_schedule, dead_letters, host.letters, preparations)
-    end = partial(wait_for_end, cluster, member.group_id, membership.topics) if options.until_end else None
+    end = partial(wait_for_end, cluster, member) if options.until_end else None
     return QueueSource(worker, member, deserializers, end)
 
 

@@ -1,49 +1,82 @@
 """`until_end` for a queue: waits until the jobs that were there at the start are finished, by whichever worker.
 
 It asks the group, because a fetch is also empty if another worker holds the remaining jobs, and that one may yet die.
+Kafka stores a group's progress only with an acknowledgement, so the coordinator may never learn that a group has
+started at the end, or that its jobs were deleted. When the stored progress stands still, the leaders are asked too.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from ottla.client.admin.share_groups import ShareGroups, ShareOffset
 from ottla.client.network.cluster import Cluster
+from ottla.client.requests.leaders import call_leaders
 from ottla.client.requests.list_offsets import require_offsets
-from ottla.errors import UnknownTopicOrPartition
-from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition
+from ottla.client.runtime.logs import client_logger
+from ottla.client.share.member import ShareGroupMember
+from ottla.client.share.start_probe import PartitionEnd, has_passed
+from ottla.errors import KafkaError, RequestTimedOut, UnknownTopicOrPartition
+from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicId, TopicPartition
+
+_log = client_logger("ottla.client.share.consumer")
 
 CHECK_SECONDS: Final = 0.2
+STILL_CHECKS: Final = 8
+"""The leaders are asked after each run of this many checks without progress."""
+
+_Ends = dict[TopicPartition, PartitionEnd]
 
 
-async def wait_for_end(cluster: Cluster, group_id: str, topics: Sequence[str]) -> None:
-    """Raises `KafkaError` if the cluster does not respond for `api_timeout_ms`."""
-    ends = await _find_ends(cluster, topics)
+async def wait_for_end(cluster: Cluster, member: ShareGroupMember) -> None:
+    """Raises `KafkaError` if the cluster does not respond, or fetches keep failing, for `api_timeout_ms`."""
+    ends = await _find_ends(cluster, member.membership.topics)
+    progress: dict[TopicPartition, ShareOffset | None] = {}
+    still_checks = 0
     while ends:
         await asyncio.sleep(CHECK_SECONDS)
-        offsets = await ShareGroups(cluster).offsets(group_id)
-        ends = {partition: end for partition, end in ends.items() if not _is_finished(offsets.get(partition), end)}
+        if outage := member.describe_fetch_outage(asyncio.get_running_loop().time(), cluster.api_timeout_ms / 1000):
+            raise RequestTimedOut(outage)
+        stored = await ShareGroups(cluster).offsets(member.group_id)
+        ends = {partition: end for partition, end in ends.items() if not _is_finished(stored.get(partition), end)}
+        earlier, progress = progress, {partition: stored.get(partition) for partition in ends}
+        still_checks = still_checks + 1 if progress == earlier else 0
+        if still_checks >= STILL_CHECKS:
+            ends, still_checks = await _unfinished_at_leaders(cluster, member, ends), 0
 
 
-async def _find_ends(cluster: Cluster, topics: Sequence[str]) -> dict[TopicPartition, int]:
-    """Return the end of each partition that has records."""
-    partitions = []
+async def _find_ends(cluster: Cluster, topics: list[str]) -> _Ends:
+    """An empty partition counts too: if the group got no position in it, the next call might skip its first jobs."""
+    ids: dict[TopicPartition, TopicId] = {}
     for topic in topics:
         try:
             (info,) = await cluster.require_topics([topic])
         except UnknownTopicOrPartition:  # the subscription has logged that
             continue
-        partitions += [TopicPartition(topic, row.partition) for row in info.partitions]
-    starts, ends = [
-        await require_offsets(cluster, dict.fromkeys(partitions, time), IsolationLevel.READ_UNCOMMITTED)
-        for time in (EARLIEST_TIMESTAMP, LATEST_TIMESTAMP)
-    ]
-    return {partition: end.offset for partition, end in ends.items() if end.offset > starts[partition].offset}
+        ids |= {TopicPartition(topic, row.partition): info.topic_id for row in info.partitions}
+    found = await require_offsets(cluster, dict.fromkeys(ids, LATEST_TIMESTAMP), IsolationLevel.READ_UNCOMMITTED)
+    return {partition: PartitionEnd(ids[partition], end.offset) for partition, end in found.items()}
 
 
-def _is_finished(progress: ShareOffset | None, end: int) -> bool:
+def _is_finished(progress: ShareOffset | None, end: PartitionEnd) -> bool:
     if progress is None or progress.start_offset is None:
         return False
-    return progress.start_offset >= end or progress.lag == 0
+    return progress.start_offset >= end.offset or progress.lag == 0
+
+
+async def _unfinished_at_leaders(cluster: Cluster, member: ShareGroupMember, ends: _Ends) -> _Ends:
+    cluster.refresh_soon()  # no fetch fails for a deleted topic that is no longer assigned
+    unknown = [one for one, end in ends.items() if not member.locks.has_any_below(one, end.offset)]
+    results = await call_leaders(cluster, unknown, partial(has_passed, member.group_id, ends))
+    for result in results.values():
+        if isinstance(result, KafkaError) and not isinstance(result, UnknownTopicOrPartition):
+            raise result
+    deleted = {one.topic for one, result in results.items() if isinstance(result, UnknownTopicOrPartition)}
+    for one, end in ends.items():
+        if (topic := cluster.topics.get(one.topic)) is not None and topic.topic_id != end.topic_id:
+            deleted.add(one.topic)
+    for name in sorted(deleted):
+        _log.warning("topic %s was deleted, so `until_end` no longer waits for its jobs", name)
+    return {one: end for one, end in ends.items() if results.get(one) is not True and one.topic not in deleted}

@@ -181,7 +181,10 @@ class QueueSource:
                 continue
             (held if self._locks.is_held(lock) else lost).append(lock)
         if lost:
-            warn_of_redelivery(lost, "lost the lock of", "it has expired, or the connection to its broker was lost")
+            reason = "it has expired, or the connection to its broker was lost"
+            if (error := lost[0].renewal_error) is not None:
+                reason = f"it could not be renewed: {error}"
+            warn_of_redelivery(lost, "lost the lock of", reason)
         return held
 
     # ---- called by the consumer
