@@ -1,12 +1,13 @@
 """`Consumer.replay`, on simulated time. `test_process_threads.py` has the blocking consumer."""
 
 import asyncio
+from contextlib import asynccontextmanager
 
 import pytest
 
 from ottla.client import Admin, Consumer, DeadLetters, Producer, ProducerSettings
 from ottla.client.admin.configs import ConfigResource
-from ottla.errors import MessageTooLarge
+from ottla.errors import MessageTooLarge, RequestTimedOut
 from ottla.protocol.apis import ApiKey
 from tests.client.worker.processing import T0, Handler, committed, distinct, fill, process, processing
 from tests.simulation.applications.network import PLAIN_ADDRESS
@@ -135,6 +136,95 @@ async def test_aborted_letters_are_left_out_and_an_open_transaction_hides_no_rec
             await end()
             await asyncio.sleep(1)
     assert await replayed() == [2]
+
+
+@asynccontextmanager
+async def transactional(script, name, **settings):
+    """The producer is not started, since that would already abort its predecessor's transaction."""
+    settings = ProducerSettings(transactional_id=name, **settings)
+    producer = Producer(PLAIN_ADDRESS, settings=settings, clock=script.loop)
+    try:
+        yield producer
+    finally:
+        await producer.close()
+
+
+async def store_letter(script, offset, partition):
+    async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
+        await producer.send("dead", b"tea", partition=partition, headers=letter_headers(offset))
+
+
+@pytest.mark.parametrize("partition", [0, 1, 2])
+@staged
+async def test_with_a_producer_a_replay_waits_for_an_open_transaction_in_any_partition(script, partition):
+    """The transaction begins during the first replay, and so hides that one's receipt from the second."""
+
+    async def open_transaction(record):
+        await stage.begin_transaction()
+        await stage.send_and_wait("dead", b"", partition=partition, headers=letter_headers(2))
+
+    await script.fill("dead", 0, partitions=3)
+    await store_letter(script, 1, partition)
+    handler = Handler()
+    async with transactional(script, "stage") as stage, transactional(script, "replay") as producer:
+        assert await replay(open_transaction, producer=producer) == (1, 0)
+        second = asyncio.create_task(replay(handler, producer=producer))
+        await asyncio.sleep(5)
+        assert (second.done(), handler.started) == (False, [])
+        await stage.commit_transaction()
+        assert (await second, handler.started) == ((1, 0), [2])
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+@staged
+async def test_the_wait_for_a_transaction_ends_at_a_stop_or_with_an_error(script, is_stopped):
+    await script.fill("dead", 0, partitions=2)
+    await store_letter(script, 1, 0)
+    handler, consumer = Handler(), member()
+    async with transactional(script, "stage", transaction_timeout_ms=600_000) as stage, consumer:
+        await stage.begin_transaction()
+        await stage.send_and_wait("dead", b"", partition=1, headers=letter_headers(2))
+        async with transactional(script, "replay") as producer:
+            task = asyncio.create_task(consumer.replay(handler, POLICY, producer=producer))
+            await asyncio.sleep(5)
+            if is_stopped:
+                async with asyncio.timeout(1):
+                    await consumer.close()
+                assert await task == (0, 0)
+            else:
+                with pytest.raises(RequestTimedOut, match="a transaction has been open in dead for 90 s"):
+                    await task
+        await stage.abort_transaction()
+    assert handler.started == []
+
+
+@staged
+async def test_a_replay_aborts_the_receipt_of_a_killed_one_and_does_not_count_it(script):
+    await script.fill("dead", 0, partitions=2)
+    await store_letter(script, 1, 1)
+    network, handler = script.stage.network, Handler()
+    network.is_silent = lambda _, api_key: api_key == ApiKey.END_TXN
+    async with transactional(script, "replay", transaction_timeout_ms=600_000) as killed:
+        task = asyncio.create_task(replay(handler, producer=killed))
+        await asyncio.sleep(5)
+        await killed.abandon()
+        await asyncio.gather(task, return_exceptions=True)
+    network.heal()
+    async with transactional(script, "replay") as producer, asyncio.timeout(10):
+        assert [await replay(handler, producer=producer) for _ in range(2)] == [(1, 0), (0, 0)]
+    assert handler.finished == [1, 1]
+
+
+@staged
+async def test_a_copy_that_arrives_after_the_receipt_is_finished_if_it_is_older(script):
+    """An outage of its partition has delayed it."""
+    await script.fill("dead", 0, partitions=2)
+    timestamp_ms = script.loop.wall_ms()
+    async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
+        for partition, expected in [(0, [1]), (1, [])]:
+            options = {"partition": partition, "headers": letter_headers(1), "timestamp_ms": timestamp_ms}
+            await producer.send_and_wait("dead", b"tea", **options)
+            assert await replayed() == expected
 
 
 @staged

@@ -26,10 +26,12 @@ LISTENERS = {
 WATCHED = {
     ApiKey.OFFSET_COMMIT,
     ApiKey.TXN_OFFSET_COMMIT,
+    ApiKey.END_TXN,
     ApiKey.JOIN_GROUP,
     ApiKey.LEAVE_GROUP,
     ApiKey.CONSUMER_GROUP_HEARTBEAT,
     ApiKey.SHARE_ACKNOWLEDGE,
+    ApiKey.SHARE_FETCH,
 }
 """The requests that applications check. Others are decoded only for a trace."""
 GREETING = (ApiKey.API_VERSIONS, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE, ApiKey.METADATA)

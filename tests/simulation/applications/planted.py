@@ -8,6 +8,7 @@ PARTITIONS, COMMITS = "client/worker/partitions/", "client/consumer/commits.py"
 FINISHED_LIST, STAGE = "client/consumer/finished_list.py", "client/worker/stage/transactions.py"
 SCHEDULE, ATTEMPTS = "client/worker/schedule.py", "client/worker/attempts.py"
 REPLAY = "client/worker/replay.py"
+QUEUE = "client/worker/queue/"
 PLANTED_IN_CLIENT = {
     # Membership
     "no_heartbeats_in_a_rebalance": Planted(
@@ -102,7 +103,7 @@ PLANTED_IN_CLIENT = {
     ),
     "kept_record_loses_its_outputs": Planted(SCHEDULE, "= earlier.outputs, earlier", "= (), earlier", 17),
     "unfinished_record_is_kept": Planted(
-        SCHEDULE, "for job in window.jobs if job.is_finished}", "for job in window.jobs}"
+        SCHEDULE, "for job in window.jobs if job.is_finished}", "for job in window.jobs}", 17
     ),
     # `replay`
     "replay_waits_for_any_partition": Planted(REPLAY, "if all(stable_ends[", "if any(stable_ends["),
@@ -131,6 +132,34 @@ PLANTED_IN_CLIENT = {
         REPLAY, "self._claims.setdefault(letter_id, place) != place", "not self._claims.setdefault(letter_id, place)"
     ),
     "batch_gets_one_receipt": Planted(REPLAY, "map(self._store_receipt, given)", "map(self._store_receipt, given[:1])"),
+    # A queue's `process`
+    "stop_accepts_unfinished_jobs": Planted(
+        QUEUE + "source.py", "AcknowledgeType.RELEASE, unf", "AcknowledgeType.ACCEPT, unf", 86
+    ),
+    "stop_waits_for_no_job": Planted(QUEUE + "source.py", "drain(set(self._windows.values()))", "drain(set())", 45),
+    "worker_renews_no_lock": Planted(
+        "client/share/locks.py",
+        "for lock in self._held.values() if lock.block)",
+        "for lock in self._held.values() if lock.block and not self.has_worker)",
+        86,
+    ),
+    "failed_job_is_released": Planted(
+        QUEUE + "source.py",
+        "self._take_held([job for job, lock in self._lock_of.items() if not self._locks.is_held(lock)])",
+        "self._acknowledgements.send(AcknowledgeType.RELEASE, self._take_held([j for j in self._lock_of if j.outage]))",
+    ),
+    "second_delivery_runs_beside_the_first": Planted(
+        QUEUE + "source.py", "(window := self._windows.get(record[:3])) is None", "True"
+    ),
+    "job_starts_without_its_lock": Planted(
+        "client/worker/assembly.py", " and (lock := locks.find(record)) is not None and lock.record is record", ""
+    ),
+    "fetch_drops_its_acknowledgements": Planted(
+        "client/share/session.py", "_fetch_topics(added, carried)", "_fetch_topics(added, carried[1:])"
+    ),
+    "queue_ends_with_one_partition": Planted(
+        QUEUE + "end.py", "    while ends:", "    count = len(ends)\n    while ends and len(ends) == count:"
+    ),
     # Several brokers
     "seek_forgets_the_epochs": Planted(
         "client/consumer/subscription.py", "or not 0 <= offset <= self.fetch_offset:", "or True:", 18

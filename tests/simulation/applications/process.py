@@ -33,6 +33,7 @@ class Application:
         self.name = name
         self.is_alive = True
         self.is_stopping = False
+        self.has_crashed = False
         self.last_error = None
         self.sockets = []
         self.tasks = {}
@@ -172,6 +173,7 @@ class Application:
     def kill(self):
         if self.is_alive:
             self.is_alive = False
+            self.has_crashed = self._task is None or not self._task.done()
             for socket in list(self.sockets):
                 socket.abort()
             self.exited.set_result(None)

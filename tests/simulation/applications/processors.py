@@ -41,11 +41,11 @@ class BadRecord(Bug):
 
 
 def watching_decisions():
-    """Return a patch that shows a `Processor` what `DeadLetters` decides about single records."""
+    """Return a patch that shows an application, if it has `watch`, what `DeadLetters` decides about single records."""
 
     async def decide(writer, failed, decide=DeadLetterWriter.decide):
         application, deciding = PROCESS.get(), decide(writer, failed)
-        return await (application.watch(failed, deciding) if isinstance(application, Processor) else deciding)
+        return await (application.watch(failed, deciding) if hasattr(application, "watch") else deciding)
 
     return patch.object(DeadLetterWriter, "decide", decide)
 
@@ -74,18 +74,30 @@ class Workshop:
         self.dead_letters = set()
         """The origin, key and value of each record that `DeadLetters` has skipped."""
 
-    async def check_dead_letters(self, stage):
-        async def read():
-            settings = FetchSettings(auto_offset_reset="earliest", fetch_max_bytes=16_000)
-            async with Consumer(script.address, settings=settings, cluster=script.cluster) as consumer:
-                await consumer.assign_topics(DEAD)
-                return [record async for record in consumer.records(until_end=True)]
 
-        if self.dead_letters:
-            script = Script(stage, "reader of dead letters")
-            letters = await script.run(read())
-            stored = {(dict(one.headers).get("ottla.dead.origin"), one.key, one.value) for one in letters}
-            require(self.dead_letters <= stored, "lost dead letter", self.dead_letters - stored)
+def letter_of(record):
+    """Return the origin, key and value of a record's dead letter."""
+    return f"{record.topic}-{record.partition}@{record.offset}".encode(), record.key, record.value
+
+
+async def check_dead_letters(stage, expected):
+    if expected:
+        letters = await read_committed(stage, DEAD)
+        stored = {(dict(one.headers).get("ottla.dead.origin"), one.key, one.value) for one in letters}
+        require(expected <= stored, "lost dead letter", expected - stored)
+
+
+async def read_committed(stage, topic):
+    """Return all records of a topic that the model does not have."""
+
+    async def read():
+        settings = FetchSettings(auto_offset_reset="earliest", fetch_max_bytes=16_000, isolation_level="read_committed")
+        async with Consumer(script.address, settings=settings, cluster=script.cluster) as consumer:
+            await consumer.assign_topics(topic)
+            return [record async for record in consumer.records(until_end=True)]
+
+    script = Script(stage, f"reader of {topic}")
+    return await script.run(read())
 
 
 @dataclass(eq=False)
@@ -184,8 +196,7 @@ class Processor(WorkerApplication, RebalanceListener):
         if isinstance(decision, Skip):
             is_bad = isinstance(failed.error, BadRecord) and len(started) == 1
             self.checked(require, is_bad, "good record is skipped", self, record)
-            origin = f"{record.topic}-{record.partition}@{record.offset}".encode()
-            self.group.dead_letters.add((origin, record.key, record.value))
+            self.group.dead_letters.add(letter_of(record))
             self._finish(started)
         return decision
 

@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from ottla.client import Consumer, DeadLetters, FetchSettings, NewRecord, Producer, ProducerSettings
 from ottla.client.errors import ClientClosed
 from ottla.errors import KafkaError
+from ottla.protocol.messages.end_txn import EndTxnRequest
 from tests.simulation.applications.batches import choose_handler
 from tests.simulation.applications.process import Application, Bug, WorkerApplication
-from tests.simulation.applications.processors import DEAD, BadRecord
+from tests.simulation.applications.processors import DEAD, BadRecord, read_committed
 from tests.simulation.applications.producers import FATAL_ERRORS, new_producer
-from tests.simulation.applications.scripted import Script
-from tests.simulation.applications.stages import OUTPUT, read_committed
+from tests.simulation.applications.stages import OUTPUT
 from tests.simulation.model import require
 
 ORIGIN = "orders"
@@ -81,10 +81,9 @@ class Archive:
 
     async def check_results(self):
         """Call this after a whole replay that no transaction and no bad letter has held up."""
-        script = Script(self._stage, "reader of results")
-        records = await script.run(read_committed(script, DEAD))
+        records = await read_committed(self._stage, DEAD)
         copies = Counter(self.letter_of(record) for record in records if "serial" in dict(record.headers))
-        outputs = Counter(map(self.letter_of, await script.run(read_committed(script, OUTPUT))))
+        outputs = Counter(map(self.letter_of, await read_committed(self._stage, OUTPUT)))
         for letter, count in copies.items():
             require(count <= len(letter.partitions), "letter is stored again", letter)
             if letter.group == self.name:
@@ -164,6 +163,7 @@ class TransactionalRejecter(Rejecter):
 
     async def store(self, producer, letters):
         del letters[2:]  # a transaction must not time out
+        await asyncio.sleep(self.random.choice((0, 20)))  # or every replay would wait
         self.archive.hidden_until = math.inf
         async with producer.transaction():
             await self.send(producer, letters)
@@ -175,7 +175,7 @@ class TransactionalRejecter(Rejecter):
 
 
 class Replayer(WorkerApplication):
-    """Replays again and again. It is often killed just when a handler has returned."""
+    """Replays again and again. It is often killed between a handler and the commit of its receipt."""
 
     def __init__(self, archive, stage, name):
         super().__init__(stage, name)
@@ -193,7 +193,7 @@ class Replayer(WorkerApplication):
 
     async def main(self):
         self.trace("uses", self.options)
-        fetching = FetchSettings(fetch_max_wait_ms=5000, max_partition_fetch_bytes=self.random.choice((500, 8000)))
+        fetching = FetchSettings(fetch_max_wait_ms=1000, max_partition_fetch_bytes=self.random.choice((500, 8000)))
         common = {"cluster": self.cluster, "clock": self.loop}
         async with AsyncExitStack() as stack:
             producer = None
@@ -220,7 +220,7 @@ class Replayer(WorkerApplication):
         except KafkaError as error:
             if not error.retriable or isinstance(error, ClientClosed):
                 raise
-            self.tolerate(error, began)
+            self.tolerate(error, self.loop.now)
             return
         self.trace("has replayed", result)
         if not self.is_closing:
@@ -259,7 +259,7 @@ class Replayer(WorkerApplication):
             letter.has_late_copy |= (
                 len(set(letter.partitions)) < len(letter.partitions) and letter.stored_at == math.inf
             )
-        if self.misbehaves(0.1):
+        if self.misbehaves(0.05):
             self.loop.call_later(self.random.uniform(0, 0.015), self._crash)
         if self.archive.has_producer:
             return [NewRecord(OUTPUT, b"", headers={"serial": str(letter.serial)}) for letter in letters]
@@ -272,6 +272,10 @@ class Replayer(WorkerApplication):
         require(letter not in self._finished, "letter runs twice in one replay", self, letter)
         require(not letter.is_confirmed or self.archive.may_repeat(letter), "finished letter runs again", self, letter)
         self._tried.add(letter)
+
+    def on_request(self, request):
+        if isinstance(request, EndTxnRequest) and self.misbehaves(0.1):
+            self._crash()  # its receipts are in an open transaction
 
     def _crash(self):
         self.trace("is killed")

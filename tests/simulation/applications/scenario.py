@@ -2,14 +2,16 @@
 
 import asyncio
 import math
+from contextlib import nullcontext
 from functools import partial
 from random import Random
 
 from tests.simulation.applications import cluster, network
+from tests.simulation.applications.crews import DELIVERY_LIMIT, Crew, CrewMember
 from tests.simulation.applications.members import Group, Loner, Member
 from tests.simulation.applications.pipelines import Copier, Pipeline
 from tests.simulation.applications.process import Service
-from tests.simulation.applications.processors import DEAD, Processor, Workshop, watching_decisions
+from tests.simulation.applications.processors import DEAD, Processor, Workshop, check_dead_letters, watching_decisions
 from tests.simulation.applications.producers import TransactionalWriter, Writer
 from tests.simulation.applications.replays import Archive, Rejecter, Replayer, TransactionalRejecter
 from tests.simulation.applications.stage import FICKLE, LATE, STEADY, Stage
@@ -21,7 +23,7 @@ from tests.simulation.model import require
 
 SUBSCRIPTIONS = ([STEADY], [STEADY, LATE], [LATE], [STEADY, FICKLE], [FICKLE])
 KINDS = ("group",) * 4 + ("workshop",) * 2 + ("pipeline",) * 2 + ("queue",) * 2 + ("loner",)
-WORKER_KINDS = ("workshop", "line", "archive")
+WORKER_KINDS = ("workshop", "line", "archive", "crew")
 
 
 class Scenario:
@@ -39,6 +41,9 @@ class Scenario:
         self.cluster = self.stage.network.cluster = self._choose_cluster(excluded)
         if self.kind == "pipeline" and self._has_variant("line", 0.75):
             self.kind = "line"
+        if self.kind == "queue" and self._has_variant("process", 0.6):
+            self.kind = "crew"
+            world.settings["group.share.delivery.count.limit"] = DELIVERY_LIMIT
         self.stage.has_batches = self.kind in WORKER_KINDS and self._has_variant("Batched", 0.45)
         if not self.cluster and world.chance(0.3):
             world.settings["max.incremental.fetch.session.cache.slots"] = 0
@@ -60,16 +65,18 @@ class Scenario:
 
     async def run(self):
         world, stage = self.world, self.stage
-        with stage.patched(), watching_decisions():
+        with stage.patched(), watching_decisions(), Crew.patched(world.loop) if self.kind == "crew" else nullcontext():
             await self._start_broker()
             await self.operator.add(STEADY)
             await (self._deploy_archive() if self.kind == "archive" else self._deploy())
             self.operator.start()
             interruptions = world.loop.spawn(self._interrupt())
-            await asyncio.sleep(self.random.choice((10, 30) if self.cluster else (10, 60, 120)))
+            is_rare = self.kind in ("archive", "crew")  # CI has few such seeds, so none is short or without faults
+            durations = (60, 120) if is_rare else (10, 60, 120)
+            await asyncio.sleep(self.random.choice((10, 30) if self.cluster else durations))
             if owner := self._choose_processor(Processor.can_finish_out_of_order):
                 await owner.close_with_a_gap()
-            if self.cluster or world.chance(0.7):
+            if self.cluster or is_rare or world.chance(0.7):
                 await self._storm(self.random.uniform(20, 60 if self.cluster else 80))
                 await asyncio.sleep(self.random.choice((0, 20)))
             interruptions.cancel()
@@ -109,6 +116,11 @@ class Scenario:
             (output,) = (await self.operator.create("output", 1, {"retention.ms": -1})).partitions
             self.groups.append(Pipeline(stage, kind, random.choice(SUBSCRIPTIONS[:3]), output))
             create = partial(Copier, self.groups[-1])
+        elif kind == "crew":
+            await self._create_unmodelled(DEAD)
+            await self.operator.configure_queue(kind)
+            self.queues.append(Crew(stage, kind, random.choice(SUBSCRIPTIONS[:2] + SUBSCRIPTIONS[3:])))
+            create, count = partial(CrewMember, self.queues[-1]), random.randint(1, 2)
         else:
             await self.operator.configure_queue(kind)
             self.queues.append(Queue(kind, random.choice(SUBSCRIPTIONS)))
@@ -155,6 +167,8 @@ class Scenario:
             await owner.cut_off_with_backlog()
         if self.kind == "line":
             await self._leave_commits_in_doubt()
+        if self.kind == "crew":
+            await self.queues[0].lose_locks()
         disturbing = [world.loop.spawn(self._disturb_network())]
         disturbing += [world.loop.spawn(self.cluster.disturb())] if self.cluster else []
         # The real broker's faults affect all nodes at once, and would hide those of single nodes.
@@ -208,6 +222,11 @@ class Scenario:
         services = ", ".join(service.describe() for service in self.readers)
         behind = [one for reader in self.groups + self.queues for one in await self._behind(reader)]
         require(not behind, "no progress", behind, "are not finished by", services)
+        if self.kind == "crew":  # jobs have no order, so the last one says nothing about the others
+            for partition in self.world.model.partitions():
+                await self.operator.must(self.operator.read_stable, partition)
+            left = self.queues[0].not_accepted(self.queues[0].waiting_jobs())
+            require(not left, "no progress", left, "are not accepted by", services)
 
     async def _behind(self, reader):
         operator, behind = self.operator, []
@@ -234,9 +253,9 @@ class Scenario:
                 gap.check(logs[gap.log])
         if self.archive:
             await self.archive.check_results()
-        for group in self.groups:
-            if isinstance(group, Workshop):
-                await group.check_dead_letters(self.stage)
+        for group in self.groups + self.queues:
+            if isinstance(group, Workshop | Crew):
+                await check_dead_letters(self.stage, group.dead_letters)
             if isinstance(group, Line):
                 inputs = [one for name in group.topics for one in self.world.model.partitions(name)]
                 read = partial(self.operator.must, self.operator.committed_offset, group.name)

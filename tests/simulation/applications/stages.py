@@ -20,8 +20,7 @@ from ottla.protocol.messages.txn_offset_commit import TxnOffsetCommitRequest
 from tests.simulation.applications.batches import check_offset_order, choose_handler
 from tests.simulation.applications.members import PROTOCOLS, Member
 from tests.simulation.applications.process import Bug, WorkerApplication
-from tests.simulation.applications.processors import DEAD, BadRecord
-from tests.simulation.applications.scripted import Script
+from tests.simulation.applications.processors import DEAD, BadRecord, read_committed
 from tests.simulation.applications.stage import MAX_POLL_SECONDS, SESSION_SECONDS
 from tests.simulation.model import COMMITTED, require
 
@@ -67,15 +66,14 @@ class Line:
 
     async def check_results(self, stage, committed_offsets):
         """Call this once the inputs have been read. A record that was trimmed may lack its results, but only all."""
-        script = Script(stage, "reader of results")
         outputs, letters = defaultdict(list), defaultdict(list)
         offsets = defaultdict(list)
-        for record in await script.run(read_committed(script, OUTPUT)):
+        for record in await read_committed(stage, OUTPUT):
             origin = record.value.split()[0].decode()
             outputs[origin].append(record.value)
             source, _, offset = origin.partition("@")
             offsets[source].append(int(offset))
-        for record in await script.run(read_committed(script, DEAD)):
+        for record in await read_committed(stage, DEAD):
             letters[dict(record.headers)["ottla.dead.origin"].decode()].append(record.value)
         for source, end in committed_offsets.items():
             for offset, write in source.by_offset.items():
@@ -89,13 +87,6 @@ class Line:
         require(not outputs and not letters, "result without a committed input", *outputs, *letters)
         for source, order in offsets.items():
             require(order == sorted(order), "reordered outputs", source, order)
-
-
-async def read_committed(script, topic):
-    settings = FetchSettings(auto_offset_reset="earliest", fetch_max_bytes=16_000, isolation_level="read_committed")
-    async with Consumer(script.address, settings=settings, cluster=script.cluster) as consumer:
-        await consumer.assign_topics(topic)
-        return [record async for record in consumer.records(until_end=True)]
 
 
 class Transformer(WorkerApplication):

@@ -20,7 +20,7 @@ class Queue:
         self.topics = topics
         self.done = set()
         self.confirmed = set()
-        """The jobs whose `processing` block ended without a warning."""
+        """The jobs whose acceptance the broker has confirmed."""
 
 
 class Worker(Application):
@@ -68,17 +68,21 @@ class Worker(Application):
         return source, job
 
     def on_request(self, request):
-        """An offset that is settled without its job being done must hold no record."""
-        if isinstance(request, ShareAcknowledgeRequest):
-            for topic in request.topics:
-                for row in topic.partitions:
-                    for batch in row.acknowledgement_batches:
-                        self._check_settled((topic.topic_id, row.partition_index), batch)
+        for log, batch in acknowledgements_of(request) if isinstance(request, ShareAcknowledgeRequest) else ():
+            check_settled(self, log, batch)
 
-    def _check_settled(self, log, batch):
-        offsets = range(batch.first_offset, batch.last_offset + 1)
-        if batch.acknowledge_types == [AcknowledgeType.GAP]:
-            self.stage.gaps.append(Gap(self, self.loop.now, log, offsets, is_reported=False, is_start=False))
-        elif batch.acknowledge_types == [AcknowledgeType.ACCEPT]:
-            unfinished = [offset for offset in offsets if (*log, offset) not in self.queue.done]
-            require(not unfinished, "accepted unfinished work", self, unfinished)
+
+def acknowledgements_of(request):
+    """Return the log and the batch of each acknowledgement in a ShareAcknowledge or ShareFetch request."""
+    rows = [((topic.topic_id, row.partition_index), row) for topic in request.topics for row in topic.partitions]
+    return [(log, batch) for log, row in rows for batch in row.acknowledgement_batches]
+
+
+def check_settled(worker, log, batch):
+    """An offset that is settled without its job being done must hold no record."""
+    offsets = range(batch.first_offset, batch.last_offset + 1)
+    if batch.acknowledge_types == [AcknowledgeType.GAP]:
+        worker.stage.gaps.append(Gap(worker, worker.loop.now, log, offsets, is_reported=False, is_start=False))
+    elif batch.acknowledge_types == [AcknowledgeType.ACCEPT]:
+        unfinished = [offset for offset in offsets if (*log, offset) not in worker.queue.done]
+        require(not unfinished, "accepted unfinished work", worker, unfinished)
