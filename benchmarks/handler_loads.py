@@ -54,6 +54,13 @@ class Meter:
             await asyncio.sleep(self._seconds)
         self._end()
 
+    async def handle_batch(self, records: list[object]) -> None:
+        if self._began is None:
+            self._begin()
+        self._last += len(records)
+        if self._last == self._total:
+            self._report()
+
     def handle_blocking(self, record: object) -> None:
         if self._began is None:
             self._begin()
@@ -78,6 +85,15 @@ async def ottla(address: str, topic: str, meter: Meter) -> None:
     async with Consumer(address, group=uuid4().hex, auto_offset_reset="earliest") as consumer:
         await consumer.subscribe(topic)
         await consumer.process(meter.handle, concurrency=CONCURRENCY)
+
+
+async def ottla_batched(address: str, topic: str, meter: Meter) -> None:
+    """Its handler is always empty."""
+    from ottla.client import Batched, Consumer
+
+    async with Consumer(address, group=uuid4().hex, auto_offset_reset="earliest") as consumer:
+        await consumer.subscribe(topic)
+        await consumer.process(Batched(meter.handle_batch), concurrency=CONCURRENCY)
 
 
 async def ottla_blocking(address: str, topic: str, meter: Meter) -> None:

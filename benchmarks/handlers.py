@@ -6,7 +6,7 @@
 Each library reads one partition with 1,000 keys as a group member, and runs 200 handlers at once on asyncio's own loop.
 
 The targets are 0.9 of the ideal rate and the better rival's with handlers that sleep, and 50,000 records per CPU second
-with an empty handler.
+with an empty handler. With `Batched`, an empty handler should reach three times the rate of single records.
 """
 
 from __future__ import annotations
@@ -61,6 +61,8 @@ def measure_handlers(rivals: str | None, rounds: int) -> Sheet:
                 if load != "bare":
                     _, per_cpu_second = _sample(python, load, target.address, topic, RECORDS, 0)
                     sheet.put(name, "Empty: records per CPU second", round(per_cpu_second, -2))
+            _, per_cpu_second = _sample(sys.executable, "ottla_batched", target.address, topic, RECORDS, 0)
+            sheet.put("Ottla", "Empty, with `Batched`: records per CPU second", round(per_cpu_second, -2))
     return sheet
 
 

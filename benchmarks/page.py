@@ -21,6 +21,7 @@ from benchmarks.report import PAGES, ROOT, progress, write_origin
 COMMANDS: Final = {
     "handlers": "handlers --rounds 1",
     "stages": "stages",
+    "queues": "queues",
     "tables": "tables --records 100000",
     "groups": "groups --seconds 15",
     "transactions": "transactions --seconds 0.5",

@@ -106,6 +106,15 @@ def ottla(load: Load, meter: Meter, *, until_end: bool = True) -> None:
     asyncio.run(_transform(load, book, CONCURRENCY, until_end=until_end))
 
 
+def ottla_batched(load: Load, meter: Meter) -> None:
+    from ottla.client import Batched, ConsumerRecord, NewRecord
+
+    async def book(records: list[ConsumerRecord]) -> list[NewRecord]:
+        return [NewRecord(load.target, meter.change(record.value), key=record.key) for record in records]
+
+    asyncio.run(_transform(load, Batched(book), 1))
+
+
 def ottla_sleeping(load: Load, meter: Meter) -> None:
     from ottla.client import ConsumerRecord, NewRecord
 

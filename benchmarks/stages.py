@@ -6,7 +6,7 @@
 partitions with 1,000 keys, changes it and writes it exactly once. The broker has its default settings.
 
 The targets are Quix's records per CPU second, 0.8 of the ideal rate with 200 handlers that sleep, and 50 ms from an
-input to its committed output at a low rate.
+input to its committed output at a low rate. With `Batched`, the target is the loop's records per CPU second.
 """
 
 from __future__ import annotations
@@ -86,6 +86,7 @@ def _latencies_ms(target: Target) -> list[float]:
 def measure_stages(quix: Path, rounds: int) -> Sheet:
     sheet = Sheet("Exactly once")
     loads: dict[str, tuple[object, str]] = {"Ottla": (sys.executable, "ottla")}
+    loads["Ottla, `Batched`"] = sys.executable, "ottla_batched"
     if quix.exists():
         loads["Quix Streams"] = quix, "quix"
     else:
