@@ -65,7 +65,7 @@ if TYPE_CHECKING:
     from ottla.client.worker.options import ProcessOptions
     from ottla.client.worker.partitions.source import PartitionSource
     from ottla.client.worker.replay import Reader, Replay
-    from ottla.client.worker.stage.output_keeper import Receipts
+    from ottla.client.worker.stage.outputs import Receipts
     from ottla.client.worker.worker import Worker
 
 

@@ -10,10 +10,11 @@ from bisect import bisect_left
 from collections.abc import Callable
 from typing import Final
 
+from ottla.client.consumer.decoding import deserialized
 from ottla.client.consumer.deserializing import Deserializers, Preparations
 from ottla.client.consumer.fetch_buffer import FetchBuffer, FetchedPartition
 from ottla.client.consumer.loan import Loan
-from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord, deserialized, new_tuple
+from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord, new_tuple
 from ottla.client.consumer.subscription import PartitionState
 from ottla.client.consumer.unfinished import WatchedRecords
 from ottla.client.serializers import Deserializer
@@ -120,6 +121,14 @@ class FetchCollector:
         self._advance(opened, count)
         records = self.last_batch = WatchedRecords(opened.rows[start : opened.index])
         return ConsumerBatch(state.partition, records, state.position, opened.leader_epoch, opened.high_watermark)
+
+    def take_records(self, end: int, max_records: int) -> list[ConsumerRecord]:
+        """Like `take_batch`, for a worker. It keeps its own account of what is finished, so none is `last_returned`."""
+        opened = self._open()
+        assert opened is not None
+        start = opened.index
+        self._advance(opened, min(max_records, opened.count_before(end)))
+        return [opened.record_of(row) for row in opened.rows[start : opened.index]]
 
     def take_record(self, deserialize: object = True) -> ConsumerRecord | None:
         """Return the next record. If a deserializer raises, the position stays at that record until the next call.

@@ -8,7 +8,6 @@ from typing import Final, Generic, NamedTuple
 
 from ottla.client.runtime.generics import generic_tuple
 from ottla.client.runtime.type_variables import ReadKeyT, ReadValueT
-from ottla.client.serializers import Deserializer
 from ottla.model import TopicPartition
 from ottla.records.record import Headers, Record
 
@@ -45,31 +44,3 @@ class ConsumerBatch:
     next_offset: int
     leader_epoch: int
     high_watermark: int
-
-
-def deserialized(
-    record: ConsumerRecord,
-    key_deserializer: Deserializer | None,
-    value_deserializer: Deserializer | None,
-    *,
-    is_poll: bool = True,
-) -> ConsumerRecord:
-    """Apply deserializers. An exception keeps its type and gains the raw record as `consumer_record`."""
-    topic, partition, offset, timestamp_ms, key, value, headers = record
-    try:
-        if key is not None and key_deserializer is not None:
-            key = key_deserializer(key)
-        if value is not None and value_deserializer is not None:
-            value = value_deserializer(value)
-    except Exception as error:
-        vars(error)["consumer_record"] = record
-        if is_poll:
-            where = f"offset {offset} of {topic}-{partition}"
-            error.add_note(f"while deserializing {where}; the next poll skips this record")
-        raise
-    return new_tuple(ConsumerRecord, (topic, partition, offset, timestamp_ms, key, value, headers))
-
-
-def is_undecoded(record: ConsumerRecord, error: BaseException) -> bool:
-    """Return whether a deserializer has raised `error` for this raw record."""
-    return getattr(error, "consumer_record", None) is record

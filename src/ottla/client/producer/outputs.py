@@ -15,6 +15,7 @@ from ottla.client.arguments.validation import wrong_type
 from ottla.client.group.membership import race
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
 from ottla.client.producer.new_record import NewRecord
+from ottla.client.producer.output_serializer import OutputSerializer
 from ottla.client.producer.producer import Producer
 from ottla.client.producer.router import OutgoingRecord
 from ottla.client.producer.transactions import TransactionManager, TransactionPhase
@@ -59,27 +60,10 @@ class OutputWriter:
         self._router = producer._router
         self._serializers = producer._topic_serializers
         self._topics = self.cluster.topics
+        self.serializer = OutputSerializer(self._router, self._serializers, self.cluster.topics)
         self._missing_topics: set[str] = set()
 
     # ---- before a transaction
-
-    def serialize(self, output: NewRecord) -> OutgoingRecord:
-        """Check and serialize an output, on any thread. `prepare` must have run unless `is_prepared` says otherwise."""
-        topic, value, key, partition, headers, timestamp_ms = output
-        if self._serializers is not None:
-            key, value = self._serializers.serialize(topic, key, value)
-        return self._router.record(topic, value, key, partition, headers, timestamp_ms)
-
-    def raw(self, output: NewRecord[bytes, bytes]) -> OutgoingRecord:
-        """Like `serialize` for a record that the serializers must not see, such as a dead letter."""
-        topic, value, key, partition, headers, timestamp_ms = output
-        return self._router.serialized_record(topic, value, key, partition, headers, timestamp_ms)
-
-    def is_prepared(self, output: NewRecord) -> bool:
-        """Return whether an output's topic and serializers are at hand."""
-        if output.topic not in self._topics:
-            return False
-        return self._serializers is None or not self._serializers.missing(output.topic, output.key, output.value)
 
     async def prepare(self, output: NewRecord) -> None:
         """Look up an output's topic, and prepare its serializers."""

@@ -29,7 +29,8 @@ from ottla.client.worker.queue.end import wait_for_end
 from ottla.client.worker.queue.source import QueueSource
 from ottla.client.worker.schedule import Schedule
 from ottla.client.worker.stage.completion import TransactionCommits
-from ottla.client.worker.stage.output_keeper import OutputKeeper, Receipts
+from ottla.client.worker.stage.output_keeper import OutputKeeper
+from ottla.client.worker.stage.outputs import Receipts
 from ottla.client.worker.worker import Worker
 
 
@@ -57,7 +58,7 @@ def assemble_for_partitions(
     group, keeper = parts.poller.group, None
     dead_letters = _dead_letter_writer(options, host)
     if options.producer is not None:
-        keeper = OutputKeeper(options, OutputWriter(options.producer), _patience(options, host), receipts)
+        keeper = OutputKeeper(options.function, OutputWriter(options.producer), _patience(options, host), receipts)
         options = options.with_function(keeper.handle_on_thread if options.uses_threads else keeper.handle)
     if dead_letters is not None and keeper is not None:
         dead_letters.keep = keeper.keep_letter

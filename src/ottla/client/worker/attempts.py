@@ -15,8 +15,9 @@ from contextvars import ContextVar
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, Final, NamedTuple
 
+from ottla.client.consumer.decoding import is_undecoded
 from ottla.client.consumer.deserializing import Preparations
-from ottla.client.consumer.records import ConsumerRecord, is_undecoded
+from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.producer.new_record import NewRecord
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage

@@ -7,8 +7,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ottla.client.arguments.validation import check_callback
+from ottla.client.consumer.decoding import deserialized_for_handler
 from ottla.client.consumer.deserializing import Deserializers
-from ottla.client.consumer.records import ConsumerRecord, deserialized
+from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.worker.batched import Batched
 from ottla.client.worker.failures import FailedRecord
 from ottla.client.worker.letters.policy import DeadLetters
@@ -17,10 +18,6 @@ if TYPE_CHECKING:
     from ottla.client.producer.producer import Producer
 
 ORDERS: Final = ("key", "partition", "none")
-
-
-def _decode(record: ConsumerRecord, functions: Deserializers) -> ConsumerRecord:
-    return deserialized(record, functions.key, functions.value, is_poll=False)
 
 
 class ProcessOptions(NamedTuple):
@@ -36,7 +33,7 @@ class ProcessOptions(NamedTuple):
     uses_threads: bool = False
     admits: Callable[[ConsumerRecord], bool] | None = None
     """For `replay` and a queue, which raw records the handler gets."""
-    decode: Callable[[Any, Deserializers], Any] = _decode
+    decode: Callable[[Any, Deserializers], Any] = deserialized_for_handler
     """Turns a raw record into the one for the handler."""
     producer: Producer | None = None
     """For `transform`, and the replay of its letters."""

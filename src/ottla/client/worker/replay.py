@@ -31,7 +31,7 @@ from ottla.client.worker.attempts import is_undone
 from ottla.client.worker.letters import letter_format
 from ottla.client.worker.letters.policy import DeadLetters, ReplayResult
 from ottla.client.worker.options import ProcessOptions
-from ottla.client.worker.stage.output_keeper import Receipts
+from ottla.client.worker.stage.outputs import Receipts
 from ottla.client.worker.worker import Worker
 from ottla.errors import KafkaError, RequestTimedOut, UnknownTopicOrPartition
 from ottla.model import IsolationLevel, TopicPartition

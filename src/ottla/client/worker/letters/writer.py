@@ -11,7 +11,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Final, Protocol
 
-from ottla.client.consumer.records import ConsumerRecord, is_undecoded
+from ottla.client.consumer.decoding import is_undecoded
+from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.errors import ClientClosed
 from ottla.client.group.membership import race
 from ottla.client.network.retry import Backoff

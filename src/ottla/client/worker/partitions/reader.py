@@ -11,7 +11,7 @@ from typing import Final
 
 from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.deserializing import Deserializers
-from ottla.client.consumer.records import ConsumerRecord, new_tuple
+from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.consumer.subscription import NO_FINISHED_LIST, PartitionState
 from ottla.client.registry.errors import RegistryError
 from ottla.client.runtime.outage import is_outage
@@ -121,13 +121,7 @@ class PartitionReader:
     def _take_batch(self, end: int, limit: int) -> list[ConsumerRecord]:
         share = self._schedule.max_bytes // self._schedule.partitions
         self._collector.widen(limit, min(READ_BYTES, share // 4 + 1))
-        batch = self._collector.take_batch(end, limit)
-        assert batch is not None
-        topic, number = batch.partition
-        return [
-            new_tuple(ConsumerRecord, (topic, number, row.offset, row.timestamp, row.key, row.value, row.headers))
-            for row in batch.records
-        ]
+        return self._collector.take_records(end, limit)
 
     # ---- starting positions
 

@@ -18,7 +18,8 @@ from ottla.client.runtime.logs import client_logger
 from ottla.client.worker.jobs import Job, JobWindow, describe
 from ottla.client.worker.partitions.completion import Completion
 from ottla.client.worker.partitions.windows import ConsumerParts, Windows
-from ottla.client.worker.stage.output_keeper import OutputKeeper, mark_as_of_output
+from ottla.client.worker.stage.output_keeper import OutputKeeper
+from ottla.client.worker.stage.outputs import mark_as_of_output
 from ottla.client.worker.stage.transactions import Stage
 from ottla.client.worker.worker import CHECK_SECONDS, Worker
 from ottla.errors import KafkaError

@@ -1,0 +1,44 @@
+"""Applies deserializers to a consumer's record."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ottla.client.consumer.deserializing import Deserializers
+from ottla.client.consumer.records import ConsumerRecord, new_tuple
+from ottla.client.serializers import Deserializer
+
+
+def deserialized(
+    record: ConsumerRecord, key_deserializer: Deserializer | None, value_deserializer: Deserializer | None
+) -> ConsumerRecord:
+    """Return the record for a poll. An exception keeps its type and gains the raw record as `consumer_record`."""
+    try:
+        return _converted(record, key_deserializer, value_deserializer)
+    except Exception as error:
+        where = f"offset {record.offset} of {record.topic}-{record.partition}"
+        error.add_note(f"while deserializing {where}; the next poll skips this record")
+        raise
+
+
+def deserialized_for_handler(record: ConsumerRecord, functions: Deserializers) -> ConsumerRecord:
+    """Like `deserialized`, but the worker says what becomes of a record that fails."""
+    return _converted(record, functions.key, functions.value)
+
+
+def _converted(record: tuple[Any, ...], for_key: Deserializer | None, for_value: Deserializer | None) -> ConsumerRecord:
+    topic, partition, offset, timestamp_ms, key, value, headers = record
+    try:
+        if key is not None and for_key is not None:
+            key = for_key(key)
+        if value is not None and for_value is not None:
+            value = for_value(value)
+    except Exception as error:
+        vars(error)["consumer_record"] = record
+        raise
+    return new_tuple(ConsumerRecord, (topic, partition, offset, timestamp_ms, key, value, headers))
+
+
+def is_undecoded(record: ConsumerRecord, error: BaseException) -> bool:
+    """Return whether a deserializer has raised `error` for this raw record."""
+    return getattr(error, "consumer_record", None) is record

@@ -1,0 +1,39 @@
+"""Turns the outputs of a stage into records for its transactions. No I/O, and any thread may call it."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from typing import Any
+
+from ottla.client.producer.new_record import NewRecord
+from ottla.client.producer.router import OutgoingRecord, RecordRouter
+from ottla.client.producer.serializing import TopicSerializers
+
+
+class OutputSerializer:
+    """`topics` are those whose metadata is cached.
+
+    An output is a `NewRecord`. It is declared as any tuple, so that the router reports a field of the wrong type.
+    """
+
+    def __init__(self, router: RecordRouter, serializers: TopicSerializers | None, topics: Container[str]) -> None:
+        self._router = router
+        self._serializers = serializers
+        self._topics = topics
+
+    def is_prepared(self, output: tuple[Any, ...]) -> bool:
+        """Return whether an output's topic and serializers are at hand."""
+        topic, value, key = output[0], output[1], output[2]
+        return topic in self._topics and (self._serializers is None or not self._serializers.missing(topic, key, value))
+
+    def serialize(self, output: tuple[Any, ...]) -> OutgoingRecord:
+        """Check and serialize an output that is prepared."""
+        topic, value, key, partition, headers, timestamp_ms = output
+        if self._serializers is not None:
+            key, value = self._serializers.serialize(topic, key, value)
+        return self._router.record(topic, value, key, partition, headers, timestamp_ms)
+
+    def raw(self, output: NewRecord[bytes, bytes]) -> OutgoingRecord:
+        """Like `serialize` for a record that the serializers must not see, such as a dead letter."""
+        topic, value, key, partition, headers, timestamp_ms = output
+        return self._router.serialized_record(topic, value, key, partition, headers, timestamp_ms)
