@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from contextlib import asynccontextmanager
+from unittest.mock import patch
 
 import pytest
 from prometheus_client import CollectorRegistry
@@ -361,3 +362,63 @@ async def test_process_needs_a_subscription_and_the_consumer_to_itself(script):
             await consumer.process(print)
         with pytest.raises(RuntimeError, match="cannot poll"):
             await consumer.next_record(0)
+
+
+@staged
+async def test_a_job_that_ends_each_worker_does_not_use_up_the_attempts_of_its_batch(script):
+    async def handle(jobs):
+        if any(job.offset == 7 for job in jobs):
+            raise BadJob
+        done.extend(job.offset for job in jobs)
+
+    await prepare(script, 20)
+    done = []
+    for _ in range(5):
+        with pytest.raises(BadJob):
+            await work(Batched(handle))
+    await work(Batched(handle))
+    assert sorted(done) == [offset for offset in range(20) if offset != 7]
+
+
+@staged
+async def test_a_stopping_worker_releases_its_waiting_jobs_and_those_of_a_late_fetch_at_once(script):
+    await prepare(script, 3)
+    slow, other = Jobs(seconds={1: 0}, errors={1: OSError()}, default=25), Jobs(default=0)
+    async with worker() as peer:
+        await peer.subscribe("t")
+        job = await peer.next_record()
+        async with working(slow, concurrency=2, on_error=lambda _: Retry(FOREVER)) as consumer:
+            await asyncio.sleep(1.1)
+            closing = asyncio.create_task(consumer.close())
+            await asyncio.sleep(0)
+            await peer.release(job)
+            async with working(other):
+                await asyncio.sleep(3)
+            assert (sorted(other.finished), slow.finished) == ([0, 1], [])
+            await closing
+
+
+@staged
+async def test_a_late_renewal_does_not_make_the_worker_accept_a_job_that_it_has_skipped(script):
+    async def handle(jobs):
+        calls.append([job.offset for job in jobs])
+        if len(calls) == 1:
+            locks.append(consumer._locks.find(jobs[1]))
+            locks[0].acquired_at -= locks[0].seconds
+            raise ConnectionError
+        locks[0].acquired_at = script.loop.now  # as the confirmation of a renewal does
+
+    await prepare(script, 2)
+    consumer, calls, locks = worker(), [], []
+    with patch("ottla.client.worker.letters.writer.retry_delay_seconds", lambda _: 0):
+        await work(Batched(handle), consumer, on_error=POLICY)
+    assert calls == [[0, 1], [0], [1]]
+
+
+@staged
+async def test_a_handler_cannot_put_its_job_back(script):
+    await prepare(script, 1)
+    consumer = worker()
+    with pytest.raises(RuntimeError, match="let on_error retry it"):
+        await work(consumer.put_back, consumer)
+    assert await lag() == 1

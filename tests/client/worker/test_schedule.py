@@ -153,3 +153,19 @@ def test_the_memory_of_a_revoked_partition_goes_to_the_others():
     schedule.discard(revoked.window)
     schedule.recheck(kept.window)
     assert not kept.window.is_full
+
+
+def test_an_abandoned_batch_that_still_runs_does_not_keep_the_batches_of_other_partitions_from_starting():
+    def add(number, count):
+        window = schedule.open(TopicPartition("t", number))
+        records = [ConsumerRecord("t", number, offset, 0, None, None, ()) for offset in range(count)]
+        schedule.add(window, records, Intake(None, EPOCH, 0.0))
+        return window
+
+    schedule = Schedule("key", 4, 100, 1 << 20, lambda: None, lambda: True, batch_size=10)
+    lost = add(0, 10)
+    schedule.take()
+    schedule.abandon({lost})
+    schedule.discard(lost)
+    add(1, 5)
+    assert schedule.active == 2

@@ -191,8 +191,8 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
         """Call a handler for each job, and accept the job when it returns, until the consumer is closed.
 
         A job is acquired only when a handler is free, and its lock is renewed until it is finished. A retry happens in
-        this worker, and uses up no delivery attempt. While 100 jobs wait for a retry, or as many as the handlers take
-        at once if that is more, no further one is acquired.
+        this worker, and uses up no delivery attempt. Beyond the jobs that its handlers take at once, a worker holds at
+        most 100, or as many again if that is more.
 
         A job whose lock is lost is logged, and is delivered again. Its handler goes on, and this worker starts the job
         again only after that. A stop accepts the running jobs once they have finished, and releases the waiting ones.
@@ -371,9 +371,14 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
 
         Args:
             *records: Records that this consumer holds. Others are ignored.
+
+        Raises:
+            RuntimeError: `process` is running.
         """
         self._cluster.check_loop()
         _check_records(records)
+        if records and self._queue_source is not None:
+            raise RuntimeError("cannot put a job back while `process` runs; raise an error, and let on_error retry it")
         self._locks.put_back(records)
 
     @hot_path

@@ -107,6 +107,19 @@ class Locks:
     def is_held(self, lock: RecordLock) -> bool:
         return self.find(lock.record) is lock
 
+    def may_start(self, record: ShareRecord) -> bool:
+        """Return whether the lock of this very delivery is held. Any thread may call this.
+
+        A worker skips a job for which this is False. So a renewal that is confirmed late must not revive the lock,
+        or the worker would accept a job that has not run.
+        """
+        lock = self._held.get(record[:3])
+        if lock is None or lock.record is not record:
+            return False
+        if lock.is_expired:
+            lock.seconds = 0
+        return lock.seconds > 0
+
     def has_any_at(self, node_id: int) -> bool:
         return any(lock.node_id == node_id for lock in self._held.values())
 
@@ -145,6 +158,15 @@ class Locks:
         if not records:
             self.raise_error()
         return records
+
+    def take_all(self) -> list[RecordLock]:
+        """Hand the buffered locks that are still held to a worker."""
+        self._polls += 1
+        locks = [lock for lock in self._buffer if self.is_held(lock)]
+        self._buffer.clear()
+        for lock in locks:
+            lock.is_buffered, lock.poll = False, self._polls
+        return locks
 
     def raise_error(self) -> None:
         """Raise a reported error, once."""

@@ -23,6 +23,7 @@ from ottla.system.timeouts import timeout_after
 TICK_SECONDS: Final = 0.2
 """How often leaders and locks are checked; a fraction of the shortest lock duration, which is one second."""
 CLOSE_SECONDS: Final = 5.0
+LAST_FETCH_SECONDS: Final = 1.0
 
 
 class ShareGroupMember:
@@ -99,6 +100,14 @@ class ShareGroupMember:
             else:
                 self.acknowledged_at = asyncio.get_running_loop().time()
         return failed
+
+    async def wait_for_fetches(self) -> None:
+        """Wait for the responses to the fetches in flight, unless a broker is slow. No further one may be wanted."""
+        with suppress(TimeoutError):
+            async with timeout_after(LAST_FETCH_SECONDS):
+                while self.locks.fetch_deadlines:
+                    self.locks.changed.clear()
+                    await self.locks.changed.wait()
 
     @property
     def partitions(self) -> list[TopicPartition]:

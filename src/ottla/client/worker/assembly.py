@@ -96,7 +96,7 @@ def assemble_for_queue(
 
     def admits(record: Any) -> bool:
         """A job whose lock is lost does not start, since another worker may have it by now."""
-        return is_no_receipt(record) and (lock := locks.find(record)) is not None and lock.record is record
+        return is_no_receipt(record) and locks.may_start(record)
 
     def new_schedule(notify: Callable[[], None]) -> Schedule:
         limits = options.concurrency, options.max_pending_records, sys.maxsize

@@ -214,11 +214,17 @@ def is_undone(result: object) -> bool:
     return isinstance(result, _NOT_RUN) or _has_outputs(result)
 
 
-def _has_outputs(result: object, depth: int = 2) -> bool:
-    """The handler of a batch returns a list for each record, so its outputs are two lists deep."""
+def _has_outputs(result: object) -> bool:
+    """The handler of a batch may return a list of outputs for each record."""
+    if isinstance(result, list | tuple) and isinstance(current_work(), Batch):
+        return _is_or_holds_output(result) or any(_is_or_holds_output(entry) for entry in result)
+    return _is_or_holds_output(result)
+
+
+def _is_or_holds_output(result: object) -> bool:
     if isinstance(result, NewRecord):
         return True
-    return depth > 0 and isinstance(result, list | tuple) and any(_has_outputs(one, depth - 1) for one in result)
+    return isinstance(result, list | tuple) and any(isinstance(one, NewRecord) for one in result)
 
 
 def current_work() -> Work:

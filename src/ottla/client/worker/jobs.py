@@ -25,6 +25,8 @@ class Intake(NamedTuple):
     deserializers: Deserializers | None
     leader_epoch: int
     read_at: float
+    is_suspect: bool = False
+    """Whether they may have ended earlier workers. Each then runs in a batch of its own."""
 
 
 def size_of(key: bytes | None, value: bytes | None, headers: Headers) -> int:

@@ -87,7 +87,7 @@ class Schedule:
         if not self.batch_size:
             return running + len(self._retries) + len(self._ready)
         with self._lock:
-            most_batches = min(len(self._ready), self._count_waiting() // self.batch_size + 1)
+            most_batches = min(len(self._ready), self._unfinished // self.batch_size + 1)
             return running + len(self._retries) + (most_batches if self._is_batch_due() else 0)
 
     # ---- called on the event loop
@@ -147,10 +147,12 @@ class Schedule:
                     continue
                 self._unfinished += 1
                 window.unfinished += 1
-                if job.lane is None or (last := lanes.get(job.lane)) is None:
-                    heappush(self._ready, (job.number, job))
-                else:
+                if job.lane is not None and (last := lanes.get(job.lane)) is not None:
                     last.next, job.is_blocked = job, True
+                elif self.batch_size and intake.is_suspect:
+                    self._retries.append(Batch([job]))
+                else:
+                    heappush(self._ready, (job.number, job))
                 if job.lane is not None:
                     lanes[job.lane] = job
             window.is_full = self._exceeds(window, 1)
@@ -455,11 +457,8 @@ class Schedule:
 
     # ---- batches
 
-    def _count_waiting(self) -> int:
-        return self._unfinished - len(self.running)
-
     def _can_fill_batch(self) -> bool:
-        if self._count_waiting() < self.batch_size:
+        if self._unfinished < self.batch_size:
             return False
         count = 0
         for entry in self._ready:

@@ -19,7 +19,7 @@ from ottla.model import AcknowledgeType
 _log = client_logger("ottla.client.share.consumer")
 
 STOP_SECONDS: Final = 15.0
-"""The wait for the last confirmations. The whole stop must fit in the 30 seconds that Kubernetes allows."""
+"""The wait for the last confirmations, which is that of `Consumer.process` for its last commit."""
 
 
 class Acknowledgements:

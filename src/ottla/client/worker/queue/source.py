@@ -10,7 +10,6 @@ the new delivery joins that window's lane, and so starts only after the old one 
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, cast
@@ -29,7 +28,13 @@ from ottla.errors import KafkaError
 from ottla.model import NO_LEADER_EPOCH, AcknowledgeType, TopicPartition
 
 WAITING_JOBS: Final = 100
-"""No job is acquired while this many wait for a retry, or as many as the handlers take at once if that is more."""
+"""A worker holds at most this many jobs beyond those that its handlers take at once, or as many again if more."""
+SUSPECT_DELIVERIES: Final = 4
+"""From this delivery on, a job may be what has ended its workers. By default, the fifth is its last.
+
+The broker hands out such jobs in ever smaller lots, and for their last delivery alone, so that one job cannot use up
+the attempts of others. A worker would defeat that by fetching more. So it acquires nothing until it has tried them.
+"""
 
 
 class QueueSource:
@@ -58,6 +63,7 @@ class QueueSource:
         """For the topic, partition and offset of each unfinished job, its deliveries."""
         self._lock_of: dict[Job, RecordLock] = {}
         """The lock of each unfinished delivery, until its loss is reported."""
+        self._suspects: list[Job] = []
         self._finished = self._schedule.report_finished()
         self._end: asyncio.Task[None] | None = None
 
@@ -76,22 +82,27 @@ class QueueSource:
     def check(self) -> None:
         """Report a lost lock when it is lost, and not only when its job ends."""
         self._take_held([job for job, lock in self._lock_of.items() if not self._locks.is_held(lock)])
+        self._ask_for_jobs()
 
     async def drain(self) -> None:
+        """The waiting jobs are released first, since the running ones may take long."""
         self._ask_for_jobs()
-        await self.worker.drain(set(self._windows.values()))
+        windows = set(self._windows.values())
+        running = set(self._schedule.running_in(windows))
+        self._release([job for job in self._lock_of if job not in running and not job.is_finished])
+        await self.worker.drain(windows)
 
     def abandon(self) -> None:
         self.worker.abandon(self._windows.values())
 
     def give_back(self) -> None:
         self._accept_finished()
-        unfinished = [*self._take_held(list(self._lock_of)), *filter(self._locks.is_held, self._unprepared)]
-        self._acknowledgements.send(AcknowledgeType.RELEASE, unfinished)
+        self._release(list(self._lock_of))
         self._windows.clear()
-        self._unprepared.clear()
 
     async def complete(self) -> None:
+        await self._member.wait_for_fetches()
+        self._release([])
         await self._acknowledgements.wait()
 
     def close(self) -> None:
@@ -110,29 +121,33 @@ class QueueSource:
         self.worker.request_stop()
 
     async def _read(self) -> None:
-        while not self.worker.is_stopping:
+        while True:
             self._locks.changed.clear()
-            try:
-                self._take_acquired()
-                self._schedule_prepared()
-            except KafkaError as error:
-                if self.worker.options.until_end or not is_outage(error):
-                    raise
-                self.worker.report_outage(error)
-                continue
-            except RegistryError as error:
-                self._registry.rest_or_raise(error)
-            self._ask_for_jobs()
+            if self.worker.is_stopping:
+                self._release([])  # a fetch may have been in flight
+            else:
+                self._read_acquired()
             await self._locks.changed.wait()
+
+    def _read_acquired(self) -> None:
+        self._member.check()
+        try:
+            self._take_acquired()
+            self._schedule_prepared()
+            self._locks.raise_error()
+        except KafkaError as error:
+            if self.worker.options.until_end or not is_outage(error):
+                raise
+            self.worker.report_outage(error)
+        except RegistryError as error:
+            self._registry.rest_or_raise(error)
+        self._ask_for_jobs()
 
     def _take_acquired(self) -> None:
         """From here on, the member renews the locks."""
-        self._member.check()
-        for record in self._locks.take(sys.maxsize):
-            if (lock := self._locks.find(record)) is not None:
-                self._locks.start_processing(lock, self)
-                self._unprepared.append(lock)
-        self._locks.raise_error()
+        for lock in self._locks.take_all():
+            self._locks.start_processing(lock, self)
+            self._unprepared.append(lock)
 
     def _schedule_prepared(self) -> None:
         while self._unprepared and (functions := self._deserializers_of(self._unprepared[0])) is not None:
@@ -151,14 +166,21 @@ class QueueSource:
         record = lock.record
         if (window := self._windows.get(record[:3])) is None:
             window = self._windows[record[:3]] = JobWindow(TopicPartition(record.topic, record.partition))
-        intake = Intake(functions if any(functions) else None, NO_LEADER_EPOCH, self._loop.time())
+        is_suspect = record.delivery_count >= SUSPECT_DELIVERIES
+        intake = Intake(
+            None if functions == (None, None) else functions, NO_LEADER_EPOCH, self._loop.time(), is_suspect
+        )
         (job,) = self._schedule.add(window, [cast(ConsumerRecord, record)], intake)  # it has the same fields first
         self._lock_of[job] = lock
+        if is_suspect:
+            self._suspects.append(job)
 
     def _ask_for_jobs(self) -> None:
         schedule = self._schedule
         room = schedule.capacity + max(WAITING_JOBS, schedule.capacity) - len(self._windows)
-        self._locks.demand = max(0, min(schedule.count_vacancies(), room) - len(self._unprepared))
+        wanted = min(schedule.count_vacancies(), room) - len(self._unprepared)
+        self._suspects = [job for job in self._suspects if not job.is_finished and job.outage is None]
+        self._locks.demand = 0 if self._suspects else max(0, wanted)
         self._member.wake_sessions()
 
     # ---- finishing jobs
@@ -170,6 +192,13 @@ class QueueSource:
             place = job.record[:3]
             if self._windows.get(place) is job.window and self._schedule.oldest(job.window) is None:
                 del self._windows[place]
+
+    def _release(self, jobs: list[Job]) -> None:
+        """Release these jobs, and all that have not reached the schedule."""
+        self._take_acquired()
+        locks = [*self._take_held(jobs), *filter(self._locks.is_held, self._unprepared)]
+        self._unprepared.clear()
+        self._acknowledgements.send(AcknowledgeType.RELEASE, locks)
 
     def _take_held(self, jobs: Iterable[Job]) -> list[RecordLock]:
         """Forget the locks of these jobs. Return those that are still held, and report the lost ones."""
