@@ -22,17 +22,15 @@ BUILT := $(VENV)/.built-$(if $(filter 1,$(OTTLA_PURE)),pure,$(OTTLA_COMPILE)-O$(
 INSTALLED := $(DEPENDENCIES) $(BUILT)
 WHEELS := build/wheels
 SOURCES := $(shell find src/ottla -type f -not -path '*/__pycache__/*')
-WORKERS ?= 2
-PYTEST := $(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal --durations=10
+WORKERS ?= 3
+# PART=2/4 runs the second quarter of a target's tests.
+PART =
+SLOW =
+PYTEST = $(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal --durations=10 $(PART:%=--part %)
 # Tests are selected by their marks, which docs/development.md explains.
-UNIT := not (soak or suites or external)
-# `make test` leaves these out, and CI runs them. Most replay long histories, sweep faults or start many processes.
-SLOW_TESTS := behaviour bugs codecrafters fuzz released simulation broker/transactions/test_history.py cli/commands/test_faults.py \
-	cli/commands/test_tables.py cli/common/test_supervision.py client/reference client/test_sync_interruption.py \
-	console/test_commands.py project/test_docs.py security/test_documentation.py server/test_read_only.py server/test_readiness.py \
-	storage/partitions/test_moves_crashes.py storage/test_crashes.py storage/test_real_power_cuts.py storage/test_self_healing.py \
-	storage/test_unsynced_recovery.py tables/test_answers.py system/test_system.py \
-	testing/test_environment.py testing/test_isolation.py testing/test_plugin.py client/test_types.py project/test_tutorial.py
+IN_CI := not (soak or suites)
+UNIT := $(IN_CI) and not external
+WITH_CLIENTS := (jvm or go or node or programs)
 # These use the dependencies, and need neither uvloop nor a tool that would limit their versions.
 DEPENDENCY_TESTS := records security metrics/test_metrics.py metrics/test_limits.py broker/runtime/test_async_fsync.py \
 	cli/commands/test_commands.py $(patsubst %,console/test_%.py,access browsing export formats records sessions static_files)
@@ -79,9 +77,11 @@ $(RUNTIME): requirements-schemas.lock
 	@$(PIP) install -q --no-deps --require-hashes -r $<
 	@touch $@
 
+# pip would spend most of its time on writing bytecode, with one core. Like pip, skip the files that do not compile.
 $(DEPENDENCIES): requirements-dev.lock $(RUNTIME)
 	@echo "ottla: installing the development tools into $(VENV)"
-	@$(PIP) install -q --no-deps --require-hashes -r $<
+	@$(PIP) install -q --no-compile --no-deps --require-hashes -r $<
+	@$(BIN)/python -W ignore -m compileall -qq -j 0 $(VENV)/lib || true
 	@touch $@
 
 # An isolated build, as with `pip install`. Unchanged libraries are reused from build/.
@@ -101,12 +101,12 @@ serve: $(BUILT) ## start a broker on localhost:9092, with its console on port 90
 cluster: $(INSTALLED) $(if $(filter s3,$(STORE)),$(SEAWEEDFS)) ## start PostgreSQL and three brokers from localhost:9092 (PORT), with temporary data; STORE=s3 adds SeaweedFS
 	@$(BIN)/python -m tests.cluster.local --port $(PORT) --store $(STORE)
 
-test: $(INSTALLED) ## run the unit tests on the installed build, except the slowest; needs only Python
-	@$(if $(SLOW_TESTS),echo "ottla: leaving out the slowest tests; make test-all runs them too")
-	@$(PYTEST) -m '$(UNIT) and not slow' $(addprefix --ignore=tests/,$(SLOW_TESTS))
-
-test-all: $(INSTALLED) ## compile, and run all unit tests
-	@$(PYTEST) -m '$(UNIT)'
+test: ## run the unit tests on the installed build, except the slow ones unless SLOW=1; needs only Python
+test-all: ## compile, and run all unit tests
+test-all: SLOW = 1
+test test-all: $(INSTALLED)
+	@$(if $(SLOW),,echo "ottla: leaving out the tests that are marked slow; make test-all runs them too")
+	@$(PYTEST) -m '$(UNIT)$(if $(SLOW),, and not slow)'
 
 test-pure: $(DEPENDENCIES) ## run all unit tests on the source, without building; TESTS selects some
 	@PYTHONPATH=$(CURDIR)/src $(PYTEST) $(or $(TESTS),-m '$(UNIT)')
@@ -193,21 +193,22 @@ clients: $(SEAWEEDFS) $(KAFKA)/complete $(FRANZ) $(FRANZ_SHARE) $(FRANZ_TRANSACT
 interop: interop-ottla interop-kafka ## run third-party clients against the broker; needs the programs that .ci/run installs
 
 # Each file stays on one worker, so that its Kafka or its browser starts once. Files share a broker, so they keep their order.
-interop-ottla: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON)
-	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --dist loadfile --no-loadscope-reorder --timeout 300 tests/interop
+interop-ottla: $(INSTALLED) clients $(CLASS_ARCHIVE)
+	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --dist loadfile --no-loadscope-reorder --timeout 300 \
+		-m '$(IN_CI) and $(WITH_CLIENTS)' tests/cluster tests/interop
 
 interop-kafka: $(INSTALLED) clients $(CLASS_ARCHIVE)
 	@echo "ottla: our client and command line on Apache Kafka"
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=kafka $(BIN)/python -m pytest -q --timeout 300 tests/interop/test_our_*_on_kafka.py \
 		tests/interop/console/test_main_flows.py
 
-test-cluster: $(INSTALLED) clients $(CLASS_ARCHIVE) ## test clusters on real PostgreSQL and SeaweedFS; needs the programs that .ci/run installs
-	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --timeout 300 tests/cluster
+test-cluster: $(INSTALLED) $(SEAWEEDFS) ## test clusters on real PostgreSQL and SeaweedFS; needs PostgreSQL, PgBouncer, curl and micromamba
+	@$(PYTEST) --timeout 300 -m '$(IN_CI) and external and not $(WITH_CLIENTS)' tests/cluster
 
 suites: $(FRANZ_TESTS) $(LIBRDKAFKA)/tests/test-runner $(FLINK)/NumberRecords.class $(KAFKA_3)/complete
 suites: $(INSTALLED) $(KAFKA)/complete $(NODE_RDKAFKA) $(KAFKA_PYTHON) ## run third-party clients' test suites and a Flink job on Ottla and Apache Kafka, and mirror a Kafka 3.9
 	@for broker in ottla kafka; do echo "ottla: suites on $$broker" && KAFKA_HOME=$(CURDIR)/$(KAFKA) OTTLA_INTEROP_BROKER=$$broker \
-		$(BIN)/python -m pytest -q --timeout 1800 -m 'not soak' tests/interop/suites || exit 1; done
+		$(BIN)/python -m pytest -q --timeout 1800 -m '' tests/interop/suites || exit 1; done
 
 fuzz: $(INSTALLED) ## fuzz requests, batches and files (FUZZ_SECONDS=5 per target)
 	@FUZZ_SECONDS=$(FUZZ_SECONDS) $(PYTEST) --timeout $$(($(FUZZ_SECONDS) + 120)) tests/fuzz
@@ -248,7 +249,7 @@ gate: $(INSTALLED) ## check broker CPU per request and per GB against the C base
 crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120); no acknowledged record may be lost
 	SECONDS=$(CRASH_SECONDS) $(BIN)/python -m benchmarks.crash
 
-soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres $(PATRONI) ## all that CI omits: other Pythons, Wine, installations, the image, a systemd host, tests marked soak, long crash and fuzz runs (MINUTES=10); resumes, or runs STEPS
+soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres $(PATRONI) ## all that CI omits: other Pythons, Wine, installations, the image, a systemd host, tests marked soak, long crash and fuzz runs (MINUTES=10); repeats only the steps whose inputs have changed, or runs STEPS
 	@KAFKA=$(KAFKA) POSTGRESQL_18=$(POSTGRESQL_18) PYTHONS="$(PYTHONS_BETWEEN) $(NEWEST_PYTHON)" MINUTES=$(MINUTES) STEPS="$(STEPS)" .ci/soak
 
 lock: ## update the lock files from pyproject.toml; UPGRADE=1 also raises existing pins

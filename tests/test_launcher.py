@@ -67,6 +67,7 @@ def test_an_http_process_that_hangs_is_reported_and_replaced(monkeypatch):
         asyncio.run(run(listener, client))
 
 
+@pytest.mark.slow
 def test_an_http_process_that_crashes_before_it_serves_stays_a_problem(caplog):
     """The registry's process connects to the broker first, and then fails on an invalid key store."""
 

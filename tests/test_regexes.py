@@ -51,6 +51,7 @@ def outcome(pattern, is_whole):
     return [text for text in TEXTS if matches(text)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1500, pytest.param(100_000, marks=pytest.mark.soak)])
 def test_both_engines_accept_and_match_the_same(monkeypatch, count):
     pytest.importorskip("re2")
@@ -62,6 +63,7 @@ def test_both_engines_accept_and_match_the_same(monkeypatch, count):
     assert sum(one not in ("invalid", []) for one in expected.values()) > len(expected) // 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "pattern",
     [

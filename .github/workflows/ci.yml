@@ -13,7 +13,7 @@ permissions:
 jobs:
   checks:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 60
     container:
       image: python:3.11-bookworm # .ci/run needs Debian and root
       options: --init --privileged # the full-disk tests mount a tmpfs

@@ -17,6 +17,8 @@ from tests.behaviour.recordings import listed, recorded_server
 from tests.behaviour.replayer import Outcome, replay_all
 from tests.behaviour.scenario import Scenario, areas, load_area
 
+pytestmark = pytest.mark.slow
+
 
 @cache
 def outcomes(flush_policy: str) -> dict[str, list[Outcome]]:

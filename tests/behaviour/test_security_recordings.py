@@ -17,6 +17,8 @@ from tests.behaviour.replayer import replay_all
 from tests.behaviour.scenario import areas, load_area
 from tests.behaviour.secure_replayer import SECURITY, SecureRun
 
+pytestmark = pytest.mark.slow
+
 CREATION_RACE = re.compile(r"authorization/authz-metadata-missing-v\d+-describe-and-(cluster-)?create")
 """These recorded that Kafka had not finished auto-creating a topic by the next request. Ottla has."""
 

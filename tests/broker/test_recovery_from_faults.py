@@ -69,6 +69,7 @@ async def test_a_share_worker_that_acknowledges_between_fetches_alternates_parti
     assert list(map(served.count, partitions)) == [3, 3]
 
 
+@pytest.mark.slow
 @simulated()
 async def test_share_state_is_pruned_once_the_disk_has_space(world, client):
     worker, (partition,) = await share_worker(world, client, 1)

@@ -21,6 +21,8 @@ from tests.support.acls import AS_SUPER_USER, AUTHORIZER, grant, revoke
 from tests.support.batches import batch
 from tests.support.wire import fetch_request, on_broker, produce_request
 
+pytestmark = pytest.mark.slow
+
 DENIED = 29
 TOPIC = "abc"
 

@@ -23,6 +23,8 @@ from tests.support.group_wire import (
 )
 from tests.support.wire import WireBroker, batches_of, fetch_request, open_broker
 
+pytestmark = pytest.mark.slow
+
 HOUR_MS, DAY_MS = 3_600_000, 86_400_000
 STEPS = [-HOUR_MS, DAY_MS]
 MEMBERS = 100

@@ -12,6 +12,8 @@ from ottla.protocol.messages import alter_configs, create_topics, describe_confi
 from ottla.protocol.messages import incremental_alter_configs as incremental
 from tests.support.wire import WireBroker, on_broker, open_broker
 
+pytestmark = pytest.mark.slow
+
 UNKNOWN_TOPIC_OR_PARTITION = 3
 INVALID_CONFIG = 40
 INVALID_REQUEST = 42

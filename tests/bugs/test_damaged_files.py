@@ -23,6 +23,8 @@ from tests.support.batches import batch
 from tests.support.process import KILL, SECONDS, TERM, started
 from tests.support.wire import WireBroker, batches_of, broker_at, open_broker
 
+pytestmark = pytest.mark.slow
+
 START_MS: Final = int(time.time()) * 1_000 - 3_600_000
 BATCHES: Final = 24
 PER_SEGMENT: Final = 6

@@ -22,6 +22,8 @@ from tests.support.batches import batch
 from tests.support.small_disk import SmallDisk
 from tests.support.wire import ACKS_ALL, WireBroker, broker_at
 
+pytestmark = pytest.mark.slow
+
 FULL = KafkaStorageError.code
 NEEDS_SPACE = {"append", "create", "write", "make_directory"}
 POLICIES = ["fsync", "os"]

@@ -26,6 +26,8 @@ from tests.support.batches import batch
 from tests.support.collector import without_full_collections
 from tests.support.wire import WireBroker, batches_of, fetch_request, on_broker, open_broker, produce_request
 
+pytestmark = pytest.mark.slow
+
 OFFSET_OUT_OF_RANGE = 1
 UNKNOWN_TOPIC_OR_PARTITION = 3
 KAFKA_STORAGE_ERROR = 56

@@ -23,6 +23,8 @@ from tests.support.batches import batch
 from tests.support.collector import without_full_collections
 from tests.support.wire import Peer, WireBroker, fetch_request, frame, on_broker, produce_request, read_response, sized
 
+pytestmark = pytest.mark.slow
+
 UNSUPPORTED_VERSION = 35
 INVALID_REQUEST = 42
 UNKNOWN_TOPIC_OR_PARTITION = 3

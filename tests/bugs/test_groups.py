@@ -45,6 +45,8 @@ from tests.support.group_wire import (
 )
 from tests.support.wire import SECONDS, WireBroker, on_broker, open_broker
 
+pytestmark = pytest.mark.slow
+
 UNKNOWN_TOPIC_OR_PARTITION = 3
 NOT_COORDINATOR = 16
 ILLEGAL_GENERATION = 22

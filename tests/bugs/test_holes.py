@@ -12,6 +12,8 @@ from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from tests.support.wire import batches_of, open_broker
 
+pytestmark = pytest.mark.slow
+
 COUNT = 12
 PER_BATCH = 3
 

@@ -6,10 +6,14 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+import pytest
+
 from ottla.client import Admin, Consumer, Producer, TopicPartition
 from ottla.client.admin.groups import GroupDescription, PartitionLag
 from ottla.errors import GroupIdNotFound
 from ottla.testing.cluster import running_broker
+
+pytestmark = pytest.mark.slow
 
 GROUP = "readers"
 FIRST, SECOND = TopicPartition("t", 0), TopicPartition("t", 1)

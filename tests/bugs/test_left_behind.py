@@ -24,6 +24,8 @@ from tests.support.group_wire import GROUP_SETTINGS, Member, commit, find_coordi
 from tests.support.polling import until
 from tests.support.wire import Peer, WireBroker, fetch_request, open_broker
 
+pytestmark = pytest.mark.slow
+
 ROUNDS = {"topics": 100, "many topics at once": 50, "groups": 300, "clients": 1_000, "producers": 1_000}
 AT_ONCE = 20
 """Topics of one request, so that a thousand come and go."""

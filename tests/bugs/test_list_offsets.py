@@ -11,6 +11,8 @@ from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, MAX_TIMESTAMP
 from ottla.records.compression import Codec
 from tests.support.wire import WireBroker, on_broker, open_broker
 
+pytestmark = pytest.mark.slow
+
 UNSUPPORTED_VERSION = 35
 EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING_UPLOAD = -4, -5, -6
 BASE_MS = 1_700_000_000_000

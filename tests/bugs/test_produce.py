@@ -25,6 +25,8 @@ from tests.support.batches import batch
 from tests.support.collector import without_full_collections
 from tests.support.wire import WireBroker, batches_of, on_broker, produce_request, sign
 
+pytestmark = pytest.mark.slow
+
 CORRUPT_MESSAGE = 2
 MESSAGE_TOO_LARGE = 10
 INVALID_REQUIRED_ACKS = 21

@@ -16,6 +16,8 @@ from tests.support.batches import batch
 from tests.support.process import KILL, SECONDS, TERM, started
 from tests.support.wire import WireBroker, broker_at, on_broker, open_broker, produce_request
 
+pytestmark = pytest.mark.slow
+
 OUT_OF_ORDER_SEQUENCE = 45
 SMALL_SEGMENTS = {"log.segment.bytes": str(1 << 20)}
 

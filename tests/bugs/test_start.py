@@ -6,11 +6,15 @@ import asyncio
 import time
 from pathlib import Path
 
+import pytest
+
 from ottla.config.broker_config import BrokerConfig
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
 from tests.support.ports import find_free_port
 from tests.support.process import KILL, SECONDS, command, refused, started
 from tests.support.wire import broker_at, open_broker
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_first_request_after_the_ready_line_is_served(tmp_path: Path) -> None:

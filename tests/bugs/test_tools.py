@@ -20,6 +20,8 @@ from ottla.cli.main import main
 from ottla.testing.cluster import broker_in_thread
 from tools.reference.commands import leaf_commands
 
+pytestmark = pytest.mark.slow
+
 DEAD = "127.0.0.1:1"
 
 

@@ -27,6 +27,8 @@ from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTop
 from tests.support.batches import batch
 from tests.support.wire import WireBroker, fetch_request, on_broker, open_broker, produce_request
 
+pytestmark = pytest.mark.slow
+
 UNKNOWN_TOPIC_OR_PARTITION = 3
 INVALID_TOPIC = 17
 TOPIC_ALREADY_EXISTS = 36

@@ -14,6 +14,8 @@ from tests.broker.transactions.harness import PARTITIONS, deliver, on_simulated_
 from tests.support.transactions import KIP_98, KIP_890, PROTOCOLS, WireProducer, committed, find_coordinators
 from tests.support.wire import batches_of, on_broker
 
+pytestmark = pytest.mark.slow
+
 both_protocols = pytest.mark.parametrize("protocol", PROTOCOLS)
 
 

@@ -15,6 +15,8 @@ from ottla.records.control import ControlType, EndTransactionMarker, end_transac
 from tests.support.batches import batch
 from tests.support.wire import WireBroker, batches_of, on_broker, produce_request
 
+pytestmark = pytest.mark.slow
+
 READ_COMMITTED: Final = 1
 COORDINATOR_EPOCH: Final = 3
 LOOPS: Final = 10_000

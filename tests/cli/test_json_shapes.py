@@ -151,6 +151,7 @@ def places(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]
 
 
 # tests/cluster/ and tests/mirror/ check the commands that need more than one broker.
+@pytest.mark.slow
 @pytest.mark.parametrize("path", [path for path in SHAPES if not path.startswith(("cluster ", "mirror "))])
 def test_json_output_matches_the_declared_shape(
     path: str,

@@ -46,6 +46,7 @@ def test_help_ends_with_examples(capsys: pytest.CaptureFixture[str]) -> None:
     assert "Examples:\n  ottla serve\n" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_startup_imports_no_unneeded_modules(tmp_path: Path) -> None:
     """What makes it quick, stated so that a slow machine cannot break it. Half of a start is importing."""
     unused = {

@@ -10,6 +10,8 @@ from ottla.cli.common.log_format import with_priority
 from ottla.security.tls.certificates import LOCAL_HOSTS, create_authority, issue_certificate
 from tests.support.process import SECONDS, command, refused, started
 
+pytestmark = pytest.mark.slow
+
 TLS = ("listeners=SSL://127.0.0.1:0", "ssl.key.location=missing.pem", "ssl.certificate.location=missing.pem")
 PLAIN_WITHOUT_USERS = ("listeners=SASL_PLAINTEXT://127.0.0.1:0", "sasl.enabled.mechanisms=PLAIN")
 

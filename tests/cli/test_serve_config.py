@@ -115,6 +115,7 @@ def test_an_unrelated_cluster_id_variable_is_ignored_outside_the_image(configure
     assert configure(*ENTRYPOINT, CLUSTER_ID="prod-eu").text("ottla.cluster.id") == "prod-eu"
 
 
+@pytest.mark.slow
 def test_the_cluster_id_is_stored_and_then_enforced(tmp_path, monkeypatch):
     monkeypatch.setenv("CLUSTER_ID", CLUSTER_ID)
     for _ in range(2):

@@ -86,6 +86,7 @@ def test_a_flag_overrides_the_address_in_the_file_and_an_empty_value_opens_no_po
         address("-o", f"ottla.{port}.address=9080")
 
 
+@pytest.mark.slow
 def test_the_job_follows_the_file_without_the_secrets_of_the_service(capsys, monkeypatch):
     def metric(name):
         (line,) = [one for one in request(broker, "/metrics").text.splitlines() if one.startswith(name)]

@@ -11,6 +11,8 @@ import time
 from contextlib import suppress
 from types import SimpleNamespace
 
+import pytest
+
 from ottla.cli import watchdog
 from ottla.cli.watchdog import LoopWatchdog, WatchedExecutor
 from ottla.health.waits import AWAITED_SECONDS, Waits
@@ -101,6 +103,7 @@ def flood_log(address, count):
             assert not connection.recv(1)
 
 
+@pytest.mark.slow
 def test_a_broker_whose_log_nobody_reads_serves_and_stops(tmp_path):
     arguments = command(tmp_path, program=hurried("queued_output.EXIT_SECONDS, watchdog.TICK_SECONDS = 0.1, 1"))
     with (

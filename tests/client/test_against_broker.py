@@ -82,6 +82,7 @@ def test_records_round_trip_with_every_codec(compression: str) -> None:
     with_broker(work)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("acks", ["all", 1, 0])
 def test_all_acks_deliver_in_order(acks: int | str) -> None:
     async def work(address: str) -> None:

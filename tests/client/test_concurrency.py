@@ -69,6 +69,7 @@ def test_two_tasks_receive_every_record_once(cluster, member):
     assert cluster.committed[0][0] == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_mixed_readers_survive_cancellation_and_pausing(cluster, member, seed):
     rng, seen = random.Random(seed), []

@@ -105,6 +105,7 @@ def test_blocking_clients_have_the_members_and_arguments_of_the_asyncio_ones(ott
                     assert not inspect.iscoroutinefunction(members[member_name])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", [client, sync], ids=["asyncio", "sync"])
 @pytest.mark.parametrize("name", CLIENTS)
 def test_every_client_argument_is_checked(ottla_broker, module, name):

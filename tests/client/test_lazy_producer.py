@@ -101,6 +101,7 @@ def test_concurrent_first_uses_share_one_attempt_and_a_failure_is_retried(ottla_
     assert values(ottla_broker) == [b"first"] * 8 * is_reachable + [b"later"]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 @pytest.mark.parametrize("patch", ["", "from gevent import monkey; monkey.patch_all()"], ids=["threads", "gevent"])
 def test_a_forked_child_has_its_own_producer_and_leaves_the_parents_alone(ottla_broker, patch):
@@ -132,6 +133,7 @@ producer.send("t", "parent")
     ]
 
 
+@pytest.mark.slow
 def test_gevent_patches_without_a_warning_after_its_creation():
     """That is the order under `gunicorn -k gevent --preload`."""
     program = """

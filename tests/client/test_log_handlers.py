@@ -65,6 +65,7 @@ for word in ("first", "second"):  # the second call closes the first handler, al
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", ["INFO", "DEBUG"])
 def test_a_handler_can_create_and_close_its_producer_under_dictconfig(ottla_broker, level):
     """At DEBUG the handler also gets the trace of its own requests."""

@@ -42,6 +42,7 @@ def test_an_admin_client(ottla_broker, logins):
         admin.create_topic("later")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["assigned", "classic", "consumer", "share"])
 def test_a_consumer(ottla_broker, logins, kind):
     if kind == "share":

@@ -71,6 +71,7 @@ def test_topics_stay_apart_on_brokers_without_topic_ids(monkeypatch, versions):
     asyncio.run(round_trip(["a", "b", "c"], subscribes=True))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("subscribes", [False, True])
 def test_work_is_linear_in_the_number_of_topics(monkeypatch, subscribes):
     topics, scans = [], []

@@ -89,5 +89,6 @@ def test_errors_reach_the_caller_and_close_ends_other_threads(embedded):
         consumer.next_record(WAIT_MS)
 
 
+@pytest.mark.slow
 class TestOnOttla(ShareConsumerConformance):
     pass

@@ -210,6 +210,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 def test_worker_processes_signal_handlers_and_exit_handlers(address, consumer, topic, tmp_path):
     script = tmp_path / "workers.py"

@@ -124,6 +124,7 @@ PRODUCER_CALLS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PRODUCER_CALLS)
 def test_a_producer_stays_usable_and_writes_nothing_twice(address, producer, topic, name):
     numbers, confirmed = itertools.count(), []
@@ -139,6 +140,7 @@ def test_a_producer_stays_usable_and_writes_nothing_twice(address, producer, top
     assert set(confirmed) <= set(stored)
 
 
+@pytest.mark.slow
 def test_an_interrupted_transaction_is_atomic_and_the_next_can_begin(address, topic):
     numbers, confirmed = itertools.count(step=2), []
 
@@ -170,6 +172,7 @@ def read_in_loop(consumer, seen):
         break
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("deserializer", [None, int])
 @pytest.mark.parametrize("has_loan", [False, True])
 @pytest.mark.parametrize("read", [read_record, read_batch, read_in_loop])
@@ -189,6 +192,7 @@ def test_every_record_is_returned_once(address, producer, topic, monkeypatch, re
     assert [record.offset for record in seen] == list(range(len(seen)))
 
 
+@pytest.mark.slow
 def test_the_loop_never_waits_for_an_interrupted_callback():
     loop, callbacks, calls = shared_loop(), CallbackQueue(), []
 
@@ -208,6 +212,7 @@ def test_the_loop_never_waits_for_an_interrupted_callback():
     sweep(check, check, prepare)
 
 
+@pytest.mark.slow
 def test_a_member_with_a_listener_can_subscribe_again(address, producer, topic):
     class Listener(RebalanceListener):
         def on_revoked(self, partitions):
@@ -225,6 +230,7 @@ def test_a_member_with_a_listener_can_subscribe_again(address, producer, topic):
         sweep(consumer.unsubscribe, check=consumer.unsubscribe, prepare=join)
 
 
+@pytest.mark.slow
 def test_a_share_consumer_drops_no_record(address, producer, topic):
     with sync.Admin(address) as admin:
         admin.alter_configs({ConfigResource(ResourceType.GROUP, topic): {"share.auto.offset.reset": "earliest"}})
@@ -242,17 +248,20 @@ def test_a_share_consumer_drops_no_record(address, producer, topic):
         sweep(process, check=lambda: read_record(consumer, seen))
 
 
+@pytest.mark.slow
 def test_a_derived_method_leaves_the_loop_running(address, topic):
     with sync.Admin(address) as admin:
         sweep(lambda: admin.describe_topic(topic), check=lambda: admin.describe_topic(topic))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [sync.Producer, sync.Consumer])
 def test_closing_can_be_repeated(address, kind):
     clients = []
     sweep(lambda: kind.close(clients[-1]), lambda: clients.pop().close(), lambda: clients.append(kind(address)))
 
 
+@pytest.mark.slow
 def test_starting_the_loop_leaves_no_lock_behind(monkeypatch):
     running = shared_loop()
     monkeypatch.setattr(loop_thread, "_loops", [])

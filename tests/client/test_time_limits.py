@@ -264,6 +264,7 @@ async def outcome_of(call):
     return next((one for one in items if isinstance(one, KafkaError)), None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("silence", SILENCES)
 @staged
 async def test_every_call_keeps_its_time_limit(script, silence):
@@ -339,6 +340,7 @@ async def test_a_commit_that_ran_out_of_time_can_be_repeated(script):
         assert (await it.partitions_of("t"), it.delivered_count) == ([T0], 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transaction_version", [0, 2])
 @staged
 async def test_a_transaction_that_is_cut_off_at_any_request_is_stored_once_or_not_at_all(script, transaction_version):

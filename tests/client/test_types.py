@@ -34,6 +34,8 @@ from ottla.client.registry.serializers import SubjectStrategyLike
 from tests.support.packages import installed
 from tests.support.pages import ROOT, blocks, left_to
 
+pytestmark = pytest.mark.slow
+
 SHOP = ROOT / "examples/fastapi_shop"
 PROGRAM = Path(__file__).parent / "typed" / "inferred.py"
 NO_ANNOTATIONS_NEEDED = '# mypy: disable-error-code="no-untyped-def,no-untyped-call,var-annotated"\n'

@@ -19,6 +19,7 @@ def settings(database, store):
     return f"ottla.cluster.database={database}", f"ottla.cluster.store={store}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("database", "store"),
     [
@@ -47,6 +48,7 @@ def test_a_check_fails_with_the_message_of_a_start(tmp_path, database, store):
     assert str(checked.value) == str(started.value) and "secret" not in str(checked.value)
 
 
+@pytest.mark.slow
 def test_a_check_connects_to_neither_service_and_warns_of_an_ambiguous_url(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as server:
         address = f"127.0.0.1:{server.getsockname()[1]}"

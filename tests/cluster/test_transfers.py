@@ -98,6 +98,7 @@ class Link:
                 return now()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("direction", ["get", "put"])
 @pytest.mark.parametrize("bytes_per_second", [20_000, 200_000, 2_000_000])
 @pytest.mark.parametrize("was_fast", [False, True])
@@ -299,6 +300,7 @@ def test_a_refusal_is_told_from_a_failure(monkeypatch, status, code, kind, reaso
     assert raised.type is kind
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reason", [None, "SSL_CERT_FILE", "has expired", "not valid yet", "does not name", "CA's own"])
 def test_a_private_ca_can_be_trusted_and_a_bad_certificate_is_explained(monkeypatch, tmp_path, reason):
     authority = certificates.create_authority()

@@ -35,6 +35,8 @@ from tests.codecrafters.messages import (
 from tests.codecrafters.tester import Stage, stage
 from tests.support.ports import find_free_port
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., AbstractContextManager[Stage]]
 MANGO = TopicFiles("mango", bytes.fromhex("71a59a5189684f8b937e2d59b2dc350e"), [[]])
 GRAPE = TopicFiles("grape", topic_id(1), [["Hello Kafka!", "Hello World!", "Hello CodeCrafters!"]])

@@ -52,6 +52,7 @@ def released_syntax_trees():
         modules.cache_clear()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", list(Scope))
 def test_a_setting_has_an_effect_or_says_that_it_has_none(scope: Scope) -> None:
     names = [name for _, _, its_scope, table in SECTIONS if its_scope is scope for name in table]
@@ -65,6 +66,7 @@ def test_every_per_listener_setting_is_read_per_listener() -> None:
     assert names_read(LISTENER_READERS, 2) == LISTENER_SETTINGS
 
 
+@pytest.mark.slow
 def test_every_client_setting_is_read() -> None:
     """Its settings are fields: of `ProducerSettings`, `FetchSettings`, `GroupSettings` and so on."""
     trees = [ast.parse(path.read_text(encoding="utf-8")) for path in (SOURCE / "client").rglob("*.py")]

@@ -18,6 +18,7 @@ from tests.support.empty_fetches import withhold_records
 SIZES = (100, 0, 7, 40)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_newest_first", [True, False])
 def test_pages_cover_all_matches_in_order(ottla_broker, is_newest_first):
     ottla_broker.create_topic("t", partitions=len(SIZES))
@@ -72,6 +73,7 @@ def pages(broker, sizes, search, decoder=None):
     return asyncio.run(read())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_newest_first", [True, False])
 @pytest.mark.parametrize(("seconds", "round_bytes"), [(0, 2**20), (60, 1), (60, 40), (0, 1)])
 def test_no_work_is_discarded_when_time_or_memory_runs_out(

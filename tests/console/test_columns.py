@@ -56,6 +56,7 @@ def test_claimed_lengths_allocate_nothing():
     assert allocated_by(lambda: message_pack_as_json(data)).peak_bytes < 10 * len(data)
 
 
+@pytest.mark.slow
 def test_wrapped_records_are_shown_searched_and_split_into_columns(ottla_broker):
     ottla_broker.create_topic("t", partitions=1)
     change = '{"after": {"id": 7, "unit.price": 1.10, "tags": [{"n": 1}, {"n": 2}]}, "key": "<b>"}'

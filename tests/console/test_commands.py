@@ -17,6 +17,8 @@ from tests.support.polling import wait_until
 from tests.support.process import OTTLA, command, refused, serving
 from tests.support.web import FREE, csrf_token, request, serve_with_http, standalone_console
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):

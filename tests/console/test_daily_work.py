@@ -67,6 +67,7 @@ def test_a_record_is_offered_for_copying_unless_that_would_be_incomplete(broker)
     assert re.findall(r">Copy (\w+)", large) == ["key"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("committed", [1, 3])
 def test_the_total_lag_says_if_it_leaves_out_partitions_without_a_commit(broker, committed):
     with sync.Admin(broker.address) as admin:
@@ -81,6 +82,7 @@ def test_the_total_lag_says_if_it_leaves_out_partitions_without_a_commit(broker,
         assert note in text if committed == 1 else not re.search("leaves out|partial", text)
 
 
+@pytest.mark.slow
 def test_live_clients_come_first_and_an_automatic_creation_is_no_failure(tmp_path):
     with serve_with_http(tmp_path) as server, sync.Producer(server.address) as producer:
         producer.send("created", b"v")

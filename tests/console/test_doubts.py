@@ -77,6 +77,7 @@ def test_a_script_that_posts_the_fields_continues_with_a_warning(broker, path, f
     asyncio.run(check())
 
 
+@pytest.mark.slow
 @DOUBTFUL_FORMS
 def test_a_form_stops_at_a_doubt_until_it_is_confirmed(broker, path, fields, problem):
     broker.create_topic("_schemas", partitions=1)
@@ -126,6 +127,7 @@ def test_a_workers_grants_are_not_marked_but_a_denial_without_effect_is(ottla_br
         assert asyncio.run(marks()) == 1
 
 
+@pytest.mark.slow
 def test_an_edit_is_doubted_only_for_what_was_typed(ottla_broker):
     with sync.RegistryClient(ottla_broker.registry_url) as registry:
         number = registry.register("t-value", schema := Schema(json.dumps(VISIT)))
@@ -143,6 +145,7 @@ def test_an_edit_is_doubted_only_for_what_was_typed(ottla_broker):
     assert len(ottla_broker.records("t")) == 2
 
 
+@pytest.mark.slow
 def test_finding_the_type_of_a_group_is_no_failure_of_a_client(tmp_path):
     with serve_with_http(tmp_path) as server, sync.Admin(server.address) as admin:
         admin.create_topic("t")

@@ -22,6 +22,7 @@ from tests.support.ports import find_free_port
 from tests.support.process import OTTLA
 
 
+@pytest.mark.slow
 def test_produce_reads_an_export_back(ottla_broker):
     ottla_broker.create_topic("t", partitions=2)
     registry = RegistryClient(ottla_broker.registry_url)

@@ -3,6 +3,8 @@
 import asyncio
 import re
 
+import pytest
+
 from ottla.client.sync import Producer
 from tests.support.streams import NO_DELAYS, Member, settle
 from tests.support.transactions import find_coordinators, retrying
@@ -10,6 +12,7 @@ from tests.support.web import request, serve_with_http
 from tests.support.wire import Peer
 
 
+@pytest.mark.slow
 def test_streams_group_shows_its_lag_and_tasks(tmp_path):
     async def join():
         peer = await Peer.connect(server.address)

@@ -39,6 +39,7 @@ def visit(ottla_broker, registry):
     return lambda url=registry.url: visiting(ottla_broker.address, registry=with_registry(url))
 
 
+@pytest.mark.slow
 def test_all_formats_are_decoded_and_searched_as_displayed(ottla_broker, registry, visit):
     async def check():
         protobuf = Schema('syntax = "proto3"; message C { string name = 1; }', SchemaType.PROTOBUF)
@@ -133,6 +134,7 @@ def test_large_values_are_decoded_off_the_event_loop(registry, monkeypatch):
     asyncio.run(check())
 
 
+@pytest.mark.slow
 def test_subjects_versions_references_and_differences(registry, visit):
     async def check():
         name = "../<b>?#%2F"
@@ -178,6 +180,7 @@ def test_without_a_registry_the_console_says_how_to_get_one(ottla_broker, monkey
     asyncio.run(check())
 
 
+@pytest.mark.slow
 def test_a_standalone_console_passes_a_login_to_the_registry_only_if_asked():
     with EmbeddedBroker(secure=True) as broker:
         config, url = broker.client_config(), broker.registry_url

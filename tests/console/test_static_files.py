@@ -1,9 +1,12 @@
 import re
 
+import pytest
+
 from tests.support.pages import ROOT
 from tests.support.web import request, standalone_console
 
 
+@pytest.mark.slow
 def test_every_static_file_is_served_whole_and_revalidated(ottla_broker):
     with standalone_console(ottla_broker.address) as console:
         for path in (ROOT / "src/ottla/console/static").iterdir():

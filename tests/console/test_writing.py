@@ -33,6 +33,7 @@ def stored(broker, topic="t"):
     return [(record.key, record.value, list(record.headers)) for record in broker.records(topic)]
 
 
+@pytest.mark.slow
 def test_the_form_encodes_with_the_subjects_schema_and_marks_raw_values(ottla_broker, registry):
     async def check():
         value_id, key_id = await registry.register("t-value", ORDER), await registry.register("t-key", Schema('"long"'))
@@ -91,6 +92,7 @@ def test_without_a_subject_the_form_follows_the_stored_records(ottla_broker, reg
 HEADERS = [("a", b"1"), ("a", b""), ("null", None), ("binary", b"\0\xff"), (" x=y\n", b"v"), ("trace", b"l1\r\nl2")]
 
 
+@pytest.mark.slow
 def test_what_is_not_edited_is_resent_exactly(ottla_broker):
     for topic in ("t", "copy"):
         ottla_broker.create_topic(topic, partitions=1)
@@ -109,6 +111,7 @@ def test_what_is_not_edited_is_resent_exactly(ottla_broker):
     assert stored(ottla_broker, "copy") == [(part, part, HEADERS) for part in parts]
 
 
+@pytest.mark.slow
 def test_an_edit_keeps_the_format_and_everything_else(ottla_broker, registry):
     def edit(text):
         return text.replace("3", "4")
@@ -164,6 +167,7 @@ def test_a_resend_creates_no_topic_and_asks_before_breaking_a_schema(ottla_broke
     asyncio.run(check())
 
 
+@pytest.mark.slow
 def test_the_form_writes_the_topics_message_unless_another_is_chosen(ottla_broker, registry):
     reordered = Schema(
         'syntax = "proto3"; message A { int32 n = 1; } message C {} message B { string s = 1; }', SchemaType.PROTOBUF
@@ -190,6 +194,7 @@ def test_the_form_writes_the_topics_message_unless_another_is_chosen(ottla_broke
     asyncio.run(check())
 
 
+@pytest.mark.slow
 def test_a_record_that_keeps_its_topic_and_key_keeps_its_partition(ottla_broker):
     for topic in ("t", "copy"):
         ottla_broker.create_topic(topic, partitions=6)

@@ -216,6 +216,7 @@ async def test_an_oversized_request_is_rejected_by_its_announced_size(
     await peer.close()
 
 
+@pytest.mark.slow
 @on_every_dialect
 async def test_an_announced_request_takes_memory_only_as_its_bytes_arrive(
     running: RunningBroker, spoken: DialectCase

@@ -25,6 +25,7 @@ def memory(broker):
     return broker.running.server.listeners[0]._memory
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("listener", [0, 1], ids=["kafka", "jafka"])
 @on_broker(SETTINGS, clock=ManualClock)
 async def test_stalled_requests_are_evicted_at_the_ceiling(broker, listener, caplog):
@@ -48,6 +49,7 @@ async def test_stalled_requests_are_evicted_at_the_ceiling(broker, listener, cap
     await until(lambda: memory(broker).used_bytes == 0)
 
 
+@pytest.mark.slow
 @on_broker(SETTINGS)
 async def test_large_requests_wait_for_memory_instead_of_failing(broker):
     await broker.create("t")
@@ -141,6 +143,7 @@ class Network:
             self._timers.run_due(self.clock.monotonic())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "request_bytes"), [(75, 1_000_000), (300, 200_000), (20, 4_000_000)])
 def test_slow_senders_complete_as_many_requests_as_the_memory_holds(count, request_bytes):
     network, seconds_per_request, rounds = Network(), 16, 5

@@ -44,6 +44,7 @@ class Full:
         raise AssertionError("nothing should have waited")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("partitions", [100, 300], ids=["at once", "in steps"])
 @on_broker(SETTINGS)
 async def test_paused_consumers_hold_spans_and_later_get_every_partition(broker, partitions):

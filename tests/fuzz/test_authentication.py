@@ -28,6 +28,8 @@ from tests.security.support import PASSWORD, SASL, TLS, TLS_CLIENT, TRUST, login
 from tests.support.batches import batch
 from tests.support.wire import Peer, frame, produce_request, sized
 
+pytestmark = pytest.mark.slow
+
 MESSAGES = [
     b"alice\0alice\0wrong",
     b"n,a=alice,n=alice,r=nonce,tokenauth=false",

@@ -27,6 +27,8 @@ from tests.fuzz.mutation import fuzz, mutated
 from tests.support.batches import batch
 from tests.support.wire import fetch_request, frame, produce_request, read_response
 
+pytestmark = pytest.mark.slow
+
 TOPIC = "fuzzed"
 KEPT = "kept-by-another"
 SECONDS = 60.0

@@ -19,6 +19,8 @@ from ottla.records.reading import decode
 from tests.fuzz.mutation import fuzz, memory_within, mutated
 from tests.support.turns import finish
 
+pytestmark = pytest.mark.slow
+
 MEMORY_BYTES = 256 * 1024
 INFLATED_BYTES = 64 * 1024
 

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
+import pytest
 from hypothesis import strategies as st
 
 from ottla.config.log_config import LogConfig
@@ -19,6 +20,8 @@ from ottla.storage.log.timestamp_search import offset_for_timestamp
 from tests.fuzz.corpus import logs
 from tests.fuzz.mutation import fuzz, mutated
 from tests.storage.harness import UNCLEAN, make_batch, make_host, open_log, take_bytes
+
+pytestmark = pytest.mark.slow
 
 FIRST = f"{0:020d}"
 CONFIG = LogConfig(index_interval_bytes=1)

@@ -17,6 +17,8 @@ from ottla.protocol.schema import Message
 from tests.fuzz.corpus import request_frames, response_bodies
 from tests.fuzz.mutation import fuzz, memory_within, mutated
 
+pytestmark = pytest.mark.slow
+
 OBJECT_BYTES = 160
 """What a byte on the wire may become: the smallest struct of one byte is an object with a few slots."""
 FIXED_BYTES = 64 * 1024

@@ -20,6 +20,8 @@ from tests.fuzz.corpus import batches
 from tests.fuzz.mutation import fuzz, memory_within, mutated
 from tests.support.wire import sign
 
+pytestmark = pytest.mark.slow
+
 NOW_MS = 1_750_000_000_000
 INFLATED_BYTES = 1 << 20
 MEMORY_BYTES = 16 * INFLATED_BYTES

@@ -54,6 +54,7 @@ def wait_for_markers(admin, topic, end):
     wait_until(lambda: admin.list_offsets({(topic, 0): -1}, "read_committed")[topic, 0].offset == end)
 
 
+@pytest.mark.slow
 def test_deleted_records_are_not_a_share_groups_lag(server, admin, ottla):
     with sync.Producer(server.address) as producer:
         producer.send_many("jobs", [b""] * 100)

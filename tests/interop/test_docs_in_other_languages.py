@@ -14,6 +14,8 @@ from tests.interop.brokers import KAFKA_HOME, QUICK_JVM, ROOT, Broker
 from tests.interop.clients.jvm import QUICK
 from tests.support.pages import SHOWN_ADDRESS, Block, left_to
 
+pytestmark = pytest.mark.soak
+
 PAGES: Final = ROOT / "docs/client"
 GO_MODULE: Final = ROOT / "tests/interop/clients/go"
 OLDEST_JAVA_LIBRARIES: Final = os.environ.get("OLDEST_JAVA", f"{ROOT}/.cache/interop/oldest-java/lib") + "/*"

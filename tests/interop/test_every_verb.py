@@ -19,6 +19,8 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from tests.interop.brokers import Broker
 from tests.interop.tool_runner import ToolRunner
 
+pytestmark = pytest.mark.soak
+
 RECORD: Final = Path(__file__).with_name("every_verb.txt")
 SETTINGS: Final = ("offsets.topic.num.partitions=5", "num.partitions=1", "log.retention.ms=-1")
 FILES: Final = {

@@ -17,7 +17,7 @@ from tests.interop.brokers import OTTLA, KafkaCluster
 from tests.support.polling import until
 from tests.support.wire import broker_at
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(400)]
 
 VICTIM = 3
 

@@ -22,6 +22,8 @@ from tests.interop.clients.jvm import java
 from tests.support.ports import find_free_port
 from tests.support.process import ServerProcess
 
+pytestmark = pytest.mark.soak
+
 LIBRARIES: Final = Path(os.environ.get("CONNECT", ROOT / ".cache/interop/connect")) / "lib/*"
 WORKER: Final = "org.apache.kafka.connect.cli.ConnectDistributed"
 FILE_CONNECTORS: Final = "org.apache.kafka.connect.file."

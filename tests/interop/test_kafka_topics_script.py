@@ -12,6 +12,8 @@ from ottla.model import format_uuid
 from ottla.testing import EmbeddedBroker
 from tests.interop.clients.scripts import run_script
 
+pytestmark = pytest.mark.soak
+
 ACTIONS = ("--create --topic x", "--list", "--describe", "--alter --topic x --partitions 9", "--delete --topic x")
 RESTRICTED = (
     *("--config retention.ms=1", "--partitions 1", "--replication-factor 1", "--replica-assignment 1"),

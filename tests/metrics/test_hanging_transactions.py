@@ -3,6 +3,7 @@
 import asyncio
 import json
 
+import pytest
 from click.testing import CliRunner
 
 from ottla.cli.commands.transactions import transactions
@@ -17,6 +18,7 @@ async def run(server, *words):
     return await asyncio.to_thread(CliRunner().invoke, transactions, [*words, "-b", server.address])
 
 
+@pytest.mark.slow
 @asynchronous
 async def test_only_a_transaction_without_a_coordinator_hangs(tmp_path, monkeypatch):
     monkeypatch.setattr("ottla.cli.commands.transactions.HANGING_CHECK_SECONDS", 60)

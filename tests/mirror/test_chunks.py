@@ -50,6 +50,7 @@ def status(pair):
     return pair.ottla("mirror", "status", "-b", pair.target.address)
 
 
+@pytest.mark.slow
 def test_every_chunk_is_copied_compared_and_promoted(wide):
     topics, names = ["logs", "metrics", "orders"], ["audit", "billing", "packing"]
     for topic in topics[:2]:

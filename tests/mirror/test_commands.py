@@ -18,6 +18,7 @@ from tools.reference.json_shapes import SHAPES
 AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 
 
+@pytest.mark.slow
 def test_the_examples_work(orders, monkeypatch):
     monkeypatch.setenv("OTTLA_BOOTSTRAP", orders.target.address)
     write_profile("production", {"bootstrap.servers": orders.source.address})
@@ -89,6 +90,7 @@ def properties(broker, path):
     return str(path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("secure_side", ["source", "target"])
 def test_each_side_has_its_own_credentials(ottla, tmp_path, secure_side):
     with (

@@ -44,6 +44,7 @@ def recreate(source):
     source.create_topic("orders", 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("change", "reason"), [(overtake, "deleted offsets 3 to 4"), (recreate, "created it again")])
 def test_a_mirror_that_died_without_a_copier_is_stopped(orders, change, reason):
     orders.copy()
@@ -100,6 +101,7 @@ def grow(source):
         admin.grow_topic("orders", 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", [grow, recreate, lambda source: append(source, b"d")])
 def test_what_the_source_did_during_an_interrupted_promotion_is_reported(orders, monkeypatch, change):
     async def fail(*_):
@@ -125,6 +127,7 @@ def test_a_copier_that_keeps_failing_does_not_count_as_copying(orders, monkeypat
         wait_until(lambda: states(orders) == {("orders", 0): "copying"})
 
 
+@pytest.mark.slow
 def test_late_topics_and_partitions_are_missing(orders):
     orders.copy()
     orders.source.create_topic("refunds", 1)
@@ -162,6 +165,7 @@ def test_a_topic_created_during_the_promotion_is_reported(orders, monkeypatch):
     assert "refunds: the source created or grew it during the promotion" in result.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("own_records", [0, 2])
 def test_a_topic_whose_name_is_taken_on_the_target(orders, own_records):
     orders.copy()
@@ -183,6 +187,7 @@ def half_promoted(orders):
     return orders
 
 
+@pytest.mark.slow
 def test_a_promoted_topic_is_no_problem(half_promoted):
     advice = half_promoted.copy().err
     assert "promoted" in advice
@@ -190,6 +195,7 @@ def test_a_promoted_topic_is_no_problem(half_promoted):
     assert [one.code for one in verdicts(half_promoted)] == [0, 0, 0]
 
 
+@pytest.mark.slow
 def test_records_that_the_source_received_after_a_promotion_are_a_problem(half_promoted):
     append(half_promoted.source, b"straggler")
     assert_all_refuse(half_promoted, "does not have the source's last records")
@@ -230,6 +236,7 @@ def test_a_dry_run_names_timestamps_that_only_an_older_source_accepts(orders, mo
     assert "timestamps\torders\tthe source accepts timestamps" in lines
 
 
+@pytest.mark.slow
 def test_status_fails_for_group_offsets_that_were_never_copied(orders):
     orders.copy()
     commit(orders.source, "billing", 1)
@@ -243,6 +250,7 @@ def test_status_fails_for_group_offsets_that_were_never_copied(orders):
     assert (result.code, "offsets of billing are older" in result.err) == (0, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [("--skip", "groups"), ("--exclude-group", "billing")])
 def test_status_needs_no_option_for_groups_that_were_left_out(orders, options):
     """In 0.4.0 it had none."""
@@ -270,6 +278,7 @@ def test_groups_that_a_running_copier_leaves_out_only_draw_a_warning(orders):
     assert (result.code, "no offset for the group billing" in result.err) == (0, True)
 
 
+@pytest.mark.slow
 def test_a_pattern_may_match_a_promoted_topic_that_the_source_has_deleted(orders):
     orders.source.create_topic("refunds", 1)
     orders.copy()

@@ -55,6 +55,7 @@ def test_both_isolation_levels_read_as_on_the_source(orders):
     assert values(orders.target)[3:] == [b"committed", b"open", b"behind"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start", [3, 4, 6], ids=["at a batch", "within a batch", "at the end"])
 def test_a_trimmed_topic_starts_where_its_source_does(orders, start):
     append(orders.source, b"d", b"e", b"f")
@@ -119,6 +120,7 @@ def roll_and_compact(broker, end_offset):
         broker.advance(60)
 
 
+@pytest.mark.slow
 def test_the_copy_reaches_the_end_when_compaction_has_removed_the_last_batches(pair):
     configs = COMPACTED | {"delete.retention.ms": 1000, "max.compaction.lag.ms": 1000}
     pair.source.create_topic("orders", 1, configs=configs)
@@ -184,6 +186,7 @@ def test_a_misspelled_topic_is_refused(orders):
     assert "the source has no topic odrers" in result.err
 
 
+@pytest.mark.slow
 def test_new_topics_partitions_and_settings_are_followed(pair):
     with pair.following():
         pair.source.create_topic("orders", 1)
@@ -215,6 +218,7 @@ def test_the_source_receives_only_requests_that_read(orders):
     assert not any(one.topics for one in changes), "it only asks an Ottla for its range of producer ids"
 
 
+@pytest.mark.slow
 def test_leaders_may_move_on_both_sides(ottla):
     with EmbeddedBroker(brokers=3) as source, EmbeddedBroker(brokers=2) as target:
         pair = Pair(source, target, ottla)
@@ -230,6 +234,7 @@ def test_leaders_may_move_on_both_sides(ottla):
         pair.promote()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("api", ["Produce", "Fetch"])
 def test_lost_responses_duplicate_nothing(orders, api):
     with orders.following():
@@ -252,6 +257,7 @@ def test_the_copier_waits_for_a_full_disk(orders):
         orders.wait_until_identical()
 
 
+@pytest.mark.slow
 def test_two_copiers_make_one_copy(orders):
     with orders.following() as first, orders.following() as second:
         first.wait_for("caught up")

@@ -67,6 +67,7 @@ def test_a_copier_reports_records_that_do_not_come_and_copies_them_later(orders,
     assert values(orders.target) == [b"a", b"b", b"c", b"d"]
 
 
+@pytest.mark.slow
 def test_a_tail_that_cannot_be_read_is_not_skipped(orders, withheld, monkeypatch):
     async def fail(self, offsets):
         found = await batches_at(self, offsets)
@@ -111,6 +112,7 @@ def test_a_lagging_high_watermark_does_not_explain_an_empty_response(orders, wit
     assert (result.code, f"{UNREADABLE} 2" in result.err) == (1, True), result.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_tiered", "code"), [("false", 0), ("true", 1)])
 def test_an_older_server_may_lack_a_compacted_topics_last_batch_unless_it_is_tiered(
     orders, withheld, monkeypatch, is_tiered, code

@@ -12,6 +12,8 @@ from ottla.testing import EmbeddedBroker
 from tests.mirror.harness import Pair, append, bounds, end_transaction, settings, transact, trim, values
 from tests.support.polling import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 @contextmanager
 def held_after_one_batch(pair, monkeypatch):

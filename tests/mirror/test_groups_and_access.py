@@ -35,6 +35,7 @@ def test_offsets_keep_their_metadata_and_lose_their_epoch(orders):
     assert committed(orders.target, "test-1") is None
 
 
+@pytest.mark.slow
 def test_a_running_copier_follows_commits_and_resets(orders):
     with orders.following():
         for offset in (3, 1):
@@ -42,6 +43,7 @@ def test_a_running_copier_follows_commits_and_resets(orders):
             wait_until(lambda expected=(offset, -1, ""): committed(orders.target, "billing") == expected)
 
 
+@pytest.mark.slow
 def test_a_group_that_consumes_the_standby_keeps_its_offsets_only_while_it_has_members(orders):
     commit(orders.source, "billing", 1)
     orders.copy()
@@ -89,6 +91,7 @@ def test_offsets_that_cannot_be_copied_fail_a_backup_and_a_promotion(orders):
     assert orders.status()[0]["state"] == "copying"
 
 
+@pytest.mark.slow
 def test_status_fails_for_as_long_as_offsets_do_not_follow(orders):
     def status():
         return orders.ottla("mirror", "status", "-b", orders.target.address)
@@ -157,6 +160,7 @@ def test_a_promotion_names_acls_that_were_revoked_while_no_copier_ran(guarded):
     assert "ACLs that the source lacks or has revoked, for User:bob" in pair.promote().err
 
 
+@pytest.mark.slow
 def test_a_target_without_an_authorizer_is_not_promoted_unnoticed(ottla):
     with EmbeddedBroker(AS_SUPER_USER) as source, EmbeddedBroker() as target, sync.Admin(source.address) as admin:
         pair = Pair(source, target, ottla)
@@ -174,6 +178,7 @@ def allow(resource, name, *operations):
     return [Acl(ANONYMOUS, Operation[one], resource, name) for one in operations]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_configs", [True, False], ids=["now", "as-up-to-0.9.0"])
 def test_the_permissions_in_the_guide_are_sufficient(guarded, has_configs):
     pair, source, target = guarded
@@ -221,6 +226,7 @@ def test_a_copied_acl_that_hides_a_mirror_is_reported(ottla):
             assert "the target's ACLs hide" in result.err
 
 
+@pytest.mark.slow
 def test_groups_that_the_source_hides_are_not_left_behind_unnoticed(ottla):
     with EmbeddedBroker(OPEN) as source, EmbeddedBroker() as target, sync.Admin(source.address) as admin:
         pair = Pair(source, target, ottla)
@@ -245,6 +251,7 @@ def test_the_targets_quotas_do_not_limit_copies(orders):
         orders.wait_until_identical()
 
 
+@pytest.mark.slow
 def test_status_shows_a_missing_permission_until_it_is_granted(orders):
     fault = orders.source.faults.error("Fetch", "TOPIC_AUTHORIZATION_FAILED", times=None)
     with orders.following():

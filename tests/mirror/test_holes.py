@@ -23,6 +23,8 @@ from tests.mirror.harness import (
 )
 from tests.support.polling import wait_until
 
+pytestmark = pytest.mark.slow
+
 DAY = 86_400
 
 

@@ -78,6 +78,7 @@ def test_a_target_with_producers_of_its_own_is_refused(pair, transactional_id):
         assert "the target has producers of its own" in result.err
 
 
+@pytest.mark.slow
 def test_a_standby_of_a_promoted_standby_has_ids_of_its_own(orders):
     orders.copy()
     orders.promote()
@@ -101,6 +102,7 @@ def test_the_target_moves_on_when_the_source_uses_its_range_of_ids(orders):
     assert values(orders.target)[3:] == [b"old", b"schema", b"new"]
 
 
+@pytest.mark.slow
 def test_the_target_never_moves_into_a_range_of_ids_that_it_has_copied(orders):
     for producer_id in (2 * 2**40, 2**40):
         append(orders.source, b"old", producer=(producer_id, 0, 0))
@@ -110,6 +112,7 @@ def test_the_target_never_moves_into_a_range_of_ids_that_it_has_copied(orders):
     assert values(orders.target)[3:] == [b"old", b"old", b"new"]
 
 
+@pytest.mark.slow
 def test_topics_can_be_promoted_one_after_another(orders):
     orders.source.create_topic("logs", 1)
     with orders.following():
@@ -123,6 +126,7 @@ def test_topics_can_be_promoted_one_after_another(orders):
     assert [row["topic"] for row in orders.status()] == ["logs", "metrics"]
 
 
+@pytest.mark.slow
 def test_a_running_copier_ends_with_the_promotion(orders):
     with orders.following() as running:
         orders.wait_until_identical()
@@ -143,6 +147,7 @@ def add_a_partition(source):
         admin.grow_topic("orders", 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
@@ -221,6 +226,7 @@ def test_force_lists_the_missing_offsets_and_caps_group_offsets(orders):
     assert committed(orders.target, "billing").offset == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["_wait_for_leaders", "_abort_transactions", "_remove_marks"])
 def test_an_interrupted_promotion_is_completed_by_the_next(orders, monkeypatch, step):
     transact(orders.source, 0, b"open")

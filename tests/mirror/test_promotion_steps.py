@@ -38,6 +38,7 @@ def test_an_offset_that_is_committed_after_the_check_is_copied(orders, monkeypat
     assert committed(orders.target, "billing").offset == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("request_name", ["ListGroups", "OffsetFetch"])
 def test_the_mirrors_stay_read_only_if_the_final_offsets_cannot_be_copied(orders, monkeypatch, request_name):
     commit(orders.source, "billing", 1)
@@ -85,6 +86,7 @@ def test_every_open_transaction_is_aborted_from_the_first_offset_on(pair):
     assert values(pair.target) == [b"committed", b"new"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "lagging",
     [{"is_copying": True}, {"log_end": 4}, NotLeaderOrFollower()],
@@ -141,6 +143,7 @@ def test_a_leader_that_moves_during_the_check_does_not_fail_the_promotion(orders
     assert not failures
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("conflicts", "is_promoted"), [(2, True), (3, False)])
 def test_a_mark_that_a_copier_changes_first_is_tried_again_but_not_forever(orders, monkeypatch, conflicts, is_promoted):
     orders.copy()
@@ -157,6 +160,7 @@ def test_a_mark_that_a_copier_changes_first_is_tried_again_but_not_forever(order
     assert (result.code == 0, is_mirror(orders)) == (is_promoted, not is_promoted)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("words", "waits"), [((), 1), (("--force",), 0)])
 def test_the_source_must_stay_quiet_for_a_while_unless_it_is_forced(orders, monkeypatch, words, waits):
     orders.copy()

@@ -118,6 +118,7 @@ def test_an_unchanged_group_is_not_written_again(orders):
     assert not orders.target.requests("AlterShareGroupOffsets") + orders.target.requests("IncrementalAlterConfigs")
 
 
+@pytest.mark.slow
 def test_the_groups_own_settings_are_copied_as_far_as_the_target_accepts_them(ottla):
     with EmbeddedBroker({"group.share.max.delivery.count.limit": 20}) as source, EmbeddedBroker() as target:
         source.create_topic("orders", 1)
@@ -155,6 +156,7 @@ def test_a_consumer_group_of_the_same_id_on_the_target_is_named(orders):
     assert "the target has another type of group with this id" in orders.promote().err
 
 
+@pytest.mark.slow
 def test_a_target_that_cannot_store_share_state_is_named_without_a_wait(orders):
     start_at(orders.source, 1)
     with EmbeddedBroker({"share.coordinator.state.topic.replication.factor": 3}) as target:

@@ -47,6 +47,7 @@ def assert_stopped(pair, reason, kept=ABC):
     assert reason in refused.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rewritten", ["", "x", "xy"], ids=["shorter", "as long", "longer"])
 def test_a_source_that_lost_records_stops_the_copy(orders, rewritten):
     before = orders.source.snapshot()
@@ -58,6 +59,7 @@ def test_a_source_that_lost_records_stops_the_copy(orders, rewritten):
     assert_stopped(orders, "the source has lost or replaced records", [*ABC, b"d"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("configs", [{}, COMPACTED], ids=["uncompacted", "compacted"])
 def test_a_batch_that_differs_only_in_its_content_stops_the_copy(pair, configs):
     pair.source.create_topic("orders", 1, configs=configs)
@@ -99,6 +101,7 @@ def test_only_durable_copies_count(orders, monkeypatch):
     assert "the copy lacks records" in orders.try_to_promote().err
 
 
+@pytest.mark.slow
 def test_a_run_copies_no_offsets_into_a_log_with_other_records(orders):
     orders.source.create_topic("logs", 1)
     before = orders.source.snapshot()
@@ -192,6 +195,7 @@ def test_retention_overtaking_the_copy_stops_it(orders):
     assert_stopped(orders, "the source deleted offsets 3 to 4 before they were copied")
 
 
+@pytest.mark.slow
 def test_other_partitions_continue_past_a_stopped_one(pair):
     pair.source.create_topic("orders", 2)
     append(pair.source, b"a")
@@ -225,6 +229,7 @@ def remove_a_tombstone(broker):
     assert b"a" not in [record.key for record in broker.records("orders")]
 
 
+@pytest.mark.slow
 def test_a_missed_tombstone_stops_a_compacted_topic(late):
     remove_a_tombstone(late.source)
     assert late.status()[0]["state"] == "stopped"
@@ -258,6 +263,7 @@ def test_a_topic_is_as_late_as_its_slowest_partition(pair, monkeypatch):
     assert settings(pair.target)["ottla.mirror"] == before
 
 
+@pytest.mark.slow
 def test_a_late_copier_continues_if_nothing_was_compacted_and_its_next_run_is_not_late(late):
     late.source.produce("orders", "1", key="b")
     late.copy()
@@ -265,6 +271,7 @@ def test_a_late_copier_continues_if_nothing_was_compacted_and_its_next_run_is_no
     late.copy()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_recreated", [False, True])
 def test_a_deleted_source_topic_keeps_its_copy(orders, is_recreated):
     orders.copy()

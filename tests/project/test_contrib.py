@@ -60,6 +60,7 @@ def test_the_unit_has_a_real_data_directory_and_waits_for_its_disk() -> None:
     assert "/var/lib/ottla" in unit()["Unit"]["RequiresMountsFor"].split()
 
 
+@pytest.mark.slow
 def test_the_script_knows_the_units_that_were_copied_by_hand(tmp_path) -> None:
     """It would refuse to replace any other."""
     script = (CONTRIB / "install").read_text(encoding="utf-8")

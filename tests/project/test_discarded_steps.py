@@ -52,6 +52,7 @@ def handle(log: Log, given: Callable[[], Steps], run: Callable[[Steps], None], f
 """
 
 
+@pytest.mark.slow
 def test_mypy_reports_exactly_the_discarded_steps(tmp_path):
     pytest.importorskip("mypy")
     example = tmp_path / "example.py"

@@ -26,6 +26,8 @@ from tests.support.pages import ROOT, Block, Reader, blocks, check_is_taken, che
 from tools.reference.__main__ import PAGES as GENERATED
 from tools.reference.commands import example_lines, leaf_commands
 
+pytestmark = pytest.mark.slow
+
 DOCS: Final = ROOT / "docs"
 REFERENCE: Final = DOCS / "reference"
 PAGES: Final = sorted([*ROOT.glob("*.md"), ROOT / "benchmarks/README.md", *DOCS.rglob("*.md")])

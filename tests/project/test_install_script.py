@@ -82,6 +82,7 @@ def host(tmp_path):
     return Host(tmp_path)
 
 
+@pytest.mark.slow
 def test_a_release_that_did_not_start_is_no_way_back(host):
     host.install("1")
     host.install("2", can_start=False)
@@ -89,6 +90,7 @@ def test_a_release_that_did_not_start_is_no_way_back(host):
     assert host.roll_back() == host.roll_back() == "1"
 
 
+@pytest.mark.slow
 def test_a_release_that_was_started_by_hand_is_the_way_back(host):
     host.install("1")
     host.install("2", can_start=False)
@@ -97,6 +99,7 @@ def test_a_release_that_was_started_by_hand_is_the_way_back(host):
     assert host.roll_back() == "2"
 
 
+@pytest.mark.slow
 def test_the_release_that_ran_last_is_the_way_back_after_a_failed_rollback(host):
     host.install("1")
     host.install("2")
@@ -106,6 +109,7 @@ def test_the_release_that_ran_last_is_the_way_back_after_a_failed_rollback(host)
     assert (failed.returncode, "--rollback" in failed.stderr) == (1, False)
 
 
+@pytest.mark.slow
 def test_installing_the_last_release_again_after_a_failed_upgrade_keeps_the_one_before(host):
     host.install("1")
     host.install("2")
@@ -122,6 +126,7 @@ def upgrade_from_a_unit_that_names_the_data(host, setting):
         host.write(f"var/lib/{directory}/meta.properties", "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("setting", ["log.dirs=/var/lib/ottla, /var/lib/second", " log.dir = /var/lib/second\r"])
 def test_a_rollback_does_not_hide_a_log_directory(host, setting):
     """The broker would not start, or would start as an empty cluster, whose backups then replace the real ones."""
@@ -135,12 +140,14 @@ def test_a_rollback_does_not_hide_a_log_directory(host, setting):
     assert host.roll_back() == "1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("setting", ["", "log.dirs=/var/lib/ottla/", "log.dirs=/var/lib/never-used"])
 def test_a_rollback_accepts_settings_that_hide_no_data(host, setting):
     upgrade_from_a_unit_that_names_the_data(host, setting)
     assert host.roll_back() == "1"
 
 
+@pytest.mark.slow
 def test_a_rollback_ignores_the_directory_of_a_former_kafka(host):
     upgrade_from_a_unit_that_names_the_data(host, "log.dirs=/var/lib/second")
     host.write("uid", str(os.getuid() + 1))

@@ -29,6 +29,7 @@ def test_pip_resolves_nothing_beside_a_lock_file(script):
     assert [command for command in commands if "--no-deps" not in command] == []
 
 
+@pytest.mark.slow
 def test_the_installed_packages_have_their_dependencies():
     """With `--no-deps`, pip accepts a lock file that is incomplete or inconsistent."""
     check = subprocess.run([sys.executable, "-m", "pip", "check"], capture_output=True, text=True, check=False)

@@ -10,6 +10,8 @@ import pytest
 from tests.support.needs import program_of
 from tests.support.pages import ROOT
 
+pytestmark = pytest.mark.slow
+
 TESTS = """
 import subprocess, pytest
 

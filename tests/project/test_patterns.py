@@ -2,11 +2,14 @@
 
 import re
 
+import pytest
+
 from tests.support.pages import ROOT
 
 POSSESSIVE_GROUP = re.compile(r"(?<!\\)\)(?:[*+?]|\{[\d,]+\})\+")
 
 
+@pytest.mark.slow
 def test_only_atomic_groups_are_repeated_possessively():
     """Python 3.11.2 continues where the last attempt of `(?:...)++` has failed. `(?>...)++` restores the position."""
     lines = [line for file in (ROOT / "src/ottla").rglob("*.py") for line in file.read_text("utf-8").splitlines()]

@@ -95,6 +95,7 @@ def calls_in_slices(tree: ast.AST) -> list[str]:
     ]
 
 
+@pytest.mark.slow
 def test_compiled_modules_have_no_calls_in_slice_bounds(setup):
     """mypyc (seen in 2.4.1) runs them twice: a short write was followed by its rest, twice."""
     files = [ROOT / source for source in setup["compiled_sources"]()]
@@ -109,6 +110,7 @@ def test_a_call_in_a_bound_is_found() -> None:
     assert calls_in_slices(ast.parse("a = b[max(c, 0) : len(b)]")) == []
 
 
+@pytest.mark.slow
 def test_no_compiled_module_has_a_coroutine(setup):
     """mypyc passes a cancellation on with the form of `throw` that Python 3.12 has deprecated."""
     for path in setup["compiled_sources"](setup["COMPILED"]):

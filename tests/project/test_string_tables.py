@@ -5,6 +5,8 @@ import re
 from importlib import import_module
 from pkgutil import resolve_name
 
+import pytest
+
 from ottla.broker.admin.loggers import ALIASES
 from ottla.cli.registry import COMMANDS
 from ottla.config.broker_settings import BROKER_SETTINGS
@@ -28,6 +30,7 @@ def unresolved(names):
     return missing
 
 
+@pytest.mark.slow
 def test_dotted_names_in_the_source_and_in_lists_of_unwanted_imports():
     names, loggers = set(), set(ALIASES)
     tests = [path for path in (ROOT / "tests").rglob("*.py") if "sys.modules" in path.read_text()]

@@ -90,17 +90,20 @@ def run_tests(directory, *options):
     return done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_a_hang_in_an_event_loop_fails_only_its_test(tmp_path):
     output = run_tests(tmp_path, "-k", "test_loop or test_next")
     assert "6 failed, 1 passed" in output
     assert "FAILED test_hangs.py::test_loop[wait-uvloop]" in output and "Timeout (>0.2s)" in output
 
 
+@pytest.mark.slow
 def test_a_hang_in_a_fixture_does_not_spoil_it_for_later_tests(tmp_path):
     output = run_tests(tmp_path, "-k", "test_fixture")
     assert "2 passed" in output and " 2 errors" in output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("test", ["test_c_code", "test_cleanup"])
 def test_a_hang_that_no_exception_ends_stops_the_run(tmp_path, test):
     output = run_tests(tmp_path, "-k", test)
@@ -108,6 +111,7 @@ def test_a_hang_that_no_exception_ends_stops_the_run(tmp_path, test):
     assert "most recent call first" in output
 
 
+@pytest.mark.slow
 def test_with_xdist_another_worker_continues(tmp_path):
     output = run_tests(tmp_path, "-n", "1", "-k", "test_c_code or test_next")
     assert "FAILED test_hangs.py::test_c_code" in output and "1 failed, 1 passed" in output

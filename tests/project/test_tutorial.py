@@ -12,6 +12,8 @@ from tests.support.pages import ROOT, Reader, blocks, is_like, left_to, steps
 from tests.support.ports import free_ports
 from tests.support.process import launched
 
+pytestmark = pytest.mark.slow
+
 PAGE = ROOT / "docs/tutorial.md"
 SERVICES = ("uvicorn ", "python worker.py")
 """The commands that keep running."""

@@ -94,6 +94,7 @@ VARIED = (
 """Messages that between them have every type, nullability and kind of tagged field."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", VARIED)
 @settings(max_examples=8, deadline=None, suppress_health_check=list(HealthCheck), database=None)
 @given(data=st.data())
@@ -107,6 +108,7 @@ def test_messages_round_trip(name: str, data: st.DataObject) -> None:
     assert decode_with_end(cls, version, encoded) == (message, len(encoded))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["requests", "responses", "internal"])
 @settings(max_examples=80, deadline=None, suppress_health_check=list(HealthCheck), database=None)
 @given(data=st.data())

@@ -342,6 +342,7 @@ def detached(reader: FrameReader, data: bytes) -> list[memoryview]:
     return frames
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size_bytes", [100, SCRATCH_BYTES, 2 * SCRATCH_BYTES, 5 * AHEAD_BYTES])
 @pytest.mark.parametrize("behind_bytes", [8, 50, SCRATCH_BYTES])
 def test_a_detached_frame_is_not_overwritten_by_later_ones(size_bytes: int, behind_bytes: int) -> None:

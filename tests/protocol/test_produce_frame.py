@@ -188,6 +188,7 @@ def test_a_truncated_or_overlong_frame_falls_back_to_the_general_path(version: i
     assert read(frame + b"\0") is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize("count", [1, 2])
 def test_whatever_byte_is_changed_both_ways_read_the_same(version: int, count: int) -> None:

@@ -79,6 +79,7 @@ def test_every_message_of_kafka_is_declared_and_no_other() -> None:
     assert message_types().keys() == {message["name"] for message in schemas()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("message", schemas(), ids=lambda message: message["name"])
 def test_message_declarations_match_kafkas_schemas(message: Json) -> None:
     declared = message_types()[message["name"]]

@@ -19,6 +19,8 @@ from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from ottla.records.record import Headers
 
+pytestmark = pytest.mark.slow
+
 Produced = tuple[int, bytes | None, bytes | None, Headers]
 
 FIELDS = st.none() | st.binary(max_size=200)

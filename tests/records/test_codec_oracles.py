@@ -70,6 +70,7 @@ def test_codecs_agree_with_other_libraries(codec, seeds):
         assert bytes(decompress(deflate(codec, data))) == data, seed
 
 
+@pytest.mark.slow
 @needs_lz4
 def test_short_lz4_blocks_are_never_read_as_size_prefixed():
     compress, _ = ORACLES[Codec.LZ4]
@@ -105,6 +106,7 @@ def client_settings(tmp_path_factory):
         yield {"bootstrap.servers": broker.address}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("sent", "stored"), [("lz4", "zstd"), ("zstd", "snappy"), ("snappy", "gzip"), ("gzip", "lz4")])
 def test_recompression_keeps_librdkafkas_records_intact(client_settings, sent, stored):
     values = [SIZE_PREFIX_LOOKALIKE, *map(sample, range(100))]

@@ -112,6 +112,7 @@ def test_snappy_without_framing_is_read() -> None:
     assert inflate_snappy(memoryview(bytes(cramjam.snappy.compress_raw(TEXT))), 1 << 20) == TEXT
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=300), st.integers(1, 60), st.sampled_from([-5, 3, 19]))
 @settings(max_examples=100, deadline=None)
 def test_no_zstd_stream_exceeds_its_counted_bound(piece: bytes, times: int, level: int) -> None:

@@ -112,6 +112,7 @@ class AllButTheFirst:
         return record.offset > 0
 
 
+@pytest.mark.slow
 def test_a_large_batch_is_rebuilt_record_by_record_with_pauses():
     data = build_batch(*[b"ok"] * 3000, codec=Codec.GZIP, headers=(("id", b"ab"),) * 4)
     payload_bytes, pauses = len(RecordBatch(data).payload()), []

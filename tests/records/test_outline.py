@@ -27,6 +27,7 @@ def build(records: list[tuple[int, bytes | None, bytes | None, list[tuple[str, b
     return builder.build()
 
 
+@pytest.mark.slow
 @given(RECORDS, st.sampled_from([Codec.NONE, Codec.GZIP]))
 def test_an_outline_has_key_offset_and_time_and_says_whether_there_is_a_value(
     records: list[tuple[int, bytes | None, bytes | None, list[tuple[str, bytes | None]]]], codec: Codec

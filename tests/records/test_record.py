@@ -41,6 +41,7 @@ def decoded(payload: bytes, count: int) -> list[Record]:
     return decode_records(payload, count, base_offset=1_000, base_timestamp=BASE_TIMESTAMP)
 
 
+@pytest.mark.slow
 @given(ROWS)
 @settings(deadline=None)
 def test_the_walk_summarizes_the_records_as_the_decoder_reads_them(rows: list[Row]) -> None:
@@ -61,6 +62,7 @@ def test_the_walk_summarizes_the_records_as_the_decoder_reads_them(rows: list[Ro
     assert walk.misplaced_count == sum(row[1] != index for index, row in enumerate(rows))
 
 
+@pytest.mark.slow
 @given(ROWS, st.integers(0, 400), st.integers(1, 255), st.integers(0, 3), st.integers(-2, 2))
 @settings(max_examples=300, deadline=None)
 def test_the_walk_refuses_what_the_decoder_refuses(rows: list[Row], at: int, flip: int, cut: int, more: int) -> None:
@@ -82,6 +84,7 @@ def test_the_walk_refuses_what_the_decoder_refuses(rows: list[Row], at: int, fli
     assert is_refused == refuses(lambda: decoded(damaged, count))
 
 
+@pytest.mark.slow
 @given(ROWS)
 @settings(deadline=None)
 def test_sizes_are_known_before_writing(rows: list[Row]) -> None:

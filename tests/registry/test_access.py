@@ -62,6 +62,7 @@ def test_a_subject_follows_its_topic(subject, topic):
     assert topic_of(subject) == topic
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "header", ["", "Basic !", "Basic /w==", basic("ann", ""), basic("ann", "wrong"), "Bearer a.b."]
 )

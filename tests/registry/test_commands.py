@@ -39,6 +39,7 @@ def test_an_unsuitable_topic_fails_startup(broker, capsys):
     assert (code, "cleanup.policy=compact" in message) == (1, True), message
 
 
+@pytest.mark.slow
 def test_without_the_extra_one_line_names_the_install_command(broker, tmp_path):
     hide = "import sys; sys.modules['grpc_tools'] = None; from ottla.cli.main import main; main()"
     program = [sys.executable, "-c", hide]

@@ -36,6 +36,7 @@ def test_the_registry_follows_the_brokers_state(api, broker):
         other.get("/subjects")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"auto_register": False}, {"version": "latest"}], ids=str)
 @pytest.mark.parametrize("is_blocking", [True, False], ids=["blocking", "asyncio"])
 def test_serializers_that_were_made_before_a_reset_keep_working(broker, is_blocking, options):
@@ -78,6 +79,7 @@ def test_faults_time_and_old_versions_do_not_affect_the_registry():
         assert (fault.hits, broker.requests()) == (0, [])
 
 
+@pytest.mark.slow
 def test_run_exports_a_url_with_its_credentials():
     script = "import httpx, os; print(httpx.get(os.environ['SCHEMA_REGISTRY_URL'] + '/subjects', trust_env=False).text)"
     command = [*OTTLA, "run", "--registry", "--secure", "--", sys.executable, "-c", script]

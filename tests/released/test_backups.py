@@ -8,6 +8,8 @@ from ottla.storage.backup.manifest import VERSION
 from tests.released.backup import BACKUPS, serve, stored_contents
 from tests.released.snapshot import ottla, unpack, without_new_fields
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("version", range(1, VERSION + 1))
 def test_a_recorded_backup_is_restored_whole(version, tmp_path):

@@ -75,12 +75,14 @@ def selected(release, *later):
     return [test.node.name for test in Suite(release.root).tests]
 
 
+@pytest.mark.slow
 def test_only_tests_of_public_names_remain_and_their_files_still_import(tmp_path):
     release = tree(tmp_path, {"tests/test_it.py": MIXED, "tests/helpers.py": HELPERS, "tests/conftest.py": CONFTEST})
     assert selected(release) == ["test_public", "test_command"]
     assert run(tmp_path, ["-k", "test_public"], {})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("replacements", "is_run"),
     [
@@ -101,6 +103,7 @@ def test_a_test_is_left_out_only_if_a_later_tree_has_it_unchanged(tmp_path, repl
     assert selected(release, later) == ["test_old_name"] * is_run
 
 
+@pytest.mark.slow
 def test_a_test_is_run_if_a_later_release_has_it_only_with_an_internal_helper(tmp_path):
     files = {"tests/test_it.py": "from tests.helpers import public_helper\ndef test_it(): public_helper()"}
     later = tree(tmp_path / "new", files | {"tests/helpers.py": "from ottla.gone import public_helper"})
@@ -108,6 +111,7 @@ def test_a_test_is_run_if_a_later_release_has_it_only_with_an_internal_helper(tm
     assert selected(tree(tmp_path / "old", files | {"tests/helpers.py": HELPERS}), later) == ["test_it"]
 
 
+@pytest.mark.slow
 def test_only_pages_whose_code_has_changed_are_followed(tmp_path):
     files = {"tests/test_docs.py": "def test_what_a_page_shows_works(ottla_broker, page): ...", "same.md": PAGE}
     moved, changed, removed, ready = (PAGE.replace("ping", word) for word in ("moved", "changed", "removed", "ready"))
@@ -120,6 +124,7 @@ def test_only_pages_whose_code_has_changed_are_followed(tmp_path):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("listed", "passes"),
     [(["test_fails"], True), (["test_fails[1]"], False), (["test_fails", "test_passes"], False)],
@@ -130,12 +135,14 @@ def test_exactly_the_listed_tests_must_fail(tmp_path, listed, passes):
     assert run(tmp_path, ["tests"], {"a wrong result": [f"tests/test_it.py::{name}" for name in listed]}) is passes
 
 
+@pytest.mark.slow
 def test_a_listed_test_can_be_left_out(tmp_path):
     tree(tmp_path, {"tests/test_it.py": OUTCOMES})
     listed = ["tests/test_it.py::test_fails", "tests/test_it.py::test_passes"]
     assert run(tmp_path, ["tests"], {"Not run: it is slow": listed})
 
 
+@pytest.mark.slow
 def test_a_tree_without_history_gets_a_remedy(tmp_path, monkeypatch):
     monkeypatch.setattr(history, "ROOT", tmp_path)
     with pytest.raises(MissingHistory, match="An sdist has no history: clone the repository"):

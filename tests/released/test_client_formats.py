@@ -10,6 +10,8 @@ from tests.released.client_formats import ARCHIVE, EXPORTED, POLICY, STILL_BAD
 from tests.released.snapshot import KEEP_RECORDS, RELEASES, unpack
 from tests.support.process import started
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(params=[one for one in RELEASES if (one / ARCHIVE).exists()], ids=lambda path: path.name)
 def stored(request, tmp_path):

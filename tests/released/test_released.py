@@ -28,6 +28,8 @@ from tests.support.process import started
 from tests.support.registry import CITY, avro, serve_with_registry
 from tests.support.web import serve_with_http
 
+pytestmark = pytest.mark.slow
+
 since_0_3 = pytest.mark.parametrize(
     "release", [release for release in RELEASES if "extras" in facts_of(release)], ids=lambda path: path.name
 )

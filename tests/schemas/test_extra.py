@@ -13,6 +13,7 @@ def test_a_missing_library_gives_one_line_with_the_install_command(monkeypatch):
         require_extra()
 
 
+@pytest.mark.slow
 def test_the_modules_that_commands_import_need_no_extra():
     blocked = "import sys; sys.modules.update(dict.fromkeys(['avro', 'jsonschema', 'google', 'grpc_tools']))"
     modules = ", ".join(f"ottla.schemas.{name}" for name in ("compatibility", "parsing", "shapes", "wire"))

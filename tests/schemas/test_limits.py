@@ -61,6 +61,7 @@ def test_references_are_limited(kind):
         parse(source(kind, STRING, {"other": Source(SchemaType.PROTOBUF, "")}))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("document", "message"),
     [
@@ -95,6 +96,7 @@ def test_json_schema_that_unfolds_without_bound_is_refused(document, message):
         json_schema(document)
 
 
+@pytest.mark.slow
 def test_long_chains_of_shared_types_are_compared_to_their_end():
     def in_json(last):
         return json_schema(definitions(150, lambda inner: {"properties": {"a": inner, "b": inner}}, {"type": last}))

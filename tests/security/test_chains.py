@@ -16,6 +16,7 @@ def parsed(pair):
     return x509.load_pem_x509_certificate(pair.certificate.encode())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("aliases", [[None], [b"root"], [b"CN=CA"], [b"CN=CA", b"second copy"]], ids=str)
 @asynchronous
 async def test_the_issuer_of_a_key_entry_is_not_trusted(tmp_path, caplog, aliases):

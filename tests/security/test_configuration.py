@@ -180,6 +180,7 @@ async def test_the_development_files_match_each_other(tmp_path):
             assert await principal(listener, properties) == "admin"
 
 
+@pytest.mark.slow
 def test_a_plaintext_broker_and_client_import_no_security_code():
     program = """if True:
         import sys

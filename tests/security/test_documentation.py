@@ -5,8 +5,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.support.pages import ROOT, left_to
 from tests.support.ports import find_free_port
+
+pytestmark = pytest.mark.slow
 
 
 def test_the_examples_work(tmp_path):

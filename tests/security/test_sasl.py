@@ -89,6 +89,7 @@ async def test_a_produce_pipelined_behind_an_incomplete_or_failed_login_is_not_a
     assert await broker.bounds("t") == (0, 1)
 
 
+@pytest.mark.slow
 @on_broker(SASL | {"connection.failed.authentication.delay.ms": "500"}, clock=ManualClock)
 async def test_failures_are_delayed_without_delaying_others(broker):
     attempts = [

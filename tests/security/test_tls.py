@@ -80,6 +80,7 @@ async def presented_name(running):
     return subject[0][0][1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", STORES)
 @asynchronous
 async def test_key_store_formats(tmp_path, kind):
@@ -176,6 +177,7 @@ def test_subjects_are_formatted_as_in_java():
     assert distinguished_name(der) == r"1.2.840.113549.1.9.1=#1603614062,CN=x\,y\=z,O=Zoë"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reloads", [10, pytest.param(1000, marks=pytest.mark.soak)])
 @asynchronous
 async def test_replaced_certificates_apply_to_new_connections_and_bad_ones_are_ignored(tmp_path, caplog, reloads):
@@ -205,6 +207,7 @@ def two_files(directory, pair):
     return {f"ssl.{part}.location": str(directory / part) for part in ("key", "certificate")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [("key", "certificate"), ("certificate", "key")])
 @asynchronous
 async def test_a_key_and_a_chain_that_are_renewed_a_moment_apart_cause_no_error(tmp_path, caplog, order):
@@ -301,6 +304,7 @@ async def test_a_large_response_from_memory_is_encrypted_in_chunks(broker):
     await client.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("library", ["asyncio", "uvloop"])
 def test_records_pass_intact_even_if_the_producer_closes_at_once(library):
     run = pytest.importorskip(library).run

@@ -5,6 +5,7 @@ import subprocess
 from contextlib import closing
 from pathlib import Path
 
+import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from tests.support.process import OTTLA, started
@@ -21,6 +22,7 @@ def produce(broker, topic, *values):
         assert producer.flush(30) == 0
 
 
+@pytest.mark.slow
 def test_a_killed_broker_keeps_a_corrupt_log_until_it_is_repaired(tmp_path):
     values = [b"record-%02d" % number for number in range(20)]
     with started(tmp_path, "ottla.flush.policy=os") as broker:  # no flush, checkpoint or journal vouches for them

@@ -238,6 +238,7 @@ ARRANGEMENTS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moves", [False, True])
 @pytest.mark.parametrize("arrangement", ARRANGEMENTS)
 def test_the_life_of_a_topic(tmp_path, caplog, arrangement, moves):

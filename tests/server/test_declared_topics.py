@@ -21,6 +21,7 @@ def warnings(caplog):
     return [text for name, level, text in caplog.record_tuples if (name, level) == (LOGGER, logging.WARNING)]
 
 
+@pytest.mark.slow
 def test_the_variable_the_setting_and_the_flags_add_up_and_are_durable_when_ready(tmp_path):
     words = [*command(tmp_path, "num.partitions=2", "ottla.topics=b:5,c:6"), "--topic", "c:4", "-t", "d"]
     with serving(words, env=os.environ | {"KAFKA_CREATE_TOPICS": "a:3:1,b:1:1"}) as broker:

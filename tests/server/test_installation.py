@@ -82,6 +82,7 @@ def test_a_zip_file_that_is_replaced_does_not_fail_the_probes(tmp_path, monkeypa
     assert "was replaced" in health.problems()[0].message
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="cannot remove a library that is in use")
 def test_a_broker_without_its_release_is_not_ready_and_closes_its_storage(tmp_path):
     release = tmp_path / "release"

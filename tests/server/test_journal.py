@@ -9,6 +9,8 @@ import pytest
 from tests.support.power_cut import JOURNALED, SEGMENT, cut_power, read_values
 from tests.support.process import OTTLA, serving, started
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def crashed(tmp_path_factory):

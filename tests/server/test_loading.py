@@ -79,6 +79,7 @@ def test_a_record_waits_for_no_shard_and_a_commit_only_for_its_own(directory):
     asyncio.run(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "version", "fields", "result", "expected"),
     [
@@ -149,6 +150,7 @@ def test_another_broker_does_not_wait_but_its_shard_loads_first(directory, handl
     asyncio.run(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("retention_time_ms", [None, 10**9, -1], ids=["loaded without id", "without id", "with id"])
 def test_a_recreated_topic_inherits_no_offsets_after_a_crash(directory, tmp_path_factory, retention_time_ms):
     crashed = tmp_path_factory.mktemp("crashed") / "data"

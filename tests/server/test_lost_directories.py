@@ -176,6 +176,7 @@ def test_a_partition_that_lost_its_active_segment_takes_no_writes(tmp_path, monk
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_the_brokers_own_changes_are_no_loss_of_a_segment(tmp_path, monkeypatch):
     monkeypatch.setattr(directory_watch, "CHECK_SECONDS", 0)
     monkeypatch.setattr(directory_watch, "LOGS_PER_CHECK", 1)  # so that deleted logs still await their turn
@@ -247,6 +248,7 @@ def test_backups_and_edits_are_no_loss(tmp_path):
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_serve_says_that_it_creates_a_cluster_and_exits_with_1_after_losing_it(tmp_path):
     data = tmp_path / "data"
     with started(data) as broker:

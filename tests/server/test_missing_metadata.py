@@ -124,6 +124,7 @@ DAMAGE = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("case", "is_clean"), [*((case, True) for case in DAMAGE), ("inner segment", False), ("last segment", False)]
 )

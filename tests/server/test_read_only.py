@@ -46,6 +46,8 @@ from tests.support.group_wire import Member, commit, committed, find_coordinator
 from tests.support.process import refused, serving, started
 from tests.support.wire import WireBroker, batches_of, broker_at
 
+pytestmark = pytest.mark.slow
+
 REFUSED = refuse_change().code
 
 

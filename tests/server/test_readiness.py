@@ -15,6 +15,8 @@ from ottla.config.replication import REPLICATION_FACTORS, replication_problems
 from tests.support.polling import wait_until
 from tests.support.process import OTTLA, SECONDS, command, refused, serving
 
+pytestmark = pytest.mark.slow
+
 
 @contextmanager
 def supervised(directory, *settings, is_abstract=False, program=OTTLA):

@@ -27,6 +27,8 @@ from ottla.records.batch import split_batches
 from ottla.records.builder import BatchBuilder
 from ottla.server import METADATA_FORMAT_LEVEL, Server, StartError
 
+pytestmark = pytest.mark.slow
+
 GOLDEN = Path(__file__).parents[1] / "golden" / "directories"
 MIXED = TopicPartition("mixed", 0)
 RECORDS = 92

@@ -6,6 +6,8 @@ from tests.simulation.cost import check_cost, new_group, new_producer
 from tests.simulation.model import Violation
 from tests.simulation.scripted import simulated
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.soak
 @simulated({"offsets.topic.num.partitions": 50})

@@ -14,6 +14,8 @@ from tests.simulation.loop import MINUTE
 from tests.simulation.model import Violation
 from tests.simulation.scripted import simulated
 
+pytestmark = pytest.mark.slow
+
 TWO_DISKS = {"log.dirs": "/data,/more"}
 
 

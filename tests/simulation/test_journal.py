@@ -47,6 +47,7 @@ def simulate(seed):
         World(seed, settings=SETTINGS | {"ottla.journal.bytes": 262_144 if seed % 2 else 32_768}).run(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_acknowledged_records_survive_power_cuts(seed):
     simulate(seed)
@@ -63,6 +64,7 @@ def sync_all_but_the_journal(file, sync=DiskFile.sync):
         sync(file)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "removal",
     [

@@ -9,6 +9,8 @@ import pytest
 from tests.simulation.planted.catalog import PLANTED, SOURCE
 from tests.simulation.thresholds import IMPLIED, THRESHOLDS
 
+pytestmark = pytest.mark.slow
+
 
 def test_every_threshold_exists_and_can_be_lowered_in_the_compiled_build():
     globs = re.findall(r'^    "(\S+\.py)",$', (SOURCE.parent / "setup.py").read_text(), re.MULTILINE)

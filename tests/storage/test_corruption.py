@@ -49,6 +49,7 @@ def zero(log, first, last):
     log.overwrite(path, position, bytes(end - position))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("offset", [0, 3, 5, 7], ids=["first", "before a roll", "middle", "last"])
 def test_a_flipped_bit_anywhere_in_a_batch_costs_only_that_batch(offset):
     undetectable = {*range(LEADER_EPOCH_AT, MAGIC_AT), *(range(4, 8) if offset == 7 else ())}  # outside the checksum
@@ -136,6 +137,7 @@ def test_truncating_a_log_as_kafka_would_is_reported():
     assert (log.problems(), len(log.files(".removed"))) == ({"truncation"}, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sector", range(3))
 def test_no_unwritten_sector_is_taken_for_corruption(sector):
     for size in range(405, 445):  # the second batch starts just before a sector boundary, and ends just after one
@@ -436,6 +438,7 @@ def test_a_repair_copies_in_several_chunks():
     assert list(log.read_committed().values()) == values[1:]
 
 
+@pytest.mark.slow
 def test_a_repair_can_be_interrupted_anywhere():
     for step in count():
         log, faults = interleaved_transactions(), Faults(Random(step), cut_at=step)

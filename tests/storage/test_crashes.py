@@ -8,6 +8,8 @@ import pytest
 
 from tests.storage.crashes import at_sampled_cuts, crash, kill_then_cut_power
 
+pytestmark = pytest.mark.slow
+
 STEPS = 60
 
 

@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
@@ -82,6 +84,7 @@ def test_a_shutdown_during_background_recovery_leaves_the_rest_to_the_next_start
     assert start_manager(DATA, filesystem=broker).log(TORN).truncated_bytes > 0
 
 
+@pytest.mark.slow
 def test_without_a_volume_sync_every_log_is_recovered_and_synced_at_startup():
     broker = Restarted(can_sync_volume=False)
 

@@ -40,6 +40,7 @@ def replay(store):
     return (newest.committed, newest.pending, set(newest.committing_groups)), len(batches)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_skipping_obsolete_batches_does_not_change_the_state(tmp_path, monkeypatch, seed):
     random = Random(seed)

@@ -12,6 +12,8 @@ from ottla.testing.clock import START_WALL_MS
 from tests.storage.disks import SimulatedPartition, fail_in_turn
 from tests.storage.harness import A_DAY_MS, TP
 
+pytestmark = pytest.mark.slow
+
 OBSOLETE = (".deleted", ".cleaned", ".swap")
 SMALL_JAFKA_FILES = {"ottla.jafka.file.size": "20"}
 

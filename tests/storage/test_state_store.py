@@ -133,6 +133,7 @@ def load_again(tmp_path: Path) -> list[bytes | None]:
     return [record.key for batch in batches for record in batch.records]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("position", "byte", "problem"),
     [
@@ -189,6 +190,7 @@ def test_a_load_succeeds_once_the_corrupt_file_is_restored(tmp_path: Path) -> No
     assert load_again(tmp_path) == [b"k%02d" % number for number in range(RECORD_BATCHES)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value_bytes", [LOAD_BYTES // 3, 2 * LOAD_BYTES])
 def test_batches_of_any_size_are_loaded(tmp_path: Path, value_bytes: int) -> None:
     logs = start_manager(tmp_path)

@@ -12,6 +12,8 @@ from tests.storage.disks import SimulatedPartition
 from tests.storage.harness import TP, make_manager
 from tests.support.batches import writable_batch
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("is_killed_first", [False, True])
 def test_a_power_cut_just_after_a_roll_does_not_expose_an_aborted_transaction(is_killed_first):

@@ -20,6 +20,8 @@ from ottla.system import child_watchdog
 from ottla.testing.faults.disk import ScratchDisk
 from tests.support.polling import wait_until
 
+pytestmark = pytest.mark.slow
+
 posix_only = pytest.mark.skipif(sys.platform == "win32", reason="sends signals")
 
 

@@ -17,6 +17,8 @@ from ottla.client.sync import Consumer, Producer
 from ottla.system import system
 from ottla.testing.cluster import broker_in_thread
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the simulation runs on Linux")
 @pytest.mark.parametrize(

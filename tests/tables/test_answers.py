@@ -16,6 +16,8 @@ from ottla.tables import RecordMismatch, TableError, TopicTable
 from ottla.tables.columns import JSON, MAP
 from tests.tables.harness import Topic, hidden
 
+pytestmark = pytest.mark.slow
+
 NUMBERS = [
     lambda rng: str(rng.randint(-20, 120)),
     lambda rng: str(rng.randint(-2000, 12000) / 100),

@@ -64,6 +64,7 @@ def test_a_name_may_have_any_space(name):
     assert decode([json.dumps({"id": 1, name: 2})])[0].type.names == ["id", name]
 
 
+@pytest.mark.slow
 def test_many_sparse_objects_become_a_map_or_json_text():
     def values(member):
         return [json.dumps({"id": 1, "by": {f"d{number}": member(number)}}) for number in range(400)]
@@ -75,6 +76,7 @@ def test_many_sparse_objects_become_a_map_or_json_text():
     assert list(map(comparable, json_texts(array))) == list(map(comparable, texts))
 
 
+@pytest.mark.slow
 def test_a_blank_line_has_null_fields(fill, column):
     fill('{"n": 1}', "", " \r")
     assert (column("n"), column("_tombstone")) == ([1, None, None], [False] * 3)
@@ -176,6 +178,7 @@ def comparable(text):
     return json.loads(text, parse_float=tagged, parse_int=tagged, object_pairs_hook=without_nulls)
 
 
+@pytest.mark.slow
 @settings(max_examples=300, derandomize=True)
 @given(st.lists(DOCUMENTS, min_size=1, max_size=4))
 def test_any_documents_come_back_unchanged(documents):
@@ -185,6 +188,7 @@ def test_any_documents_come_back_unchanged(documents):
     assert list(map(comparable, json_texts(array))) == list(map(comparable, texts))
 
 
+@pytest.mark.slow
 def test_a_field_that_appears_or_changes_outside_the_sample_is_reported(fill, read, column):
     fill(*['{"n": 1}'] * 20, '{"n": 2, "late": true}', '{"n": "three"}', *['{"n": 1}'] * 20)
     with pytest.raises(RecordMismatch, match="t-0 at offset 20: the value does not fit: late: ") as raised:

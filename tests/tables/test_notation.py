@@ -54,6 +54,7 @@ SPELLINGS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("texts", "notation", "greatest"), SPELLINGS, ids=[one[0][0] for one in SPELLINGS])
 def test_the_warning_names_the_option_that_gives_the_right_answer(ask, warned, texts, notation, greatest):
     topic = topic_of(texts)
@@ -84,6 +85,7 @@ def test_the_option_fits_the_values_outside_the_sample_too(ask, warned):
     assert list(map(suggested, warned)) == [[Notation(".")]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "texts",
     [
@@ -106,6 +108,7 @@ def test_text_that_no_option_fits_draws_no_warning(ask, warned, texts):
     assert warned == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("infer_types", [None, True])
 @pytest.mark.parametrize("texts", [["+3.2", "-1.0", "+12", "NA"], ["+3", "-1", "+12"], ["009.50", "00012", ""]])
 def test_numbers_with_a_plus_sign_or_leading_zeros_draw_the_warning(ask, warned, texts, infer_types):

@@ -121,6 +121,7 @@ def test_it_joins_no_group(ottla_broker, fill, column):
     assert not ottla_broker.requests("FindCoordinator")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bounds", "expected"),
     [
@@ -141,6 +142,7 @@ def test_bounds_are_offsets_counts_or_times(ottla_broker, column, bounds, expect
     assert column("_offset", **bounds) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "error", "message"),
     [
@@ -186,6 +188,7 @@ def test_a_start_that_is_already_deleted_gives_a_warning(ottla_broker, fill, col
     assert caplog.messages == ["t-0 has offsets 2 to 3, so reading begins at 2"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("start", "end", "problem"),
     [

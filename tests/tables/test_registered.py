@@ -149,6 +149,7 @@ def test_a_corrupt_record_is_reported_and_shifts_no_other(register, fill, read):
     assert all(text in error for text, error in zip(problems, filter(None, rows["_error"]), strict=True))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("stored", "fitting", "unfit", "kind"),
     [
@@ -174,6 +175,7 @@ def test_a_decimal_with_more_digits_than_its_type_is_reported(register, fill, co
     assert "out of its column's range" in column("_error", on_error="column")[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("index", [b"\1", b"\3"])
 @pytest.mark.parametrize("kind", [{"type": "enum", "name": "E", "symbols": ["A", "B"]}, ["null", "int"]])
 def test_a_negative_index_is_corrupt(register, fill, column, kind, index):
@@ -200,6 +202,7 @@ def test_debeziums_avro_has_dates_and_decimals(register, fill, read):
     assert rows[10]["n"] == Decimal("-0.001")
 
 
+@pytest.mark.slow
 def test_a_message_with_an_extension_range_has_columns(register, fill, read):
     text = """syntax = "proto2"; message Stop { optional int32 delay = 1; extensions 1000 to 1999; }
     extend Stop { optional string track = 1001; }"""
@@ -212,6 +215,7 @@ def test_keys_and_values_need_not_be_records(register, fill, read):
     assert read().to_arrow().select(["_key", "value"]).to_pylist() == [{"_key": 7, "value": b"\2a"}]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("layout", "kind", "first"),
     [(">q", "bigint", 2**24), (">q", "long", 4 * 10**8), (">i", "integer", -1), (">d", "double", 0.5)],

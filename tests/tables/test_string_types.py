@@ -44,6 +44,7 @@ CELLS = {
 TEXTS = ("zip", "phone", "word")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(4, 100))])
 def test_generated_files_and_queries_agree_with_read_csv(ask, warned, tmp_path, seed):
     rng = random.Random(seed)

@@ -97,6 +97,7 @@ def test_a_setting_that_undoes_secure_is_refused(settings):
         EmbeddedBroker(settings, secure=True).start()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings", [{"listeners": "SASL_SSL://127.0.0.1:0"}, {"authorizer.class.name": None}], ids=str
 )

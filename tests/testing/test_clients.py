@@ -38,6 +38,7 @@ def receive(consumer, value):
     return message
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS, ids=["classic", "consumer"])
 def test_clients_survive_restarts_and_jumps(broker, new_producer, new_consumer, protocol):
     producer, consumer = new_producer({"enable.idempotence": True}), new_consumer(protocol)
@@ -175,6 +176,7 @@ RETRIABLE = {
 }
 
 
+@pytest.mark.slow
 @every_library
 @pytest.mark.ottla(secure=True)
 def test_secure_client_settings_work_through_faults(broker, request, round_trip):

@@ -15,6 +15,8 @@ from ottla.client.config.properties import ClientProperties
 from ottla.testing.cluster import broker_in_thread
 from tests.support.pages import OTTLA
 
+pytestmark = pytest.mark.slow
+
 GRACEFUL = """
 import os, signal, socket, sys, time
 seen = []

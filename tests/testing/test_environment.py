@@ -4,6 +4,8 @@ import pytest
 
 from ottla.testing.environment import parse_templates
 
+pytestmark = pytest.mark.slow
+
 INI = """
 [pytest]
 ottla_env =

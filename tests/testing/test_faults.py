@@ -75,6 +75,7 @@ def topic_ids(wire):
     return {topic.name: topic.topic_id for topic in wire.request(MetadataRequest(topics=None), 12).topics}
 
 
+@pytest.mark.slow
 def test_every_fault_works_on_every_api(broker, connect):
     ids = topic_ids(connect())
     for api in (API[key] for key in ROUTES if not API[key].name.startswith(("Sasl", "ApiVersions"))):
@@ -94,6 +95,7 @@ def test_every_fault_works_on_every_api(broker, connect):
         assert [fault.hits for fault in faults] == [1] * 5, api.name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("api", [API[key] for key in sorted(DIVISIBLE)], ids=lambda api: api.name)
 def test_an_error_for_one_topic_spares_the_other(broker, connect, api):
     wire = connect()

@@ -15,6 +15,8 @@ from ottla.errors import KafkaStorageError
 from ottla.testing import EmbeddedBroker
 from tests.support.polling import wait_until
 
+pytestmark = pytest.mark.slow
+
 EXERCISE = """
 import asyncio, os, pytest
 from contextlib import ExitStack, contextmanager

@@ -25,6 +25,7 @@ def layout(broker):
     return [(one.leader, sorted(one.isrs)) for _, one in sorted(partitions.items())]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "protocol",
     [

@@ -1,8 +1,12 @@
 """The plugin, the examples and the manual, each in a pytest run of its own."""
 
+import pytest
+
 import ottla.testing.cluster
 from tests.support.pages import ROOT, left_to
 from tests.support.ports import find_free_port
+
+pytestmark = pytest.mark.slow
 
 SUITE = """
 import sys, pytest

@@ -1,5 +1,7 @@
 """The plugin keeps one test's SIGTERM from stopping the workers of later tests."""
 
+import pytest
+
 SUITE = """
 import signal
 from ottla.client.worker.signals import stop_signals
@@ -19,5 +21,6 @@ def test_next():
 """
 
 
+@pytest.mark.slow
 def test_a_sigterm_ends_with_its_test(run_pytest):
     assert "2 passed" in run_pytest(SUITE)

@@ -143,6 +143,7 @@ def commit(broker, offset):
         consumer.commit(offsets=offsets, asynchronous=False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("client", CLIENTS)
 def test_a_slow_member_has_its_positions(broker, join, no_marks, client):
     broker.faults.delay("OffsetFetch", 0.1)

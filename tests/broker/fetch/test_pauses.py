@@ -153,6 +153,7 @@ def test_the_first_read_of_an_old_segment_has_its_indexes_and_then_its_records_l
     asyncio.run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("partitions", [1, 100])
 def test_thousands_of_waiting_fetches_complete_over_several_time_slices(partitions):
     async def main():

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
+import pytest
+
 from ottla.broker.fetch.plan import FetchEntry, FetchPlan
 from ottla.broker.fetch.reader import FetchReader
 from ottla.broker.metadata.create_topics import TopicSpec
@@ -373,6 +375,7 @@ def test_an_append_during_a_fetch_in_steps_satisfies_min_bytes() -> None:
     run(test, partitions=300)
 
 
+@pytest.mark.slow
 def test_a_fetch_in_steps_waits_if_appends_during_it_stay_below_min_bytes() -> None:
     async def test(running: RunningBroker) -> None:
         wanted = plan(*(entry(0, partition=number) for number in range(300)), min_bytes=2 * SIZE)

@@ -69,6 +69,7 @@ def groups(draw: st.DrawFn) -> tuple[dict[str, AssignableMember], dict[TopicId, 
     return members, topics
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("assignor", ASSIGNORS)
 @given(groups())
 @settings(max_examples=60, deadline=None)
@@ -101,6 +102,7 @@ def test_uniform_is_balanced_among_the_subscribers_of_each_topic(
             assert len(mine) <= min(map(len, takers)) + 1
 
 
+@pytest.mark.slow
 @given(groups())
 @settings(max_examples=60, deadline=None)
 def test_uniform_keeps_the_assignment_of_an_unchanged_group(

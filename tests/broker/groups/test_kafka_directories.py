@@ -83,6 +83,7 @@ def describe(group: ClassicGroup) -> dict[str, Any]:
     }
 
 
+@pytest.mark.slow
 def test_the_groups_are_those_that_kafka_lists(case: str, coordinator: GroupCoordinator) -> None:
     listed = {
         group.group_id: (group.group_type.value, group.protocol_type, group.state_name)

@@ -363,6 +363,7 @@ def take_step(controller: LocalController, step: str, name: str, number: int) ->
             controller.snapshot()
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(STEPS)
 def test_a_snapshot_and_its_tail_replay_to_what_the_whole_log_replays_to(steps: list[tuple[str, str, int]]) -> None:

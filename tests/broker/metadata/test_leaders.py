@@ -99,6 +99,7 @@ EVENTS = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=40)
 @given(st.lists(EVENTS, min_size=15, max_size=40))
 def test_a_live_leader_changes_only_by_its_own_handover_and_all_moves_end(events):

@@ -81,6 +81,7 @@ def taken_over(
     return found
 
 
+@pytest.mark.slow
 def test_topics_of_kafkas_directories_are_all_there(taken_over: list[tuple[MetadataState, Any]]) -> None:
     for state, expected in taken_over:
         assert {topic.name: format_uuid(topic.topic_id) for topic in state.topics()} == {

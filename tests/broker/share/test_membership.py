@@ -1,6 +1,7 @@
 import asyncio
 from collections import Counter
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -10,6 +11,7 @@ from ottla.broker.runtime.time_slices import run_to_completion
 from tests.support.share import Queue, error_name, on_manual_clock
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.sets(st.sampled_from("abcdefghijkl"), min_size=1), st.integers(1, 9)), max_size=5))
 def test_assignments_are_complete_balanced_and_stable(generations):
     def after(targets):
@@ -58,6 +60,7 @@ async def test_added_partitions_are_read_from_their_beginning(broker):
     assert await (await queue.worker()).fetch(partitions=[1]) == [(0, 2, 1)]
 
 
+@pytest.mark.slow
 @on_manual_clock()
 async def test_members_wait_for_a_deletion_and_a_failed_one_can_be_repeated(broker, monkeypatch):
     queue, lost = await Queue.create(broker), asyncio.Queue()

@@ -28,6 +28,7 @@ def by_offset(runs):
     return [(offset, (count, state)) for first, last, state, count in runs for offset in range(first, last + 1)]
 
 
+@pytest.mark.slow
 @given(st.lists(RUNS), st.lists(RUNS), st.integers(0, 10))
 def test_merging_keeps_the_latest_state_of_each_offset_in_any_order(old, new, start):
     merged = merge_runs(merge_runs((), old, 0), new, start)
@@ -235,6 +236,7 @@ def test_every_partition_survives_pruning_with_the_updates_that_follow(tmp_path)
     asyncio.run(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ["groups", "older"])
 def test_groups_that_kafka_stored_are_described_as_kafka_did(case, tmp_path):
     with tarfile.open(DIRECTORIES / f"{case}.tar.gz") as archive:

@@ -251,6 +251,7 @@ async def test_transactions_work_at_earlier_feature_levels(broker, level):
     assert await committed(broker.wire) == [b"kept"]
 
 
+@pytest.mark.slow
 @both_protocols
 @on_simulated_broker(
     {

@@ -47,6 +47,7 @@ def test_an_unknown_value_version_fails_the_load_and_an_unknown_record_type_does
         decode_transaction(key, b"\0\x09" + value[2:])
 
 
+@pytest.mark.slow
 def test_kafkas_transactions_are_described_alike_and_can_be_ended(tmp_path):
     recorded = expectation("transactions")
     (directory,) = unpack(DIRECTORIES / "transactions.tar.gz", tmp_path)

@@ -19,6 +19,7 @@ CASES = {case["id"]: [case] for case in golden_lines("verdicts") if case.get("tr
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("steps", CASES.values(), ids=CASES)
 @on_broker({"offsets.topic.num.partitions": "1", "transaction.state.log.num.partitions": "1"})
 async def test_unverified_batches_get_the_verdict_of_kafka(broker, steps):

@@ -13,6 +13,8 @@ from tests.broker.transactions.harness import SETTINGS, Restartable, SimulatedBr
 from tests.broker.transactions.history import COMMITTED, History
 from tests.support.process import started
 
+pytestmark = pytest.mark.slow
+
 
 class BrokerProcess(Restartable):
     """Its failures are SIGKILL."""

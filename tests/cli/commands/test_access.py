@@ -92,6 +92,7 @@ def test_mistakes_are_usage_errors(ottla):
         assert hint in ottla(line, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_a_password_is_stored_without_its_line_end(ottla, running, encoding):
     ottla("users set ann", stdin=" pässword \r\n".encode(encoding))

@@ -85,6 +85,7 @@ def copy_exactly_once(address, should_stop):
         return offset
 
 
+@pytest.mark.slow
 def test_an_exactly_once_pipeline_resumes_on_a_restored_online_backup(ottla, tmp_path):
     def last_backup(broker):
         (line,) = [one for one in request(broker, "/metrics").text.splitlines() if one.startswith("ottla_last_backup")]
@@ -172,6 +173,7 @@ def test_every_changed_missing_and_extra_file_is_named(ottla, backup, words):
     assert (backup / "ottla-backup.json").exists()
 
 
+@pytest.mark.slow
 def test_a_failed_restore_is_refused_by_a_broker_and_can_be_repeated(ottla, backup):
     intact = (backup / SEGMENT).read_bytes()
     (backup / SEGMENT).write_bytes(intact[::-1])
@@ -201,6 +203,7 @@ def test_an_invalid_manifest_is_refused(ottla, backup, change, message):
     assert message in result.err
 
 
+@pytest.mark.slow
 def test_nothing_writes_into_a_backup(ottla, backup, original):
     before = tree(backup)
     assert "`ottla backup restore`" in refused(command(backup))[1]
@@ -241,6 +244,7 @@ def test_a_restore_does_not_overwrite_data_but_clears_what_rm_leaves(ottla, back
     assert not Path("data/.kafka_cleanshutdown").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["copy", "--in-place", "--snapshot"])
 def test_a_restored_copy_does_not_start_without_its_retention(ottla, backup, original, way):
     if way != "copy":
@@ -250,6 +254,7 @@ def test_a_restored_copy_does_not_start_without_its_retention(ottla, backup, ori
     assert f"-o {FOREVER}" in refused(command("restored"))[1]
 
 
+@pytest.mark.slow
 def test_each_restore_of_a_backup_hands_out_new_producer_ids_and_keeps_old_records(ottla, backup):
     ids = []
     for directory, retention in (("first", "log.retention.ms=-1"), ("second", "log.retention.hours=9999")):

@@ -86,6 +86,7 @@ def fail_reads(monkeypatch, name):
     monkeypatch.setattr(LocalBackupFiles, "open_read_only", open_badly)
 
 
+@pytest.mark.slow
 def test_only_a_backup_that_was_sent_renews_the_time_of_the_last_one(ottla):
     with started("data"):
         failed = create(ottla, "--send", "exit 3")
@@ -124,6 +125,7 @@ def test_nothing_is_sent_if_no_backup_was_written(ottla):
     assert create(ottla, "--send", "").code == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "harm"),
     [
@@ -155,6 +157,7 @@ def test_a_corrupt_metadata_snapshot_is_named(ottla):
     check_damage_is_named_and_the_rest_is_sent(ottla, newest)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="changes files that the broker has open")
 @pytest.mark.parametrize("fault", ["corrupt", "unsynced and corrupt", "unreadable", "partition removed"])
 def test_damage_in_a_running_broker_is_named(ottla, monkeypatch, fault):
@@ -188,6 +191,7 @@ def test_a_write_that_a_crash_interrupted_is_no_damage(ottla):
     assert ottla("backup", "verify", "backup").code == 0
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="removes a directory that the broker uses")
 def test_the_rest_is_backed_up_after_the_loss_of_a_log_directory(ottla):
     def check_backup():

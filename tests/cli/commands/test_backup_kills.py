@@ -173,6 +173,7 @@ def test_a_backup_that_is_killed_at_any_step_is_refused_and_can_be_repeated(requ
     sweep(request.getfixturevalue(broker), kill, lambda change: change.occurrence == 1)
 
 
+@pytest.mark.slow
 def test_the_state_of_an_earlier_attempt_is_removed_last(stopped, monkeypatch):
     """The sweep below depends on the order in which a file system lists names."""
 
@@ -201,6 +202,7 @@ def test_a_backup_that_is_interrupted_at_any_change_is_refused_and_can_be_repeat
     sweep(request.getfixturevalue(broker), interrupt, lambda _: True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "send",
     [

@@ -18,6 +18,8 @@ from tests.support.pages import ROOT, left_to
 from tests.support.polling import wait_until
 from tests.support.process import OTTLA, serving, started
 
+pytestmark = pytest.mark.slow
+
 HOUR_MS = 3_600_000
 SMALL = ("offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1")
 NO_RETENTION_YET = "log.initial.task.delay.ms=600000"

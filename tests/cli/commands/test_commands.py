@@ -353,6 +353,7 @@ def start(*words: str) -> subprocess.Popen[bytes]:
     )
 
 
+@pytest.mark.slow
 def test_a_closed_pipe_is_silent(ottla: Ottla, address: str) -> None:
     ottla("topics", "create", "piped", "-p", "1")
     ottla("produce", "piped", "-q", stdin=b"some line\n" * 50_000)
@@ -365,6 +366,7 @@ def test_a_closed_pipe_is_silent(ottla: Ottla, address: str) -> None:
         assert process.wait(TIMEOUT_SECONDS) == 0
 
 
+@pytest.mark.slow
 def test_an_interrupted_consume_prints_its_positions(ottla: Ottla, address: str) -> None:
     ottla("topics", "create", "live", "-p", "1")
     ottla("produce", "live", "-q", stdin=b"first\n")
@@ -377,6 +379,7 @@ def test_an_interrupted_consume_prints_its_positions(ottla: Ottla, address: str)
         assert err.strip() == b"stopped after 1 record: live-0 at 1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("isolation", [(), ("--committed",)])
 def test_until_end_stops_when_only_transaction_markers_remain(tmp_path: Path, isolation: tuple[str, ...]) -> None:
     """Nothing that a consumer gets stands between the last records and the end of these partitions."""
@@ -394,6 +397,7 @@ def test_until_end_stops_when_only_transaction_markers_remain(tmp_path: Path, is
     assert (len(out.splitlines()), err, process.returncode) == (expected, b"", 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "heavy"),
     [

@@ -47,12 +47,14 @@ FORMS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", FORMS)
 def test_files_as_spreadsheets_save_them_give_the_same_records(load, monkeypatch, form):
     monkeypatch.setattr(input_lines, "CHUNK_BYTES", 3)  # splits marks, characters, line ends and quoted cells
     assert load(FORMS[form], "-i", "csv", "--key-field", "id") == ((0, "", ""), RECORDS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "message", "sent"),
     [
@@ -79,6 +81,7 @@ def test_a_bad_file_is_refused_with_its_cause_after_the_rows_before_it(load, dat
     assert message in result.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "words"),
     [
@@ -97,6 +100,7 @@ def test_no_row_is_sent_if_any_file_has_another_encoding(load, tmp_path, text, w
     assert "a second run would send them again" in load(text.encode("cp1252"), *words.split())[0].err
 
 
+@pytest.mark.slow
 def test_a_file_as_standard_input_is_checked_from_its_position(address, ottla, tmp_path):
     ottla("topics", "create", topic := uuid.uuid4().hex)
     (tmp_path / "in.csv").write_bytes("title\nname\nann\nZoë\n".encode("cp1252"))
@@ -111,6 +115,7 @@ def test_a_file_as_standard_input_is_checked_from_its_position(address, ottla, t
 ARRAY = [{"id": 1}, {"id": 2}]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "words", "code", "sent"),
     [

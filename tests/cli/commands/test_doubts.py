@@ -87,6 +87,7 @@ SLIPS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.ottla({"authorizer.class.name": AUTHORIZER, "super.users": "User:ANONYMOUS"})
 def test_a_strict_command_stops_at_a_slip_and_changes_nothing(ottla):
     before = state(ottla)
@@ -96,6 +97,7 @@ def test_a_strict_command_stops_at_a_slip_and_changes_nothing(ottla):
     assert state(ottla) == before
 
 
+@pytest.mark.slow
 @pytest.mark.ottla(
     {
         "authorizer.class.name": AUTHORIZER,
@@ -130,6 +132,7 @@ def test_a_trim_at_one_offset_or_at_a_local_time_is_a_doubt(ottla, ottla_broker)
     assert ottla("topics trim t --strict --before 1 -p 0 -p 1").code == 0
 
 
+@pytest.mark.slow
 def test_a_reset_to_one_offset_is_a_doubt_if_it_skips_records_of_unnamed_partitions(ottla, ottla_broker):
     for topic in "ab":
         ottla_broker.create_topic(topic, partitions=2)
@@ -145,6 +148,7 @@ def test_a_reset_to_one_offset_is_a_doubt_if_it_skips_records_of_unnamed_partiti
         assert (done.code, done.err) == (0, ""), meant
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["topics trim t --before", "groups reset g -t t --to"])
 def test_one_offset_is_a_doubt_although_only_the_other_partition_would_move(ottla, ottla_broker, command):
     ottla_broker.create_topic("t", partitions=2)
@@ -170,6 +174,7 @@ def test_a_surplus_pair_of_operation_and_resource_is_no_doubt(ottla, flag):
     assert (done.code, done.err) == (0, "")
 
 
+@pytest.mark.slow
 def test_plain_values_for_a_topic_with_a_schema_draw_a_warning_and_one_request(ottla, monkeypatch):
     ottla("export orders orders.parquet")
     with scripted_registry({"/subjects/orders-value/versions": (200, [1])}) as server:
@@ -192,6 +197,7 @@ def test_lines_for_an_internal_topic_draw_a_warning(ottla):
     assert (done.code, "can lose the registry's schemas" in done.err) == (0, True)
 
 
+@pytest.mark.slow
 def test_a_strict_copy_does_not_stop_at_what_is_stored(ottla, ottla_broker, monkeypatch):
     monkeypatch.setenv("OTTLA_REGISTRY", ottla_broker.registry_url)
     other = VISIT | {"name": "Call"}
@@ -204,6 +210,7 @@ def test_a_strict_copy_does_not_stop_at_what_is_stored(ottla, ottla_broker, monk
     assert (copy.value, copy.timestamp_ms) == (original.value, original.timestamp_ms)
 
 
+@pytest.mark.slow
 def test_a_strict_import_of_an_export_does_not_stop_at_what_is_stored(ottla, ottla_broker, monkeypatch):
     monkeypatch.setenv("OTTLA_REGISTRY", ottla_broker.registry_url)
     ottla("produce visits --schema visit.avsc", '{"at":1772619300000000}\n')
@@ -219,6 +226,7 @@ def test_the_environment_makes_a_whole_script_strict(ottla, monkeypatch):
     assert ottla(FUTURE_TRIM).code == 1
 
 
+@pytest.mark.slow
 def test_what_is_meant_passes_without_a_warning(ottla):
     for command, stdin in (
         ("topics trim orders --before @2020-01-01", ""),
@@ -240,6 +248,7 @@ def test_what_is_meant_passes_without_a_warning(ottla):
         assert (done.code, "warning" in done.err) == (0, False), (command, done)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("form", "template"), [("csv", "at\n1772619300000\n%s\n0\n"), ("lines", '{"at":0}\n{"at":%s}\n')]
 )

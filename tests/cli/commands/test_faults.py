@@ -20,6 +20,8 @@ from ottla.records.record import Record
 from ottla.testing.cluster import broker_in_thread
 from tests.cli.harness import Ottla
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def ottla(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Ottla:

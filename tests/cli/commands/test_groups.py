@@ -134,6 +134,7 @@ def test_a_group_reads_exactly_between_two_times(ottla: Ottla, address: str) -> 
     assert committed(address, "timed") == {0: 4}
 
 
+@pytest.mark.slow
 def test_following_a_topic_includes_added_partitions(ottla: Ottla, address: str) -> None:
     ottla("topics", "create", "growing")
     ottla("produce", "growing", stdin=b"old\n")
@@ -248,6 +249,7 @@ def test_members_are_removed_by_their_static_name_or_all_together(ottla: Ottla, 
     assert members("--remove-all") == (0, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("where", "expected"),
     [
@@ -341,6 +343,7 @@ def test_a_group_does_not_wait_for_a_topic_that_is_not_there(ottla: Ottla) -> No
     assert (code, out, err) == (1, "", "ottla: topic 'nope' does not exist; see `ottla topics list`\n")
 
 
+@pytest.mark.slow
 def test_a_reset_creates_a_share_group_only_on_request(ottla: Ottla, address: str) -> None:
     reset = ("groups", "reset", "queue", "--to", "start", "--topic", "shared")
     assert ottla("configs", "set", "group", "queue", "share.delivery.count.limit=3").code == 0

@@ -29,6 +29,7 @@ def stored(ottla, topic, field="value"):
     return [json.loads(line)[field] for line in ottla("consume", topic, "-u", "end", "--json").out.splitlines()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chunk_bytes", [1, 4096])
 @pytest.mark.parametrize(
     ("data", "flags"),
@@ -46,6 +47,7 @@ def test_input_variants_give_the_same_records(ottla, topic, monkeypatch, data, f
     assert ottla("consume", topic, "-u", "end", "-k", "-D", "|").out == "ann\té|bob\tb|"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32", "gzip"])
 def test_other_encodings_are_refused(ottla, topic, tmp_path, encoding):
     text = "log.retention.ms=-1\n"
@@ -61,6 +63,7 @@ def test_binary_input_is_untouched(ottla, topic):
     assert stored(ottla, topic) == ["\ufeffa\r"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bad", "flags"),
     [
@@ -124,6 +127,7 @@ def test_a_long_line_is_refused_without_reading_it_all():
     assert stream.tell() == input_lines.CHUNK_BYTES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", [(), ("--json",)])
 def test_decode_streams(ottla, tmp_path, monkeypatch, flags):
     builder = BatchBuilder()
@@ -148,6 +152,7 @@ def test_append_does_not_truncate_a_file_of_another_kind(ottla, tmp_path):
     assert notes.read_text() == "these are not records\n"
 
 
+@pytest.mark.slow
 def test_trim(ottla, topic):
     ottla("topics", "alter", topic, "-c", "retention.ms=-1")
     ottla("produce", topic, "-i", "json", stdin=b"".join(b'{"value":1,"timestamp_ms":%d}\n' % n for n in (10, 20, 30)))
@@ -166,6 +171,7 @@ def test_trim(ottla, topic):
         assert len(stored(ottla, topic)) == left, flags
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("time", ["2096-05-04", "2999-01-01T00:00Z", "9999-12-31", "4102444800000"])
 def test_a_trim_before_a_future_time_deletes_all_with_a_warning(ottla, topic, time):
     ottla("produce", topic, stdin=b"a\n")

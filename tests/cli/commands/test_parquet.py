@@ -35,6 +35,7 @@ def load(ottla):
     return load
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("column", "text"),
     [
@@ -114,6 +115,7 @@ def test_an_export_keeps_the_bytes_of_keys_and_the_quotes_of_strings(ottla, ottl
     assert [record[1:] for record in ottla_broker.records("copy")] == [one[1:] for one in ottla_broker.records("t")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("values", "options"),
     [
@@ -141,6 +143,7 @@ def copied(ottla, ottla_broker, *words):
     return result, [(one.key, one.value) for one in ottla_broker.records("copy")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("stored", "options", "cells", "sent"),
     [
@@ -169,6 +172,7 @@ def test_an_edited_key_is_sent_instead_of_its_stored_bytes(ottla, ottla_broker):
     assert keys == [b'{"id":0,"note":null}', b'{"id": "2", "note": ""}', b'{"id":3,"note":""}']
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_check", [True, False], ids=["checked", "as-up-to-0.8.0"])
 def test_an_edit_of_a_key_with_a_schema_is_seen_without_the_registry(ottla, ottla_broker, has_check):
     with sync.RegistryClient(ottla_broker.registry_url) as registry:
@@ -262,6 +266,7 @@ PROTO_VALUE |= {"at": "2026-05-04T12:00:00.000000001Z", "ratio": "NaN"}
 ITEM = {"type": "object", "properties": {"a": {"type": "string"}, "b": {"type": ["integer", "null"]}}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "schema", "values"),
     [

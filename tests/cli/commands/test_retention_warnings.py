@@ -29,6 +29,7 @@ def create(broker, name, settings, ages_in_days):
             producer.send(name, b"v" * 600_000, key=b"k", partition=1, timestamp_ms=days_ago(days))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "ages_in_days", "command", "warns"),
     [

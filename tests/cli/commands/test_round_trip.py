@@ -77,6 +77,7 @@ SHORT = [(avro_cases, range(25)), (json_cases, range(8)), (protobuf_cases, range
 LONG = [(make_cases, range(start, start + 200)) for make_cases, _ in SHORT for start in range(100, 1100, 200)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("make_cases", "seeds"), [*SHORT, *(pytest.param(*each, marks=pytest.mark.soak) for each in LONG)]
 )

@@ -60,6 +60,7 @@ def decoded(ottla, topic="t"):
 # ---- ottla schemas
 
 
+@pytest.mark.slow
 def test_a_subject_is_checked_registered_compared_and_shown(ottla):
     first = ottla("schemas check s order.avsc")
     assert (first.code, "does not exist" in first.err) == (0, True)
@@ -86,6 +87,7 @@ def test_a_subject_is_checked_registered_compared_and_shown(ottla):
     assert ottla("schemas compatibility s --unset").out == "BACKWARD\n"
 
 
+@pytest.mark.slow
 def test_a_reference_defaults_to_the_latest_version(ottla):
     ottla("schemas register shop/order.proto order.proto")
     text = 'syntax = "proto3";\nimport "order.proto";\nmessage Cart { shop.Order order = 1; }'
@@ -96,6 +98,7 @@ def test_a_reference_defaults_to_the_latest_version(ottla):
     assert decoded(ottla)[0]["value"]["order"]["order_id"] == 3
 
 
+@pytest.mark.slow
 def test_a_permanent_deletion_needs_force(ottla):
     def versions():
         return [
@@ -162,6 +165,7 @@ def test_without_the_extra_one_line_names_it_and_csv_works(ottla, monkeypatch):
 # ---- records
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "rest"),
     [
@@ -176,6 +180,7 @@ def test_cells_are_converted_to_the_types_of_their_fields(ottla, words, rest):
     assert (record["key"], record["value"]) == (7, {"order_id": 7, "name": "007", "paid": True, **rest})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("row", "message"),
     [
@@ -217,6 +222,7 @@ def test_the_decimal_mark_decides_about_a_point_in_a_field_that_also_takes_text(
     assert [record["value"]["amount"] for record in decoded(ottla)] == [*amounts, "9,90", "007"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cells", ["1.799 0.999", "01.80 1.799", "-1.799 1234.567", "−1,234.5 1.799", "1.5e3 1.799"])
 def test_a_point_that_marks_both_thousands_and_decimals_in_a_column_is_a_likely_mistake(ottla, amounts_schema, cells):
     command = f"produce t -i csv --schema {amounts_schema} --decimal-mark ,"
@@ -256,6 +262,7 @@ def test_decoded_json_copies_to_the_same_bytes(ottla, ottla_broker):
     assert (from_header.value, from_header.headers) == (b"\0\0\0\0\x01\x02x", ())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["-u end", "--group g", "--share-group g"])
 def test_an_undecodable_record_is_printed_raw_with_its_reason(ottla, ottla_broker, mode):
     ottla("produce t --schema text.avsc --key k", "Müller")
@@ -280,6 +287,7 @@ def test_output_changes_only_on_request_and_survives_an_outage(ottla):
     assert (result.code, during_outage) == (0, plain)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "other"), [("string", "null"), ("long", 5)])
 def test_null_stays_null_in_a_schema_of_one_optional_value(ottla, kind, other):
     Path("optional.avsc").write_text(json.dumps(["null", kind]))
@@ -301,6 +309,7 @@ def replay(ottla, words):
     return ottla(f"produce {words} -i json -q", ottla("consume t -u end --decode --json").out)
 
 
+@pytest.mark.slow
 def test_a_replay_keeps_each_records_version_unless_one_is_selected(ottla, ottla_broker):
     for file in ("order.avsc", "order2.avsc"):
         ottla(f"produce t -i csv --key-field name --key-schema text.avsc --schema {file}", CSV)
@@ -391,6 +400,7 @@ def test_bytes_have_no_length_but_older_records_stay_readable(ottla, ottla_broke
         assert [consumer.next_record(60_000).value for _ in range(2)] == [b"hello", b"old"]
 
 
+@pytest.mark.slow
 def test_a_doubtful_number_in_a_time_column_is_stored_with_a_warning(ottla):
     kinds = {"at": ("long", "timestamp-millis"), "day": ("int", "date"), "time": ("int", "time-millis")}
     fields = {name: ["null", {"type": kind, "logicalType": logical}] for name, (kind, logical) in kinds.items()}

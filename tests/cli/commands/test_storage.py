@@ -29,6 +29,7 @@ def rows(printed: str) -> list[dict[str, object]]:
     return [json.loads(line) for line in printed.splitlines()]
 
 
+@pytest.mark.slow
 def test_verify_finds_corruption_and_repair_removes_it(tmp_path: Path) -> None:
     directory = unpack("torn", tmp_path)
     before = {path: path.read_bytes() for path in directory.rglob("*.log")}
@@ -83,6 +84,7 @@ def test_info_prints_words_for_flags_and_sorts_partitions_numerically(tmp_path: 
     assert many == ["many-1", "many-2", "many-10"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("log", "type_name"), [("__cluster_metadata-0", "TopicRecord"), ("__consumer_offsets-*", "OffsetCommit")]
 )

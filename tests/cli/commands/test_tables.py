@@ -18,6 +18,8 @@ from tests.client.registry.scripted import scripted_registry
 from tests.support.polling import wait_until
 from tests.support.process import OTTLA
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def ottla(ottla_broker, capsys, monkeypatch, tmp_path):

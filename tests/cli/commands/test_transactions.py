@@ -18,6 +18,7 @@ def address():
         yield running.address
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("topic", "flag"), [("a", "--transactional"), ("b", "--transactional-id=b"), ("c", "-Xtransactional.id=c")]
 )
@@ -31,6 +32,7 @@ def test_produce_writes_all_of_its_input_or_nothing(ottla, address, topic, flag)
     assert committed_values(address, topic) == ["1", "2"]
 
 
+@pytest.mark.slow
 def test_a_signal_aborts_the_transaction(ottla, address):
     ottla("topics", "create", "stopped")
     command = [sys.executable, "-m", "ottla", "produce", "stopped", "--transactional", "-b", address]

@@ -102,6 +102,7 @@ def test_a_dry_run_predicts_refusals_by_the_registry(ottla, ottla_broker, monkey
     assert_predicted(ottla, "schemas delete user", "READONLY mode")
 
 
+@pytest.mark.slow
 @pytest.mark.ottla({"authorizer.class.name": AUTHORIZER, "allow.everyone.if.no.acl.found": True})
 def test_a_dry_run_predicts_missing_permissions(ottla, ottla_broker):
     for topic in ("open", "closed"):

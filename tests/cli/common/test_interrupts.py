@@ -61,6 +61,7 @@ assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
         assert process.returncode == 0
 
 
+@pytest.mark.slow
 def test_sigint_ends_produce_while_it_waits_for_input(address: str) -> None:
     """The thread that waits for the terminal must not keep the interpreter from ending."""
     with start("-m", "ottla.cli.main", "produce", "typed", "-b", address) as process:
@@ -77,6 +78,7 @@ def test_sigint_ends_produce_while_it_waits_for_input(address: str) -> None:
         assert err.count(b"\n") == 1
 
 
+@pytest.mark.slow
 def test_an_interrupted_perf_run_reports_its_progress(address: str) -> None:
     with start(
         "-m", "ottla.cli.main", "perf", "produce", "measured", "-n", "1000000", "-r", "1000", "-b", address

@@ -12,6 +12,8 @@ import pytest
 from ottla.client import TopicPartition, sync
 from ottla.testing.cluster import broker_in_thread
 
+pytestmark = pytest.mark.slow
+
 DEAD = "127.0.0.1:1"
 
 

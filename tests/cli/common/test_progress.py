@@ -15,6 +15,8 @@ from ottla.cli.commands.consume.standalone import LONG_READ_RECORDS
 from ottla.client import sync
 from ottla.testing.cluster import broker_in_thread
 
+pytestmark = pytest.mark.slow
+
 MANY = LONG_READ_RECORDS + 1
 SECONDS = 60
 

@@ -17,6 +17,8 @@ from tests.support.polling import wait_until
 from tests.support.ports import find_free_port
 from tests.support.process import started
 
+pytestmark = pytest.mark.slow
+
 SIGNALS = [signal.SIGTERM, signal.SIGHUP]
 LINES = b"".join(b"%099d\n" % number for number in range(3000))
 SIGNALLED_AT_REVOCATION = """

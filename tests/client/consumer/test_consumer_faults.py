@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
@@ -77,6 +78,7 @@ FAULTS: dict[str, Responder] = {
 }
 
 
+@pytest.mark.slow
 @hypothesis_settings(max_examples=100, deadline=None)
 @given(
     faults=st.lists(st.sampled_from(sorted(FAULTS)), max_size=10),

@@ -1,5 +1,7 @@
 """`join_batches` joins the small batches that are buffered."""
 
+import pytest
+
 from ottla.client import Consumer, Producer, sync
 from ottla.testing import broker_in_thread
 from tests.simulation.applications.network import PLAIN_ADDRESS
@@ -23,6 +25,7 @@ async def test_a_topic_that_was_written_singly_is_joined_only_on_request(script)
     assert [record.offset for batch in batches for record in batch.records] == list(range(12))
 
 
+@pytest.mark.slow
 def test_the_blocking_consumer_joins_batches_too():
     with broker_in_thread() as broker, sync.Producer(broker.address) as producer:
         for _ in range(6):

@@ -46,6 +46,7 @@ def consumer(request, address, partition, monkeypatch):
         yield opened
 
 
+@pytest.mark.slow
 def test_few_polls_cross_threads(consumer, monkeypatch):
     crossings, run = [], LoopThread.run
     monkeypatch.setattr(LoopThread, "run", lambda *arguments: crossings.append(1) or run(*arguments))
@@ -128,6 +129,7 @@ def test_loans_stay_small_for_slow_work_that_keeps_their_timer_from_running(monk
     cluster.run(work)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_other_calls_see_exactly_the_records_that_were_taken(consumer, partition, seed):
     rng, position = random.Random(seed), 0
@@ -181,6 +183,7 @@ def test_a_forked_child_gets_no_lent_record(consumer):
     assert consumer.next_record(0).offset == 1
 
 
+@pytest.mark.slow
 def test_an_asyncio_loop_over_buffered_records_lets_other_tasks_run(monkeypatch):
     monkeypatch.setattr("ottla.client.consumer.poller.YIELD_SECONDS", 0)
     cluster = ScriptedCluster()

@@ -58,6 +58,7 @@ async def test_a_scheduled_stage_that_finds_no_new_record_keeps_its_offset(scrip
     assert await committed() == [3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("call", ["process", "transform", "records"])
 @staged
 async def test_an_offset_outlasts_a_restart_after_a_quiet_week(script, call):

@@ -10,6 +10,7 @@ from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_other_busy", [False, True])
 @staged
 async def test_an_idle_partition_that_is_regained_during_a_fetch_gets_its_high_watermark(script, is_other_busy):

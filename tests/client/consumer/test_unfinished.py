@@ -353,6 +353,7 @@ def handler_that_deletes_its_arguments(consumer):
     return handle
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "offset"),
     [
@@ -408,6 +409,7 @@ threading._register_atexit(signal.raise_signal, signal.SIGINT)  # where a thread
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "before", ["", INTERRUPTED_IS_ALIVE, INTERRUPTED_SHUTDOWN], ids=["plain", "Ctrl-C in is_alive", "Ctrl-C at exit"]
 )

@@ -97,6 +97,7 @@ def groups(draw: st.DrawFn) -> tuple[dict[str, SubscribedMember], dict[str, int]
     return members, topics
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("assignor", ASSIGNORS)
 @given(groups())
 @settings(max_examples=50, deadline=None)
@@ -115,6 +116,7 @@ def test_each_partition_is_assigned_at_most_once_and_only_to_a_subscriber(
         assert len(given_out) == sum(count for topic, count in topics.items() if topic in wanted)
 
 
+@pytest.mark.slow
 @given(groups())
 @settings(max_examples=50, deadline=None)
 def test_a_second_round_gives_out_everything_evenly(group: tuple[dict[str, SubscribedMember], dict[str, int]]) -> None:

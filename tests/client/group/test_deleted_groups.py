@@ -15,6 +15,7 @@ async def delete_group():
         assert not any((await admin.groups.delete(["g"])).values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["consumer", "share"])
 @staged
 async def test_a_member_is_told_once_and_recreates_its_group(script, protocol):

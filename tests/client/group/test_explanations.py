@@ -43,6 +43,7 @@ async def test_a_refused_timeout_is_named_with_the_brokers_setting(script):
         await Producer(PLAIN_ADDRESS, settings=settings).__aenter__()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["eager", "consumer"])
 @pytest.mark.parametrize(
     ("pattern", "is_mistake"),

@@ -140,6 +140,7 @@ def with_broker(work: Callable[[str], Coroutine[Any, Any, None]]) -> None:
     simulate(main())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_members_share_and_nothing_is_lost_or_read_twice(protocol: str) -> None:
     """Joins and proper leaves: positions are committed before partitions go to others."""
@@ -164,6 +165,7 @@ def test_members_share_and_nothing_is_lost_or_read_twice(protocol: str) -> None:
     with_broker(work)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_a_member_that_dies_is_replaced_and_nothing_is_lost(protocol: str) -> None:
     async def work(address: str) -> None:

@@ -176,6 +176,7 @@ def test_heartbeats_continue_while_the_application_works(cluster: GroupCluster, 
     cluster.run(work)
 
 
+@pytest.mark.slow
 def test_a_cluster_that_cannot_be_reached_is_warned_of_less_and_less_often(
     cluster: GroupCluster, protocol: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -193,6 +194,7 @@ def test_a_cluster_that_cannot_be_reached_is_warned_of_less_and_less_often(
     assert warnings[0].startswith("group g cannot be reached, retrying: ")
 
 
+@pytest.mark.slow
 def test_a_group_without_a_coordinator_is_warned_of_once_that_lasts(
     cluster: GroupCluster, protocol: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -215,6 +217,7 @@ def refuse_to_join(cluster, protocol, times):
     cluster.reply(JOIN[protocol], *[lambda *_: response(error_code=CoordinatorNotAvailable.code)] * times)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outage", ["brokers", "lookup", "join"])
 def test_a_read_until_the_end_fails_if_the_member_cannot_join(cluster, protocol, outage):
     async def work():
@@ -248,6 +251,7 @@ def test_an_outage_that_has_ended_does_not_fail_a_read_until_the_end(cluster, pr
     cluster.run(work)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("refusals", [1, 100])
 def test_a_long_rebalance_does_not_join_two_outages_into_one(cluster, refusals):
     async def work():
@@ -276,6 +280,7 @@ def test_a_read_until_the_end_fails_if_joins_time_out(cluster):
     cluster.run(work)
 
 
+@pytest.mark.slow
 def test_a_read_until_the_end_waits_for_offsets_in_an_open_transaction(cluster, protocol):
     def unstable(broker, request):
         response = broker.usual(request)

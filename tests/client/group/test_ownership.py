@@ -47,6 +47,7 @@ async def committed():
         return {row.partition.partition: row.committed for row in await admin.groups.lag("g")}.get(0)
 
 
+@pytest.mark.slow
 @each_protocol
 @staged
 async def test_a_member_that_works_longer_than_its_session_outlasts_a_rebalance(script, protocol):
@@ -64,6 +65,7 @@ async def test_a_member_that_works_longer_than_its_session_outlasts_a_rebalance(
         assert (events.seen, len(busy.assignment), len(joiner.assignment)) == (["revoked"], 1, 1)
 
 
+@pytest.mark.slow
 @each_protocol
 @staged
 async def test_a_slow_listener_can_commit_while_the_consumer_closes(script, protocol):
@@ -79,6 +81,7 @@ async def test_a_slow_listener_can_commit_while_the_consumer_closes(script, prot
     assert await committed() == 1
 
 
+@pytest.mark.slow
 @each_protocol
 @staged
 async def test_a_stalled_member_neither_commits_nor_returns_its_buffer(script, protocol):
@@ -109,6 +112,7 @@ async def test_a_stalled_member_does_not_commit_when_it_closes(script, protocol)
     assert (events.seen, await committed()) == (["lost"], None)
 
 
+@pytest.mark.slow
 @each_protocol
 @staged
 async def test_a_stalled_member_cannot_commit_in_a_transaction(script, protocol):
@@ -232,6 +236,7 @@ class Assignments(RebalanceListener):
         self.partitions += partitions
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gap", [3, 3.5, 4])
 @staged
 async def test_a_recreated_topic_is_assigned_once(script, gap):
@@ -273,6 +278,7 @@ async def survive_refused_logins(script, consumer):
     return None
 
 
+@pytest.mark.slow
 @each_protocol
 @staged
 async def test_a_member_outlives_refused_logins(script, protocol):
@@ -307,6 +313,7 @@ async def test_a_topic_that_grows_while_its_static_leader_restarts_is_read(scrip
             await admin.grow_topic("t", partitions + 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["eager", "cooperative"])
 @staged
 async def test_a_static_members_scheduled_run_reads_the_partitions_that_were_added_since_the_last(script, protocol):

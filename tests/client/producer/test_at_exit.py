@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 PRODUCER = """
 from ottla.client import ProducerSettings, sync
 producer = sync.Producer(sys.argv[1], settings=ProducerSettings(linger_ms=50_000))

@@ -34,6 +34,7 @@ def opened(broker, **settings):
     return sync.Producer(broker.address, settings=ProducerSettings(**settings), cluster=NO_CREATION)
 
 
+@pytest.mark.slow
 def test_every_way_of_sending_keeps_its_place_in_the_order(broker):
     with opened(broker, batch_size=200, buffer_memory=600) as producer:
         first = [producer.enqueue("t", b"%d" % number) for number in range(100)]
@@ -61,6 +62,7 @@ def test_threads_share_a_small_buffer_and_each_keeps_its_order(broker):
         assert [int(record.value) for record in records if record.key[0] == name] == list(range(300))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["flush", "close"])
 @pytest.mark.parametrize(
     ("arguments", "error"),
@@ -96,6 +98,7 @@ def test_an_error_that_result_has_raised_is_not_raised_again(broker):
                 delivery.result()
 
 
+@pytest.mark.slow
 def test_a_missing_topic_delays_neither_the_caller_nor_other_topics(broker):
     with opened(broker) as producer:
         waiting = producer.enqueue("later", b"patient")
@@ -148,6 +151,7 @@ def test_user_code_runs_on_the_calling_thread(broker):
     assert (values(broker), threads) == ([b"[0]", b"[1]"], {threading.current_thread()})
 
 
+@pytest.mark.slow
 def test_enqueued_records_belong_to_their_transaction(broker):
     with opened(broker, transactional_id="id") as producer:
         with pytest.raises(RuntimeError, match="no transaction is open"):
@@ -257,6 +261,7 @@ multiprocessing.get_context("fork").Process(target=work).start()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", [PROGRAM, WORKER], ids=["main process", "worker"])
 def test_a_program_that_never_closes_its_producers_loses_nothing_in_silence(broker, program):
     command = [sys.executable, "-W", "ignore", "-c", program, broker.address]
@@ -295,6 +300,7 @@ may_continue.set()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="needs fork, and tests a feature of Linux")
 @pytest.mark.parametrize("marker", ["page", "pid", "emulator"])
 def test_a_child_that_was_forked_without_the_hooks_of_python_cannot_enqueue(broker, marker):

@@ -33,6 +33,7 @@ async def test_a_written_batch_is_not_repeated_after_an_earlier_one_expires(scri
         assert list((await consumer.end_offsets(await consumer.partitions_of("t"))).values()) == [3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["send", "send with a timestamp", "send in a busy producer", "enqueue"])
 @pytest.mark.parametrize("frozen_seconds", [9.999, 60])
 @staged

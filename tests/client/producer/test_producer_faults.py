@@ -112,6 +112,7 @@ def send_through(faults: list[str], sizes: list[int], pauses: list[bool]) -> Non
     assert offsets == list(range(len(flat)))
 
 
+@pytest.mark.slow
 @hypothesis_settings(max_examples=100, deadline=None)
 @given(
     faults=st.lists(st.sampled_from(sorted(FAULTS)), max_size=8),

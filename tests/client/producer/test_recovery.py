@@ -215,6 +215,7 @@ def numbers(broker):
     return [int(record.value) for record in broker.records("t")]
 
 
+@pytest.mark.slow
 @pytest.mark.ottla(brokers=3)
 @pytest.mark.parametrize("max_in_flight", [1, 5])
 def test_transactions_are_exact_while_brokers_bounce(ottla_broker, opened, max_in_flight):

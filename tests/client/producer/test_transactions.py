@@ -20,6 +20,7 @@ def address():
         yield running.address
 
 
+@pytest.mark.slow
 class TestTransactions(TransactionConformance):
     pass
 

@@ -8,6 +8,8 @@ from ottla.errors import GroupMaxSizeReached
 from ottla.testing import EmbeddedBroker
 from tests.client.reference.scene import Listener, balance, offsets, read
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def cluster():

@@ -6,6 +6,8 @@ from ottla.client import OffsetAndMetadata, TopicPartition
 from ottla.errors import OffsetMetadataTooLarge, UnknownMemberId, UnknownTopicOrPartition
 from tests.client.reference.scene import Listener, balance, offsets, poll_until, read
 
+pytestmark = pytest.mark.slow
+
 
 async def test_commit_stores_the_position_and_a_successor_resumes_there(scene, protocol):
     await scene.fill(5)

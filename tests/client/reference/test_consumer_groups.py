@@ -15,6 +15,8 @@ from ottla.errors import (
 )
 from tests.client.reference.scene import Listener, balance, offsets, poll_until, read
 
+pytestmark = pytest.mark.slow
+
 FRESH = {"metadata_max_age_ms": 50}
 
 # ---- subscriptions

@@ -9,6 +9,8 @@ from ottla.client.errors import ClientClosed, NotAssigned
 from ottla.errors import InvalidTopicException, OffsetOutOfRange, UnknownTopicOrPartition
 from tests.client.reference.scene import offsets, poll_until, read
 
+pytestmark = pytest.mark.slow
+
 TIME_MS = int(time.time() - 3600) * 1000
 
 

@@ -5,6 +5,8 @@ import pytest
 from ottla.client.errors import LockLost, NotAssigned
 from tests.client.reference.scene import offsets, read
 
+pytestmark = pytest.mark.slow
+
 
 async def worker(scene, *topics, group=None):
     consumer = await scene.share_consumer(group)

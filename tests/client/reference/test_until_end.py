@@ -7,6 +7,8 @@ import pytest
 from ottla.client import IsolationLevel
 from tests.client.reference.scene import balance, offsets
 
+pytestmark = pytest.mark.slow
+
 
 async def waiting(consumer):
     return [record[1:3] async for record in consumer.iterate("records", until_end=True)]

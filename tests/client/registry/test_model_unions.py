@@ -172,6 +172,7 @@ PLACES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES)
 def test_a_model_is_written_and_read_as_the_branch_with_its_name(topic, place):
     annotation, kind, event = PLACES[place]
@@ -202,6 +203,7 @@ def with_symbol(tag):
     return {"name": "kind", "type": {"type": "enum", "name": tag, "symbols": [tag]}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("union", "first", "second", "event"),
     [
@@ -228,6 +230,7 @@ def test_a_union_of_models_is_written_with_a_union_of_records(topic, union, firs
     assert topic.read(union, data) == event
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("annotation", "kind", "event", "message"),
     [
@@ -334,6 +337,7 @@ def test_a_record_with_an_unknown_name_must_fit_one_model(topic):
             topic.read(union, encode({"cents": 5, "code": "a"}))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["AVRO", "PROTOBUF", "JSON"])
 def test_a_new_kind_of_event_that_fits_an_old_model_draws_a_warning(topic, kind, caplog):
     text = {
@@ -456,6 +460,7 @@ BY_FUNCTION = Annotated[Annotated[Charge, Tag("paid")] | Annotated[Repayment, Ta
 TAGGED_EVENTS = [Charge(cents=5), Repayment(cents=5)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("union", "events"),
     [
@@ -616,6 +621,7 @@ def test_a_record_strategy_gives_each_model_a_subject_whose_title_chooses_it(bro
         assert [record.value for record in consumer.records(until_end=True)] == [REFUNDED, PAID]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("named", [Tagged, BY_FUNCTION], ids=["field", "function"])
 @pytest.mark.parametrize("model_of", [lambda union: union, entry, lambda union: entry(list[union] | None)])
 def test_naming_the_discriminator_keeps_the_schemas_id(topic, model_of, named):

@@ -162,6 +162,7 @@ class Unannotated(BaseModel):
         return float(price)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "make",
     [
@@ -201,6 +202,7 @@ def outer(annotation):
     return create_model("Outer", inner=(annotation, ...))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "model_with",
     [
@@ -338,6 +340,7 @@ class Loose(BaseModel):
     content: Any
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("model", "value", "message"),
     [
@@ -429,6 +432,7 @@ def test_wrong_arguments_are_named(monkeypatch):
         RegistrySerializer(registry, Order)
 
 
+@pytest.mark.slow
 def test_serializers_without_a_model_need_no_pydantic():
     program = (
         "import sys; sys.modules['pydantic'] = None\n"

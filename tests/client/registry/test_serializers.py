@@ -52,6 +52,7 @@ async def finish(result):
 # ---- with a real registry
 
 
+@pytest.mark.slow
 def test_values_round_trip_through_references_and_strategies(ottla_broker):
     money = {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}
     text = record("shop.Order", price="shop.Price", day={"type": "int", "logicalType": "date"})
@@ -139,6 +140,7 @@ def test_a_producer_keeps_the_order_and_needs_the_registry_once(ottla_broker):
     assert len(server.paths) == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Consumer, sync.Consumer, ShareConsumer, sync.ShareConsumer])
 def test_a_consumer_loses_no_record_to_an_outage(ottla_broker, kind):
     is_shared = "Share" in kind.__name__

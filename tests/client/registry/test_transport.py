@@ -112,6 +112,7 @@ else:
 """
 
 
+@pytest.mark.slow
 def test_a_blocking_client_starts_no_thread_before_its_first_request():
     """A thread that is importing a module at a fork leaves the child with half of it, as under `gunicorn --preload`."""
     with scripted_registry({"/subjects": (200, ["a"])}) as server:

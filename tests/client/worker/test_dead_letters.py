@@ -92,6 +92,7 @@ async def test_a_bad_record_is_stored_with_its_key_bytes_headers_and_origin(scri
     assert (await committed(), consumer.status().dead_letters, script.sockets) == ([1], 1, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("value", "decode"),
     [(b"[" * 5000, json.loads), (b"x" * 3_000_000, json.loads), (b"not gzip", gzip.decompress)],
@@ -144,6 +145,7 @@ async def test_any_text_of_an_error_fits_in_the_header_and_in_one_line_of_the_lo
     assert ["\n" in warning for warning in script.warnings] == [False]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("place", "error"),
     [
@@ -178,6 +180,7 @@ async def test_any_other_failure_is_retried_with_a_growing_delay(script, place, 
     assert sum("is retried" in warning for warning in script.warnings) == 2  # once a minute
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [RegistryUnavailable("down"), RegistryError("denied", 401)], ids=repr)
 @staged
 async def test_a_registry_that_fails_is_awaited_and_shown_in_the_status(script, error):
@@ -228,6 +231,7 @@ async def test_a_member_follows_a_rebalance_and_stops_while_it_waits_for_the_reg
     assert (len(times), script.loop.now - times[-1] < 15) == (10, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["missing", "too small"])
 @staged
 async def test_a_bad_record_is_not_skipped_until_the_topic_takes_it(script, fault):
@@ -295,6 +299,7 @@ async def test_a_replay_by_subscription_starts_at_the_beginning_and_warns_of_ano
         assert (handler.finished, ["belongs to group 'g'" in one for one in script.warnings]) == ([0], warnings)
 
 
+@pytest.mark.slow
 @staged
 async def test_services_that_read_each_others_letters_come_to_rest(script):
     groups = ["a", "b", "c"]
@@ -311,6 +316,7 @@ async def test_services_that_read_each_others_letters_come_to_rest(script):
     assert counts == [1, 2, 3, 2, 1, 0, 0, 0, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by_pattern", [False, True])
 @staged
 async def test_a_record_passes_down_a_chain_of_topics_but_not_round_a_circle(script, by_pattern):
@@ -334,6 +340,7 @@ async def test_a_record_that_only_carries_the_headers_of_a_letter_is_stored(scri
     assert len(await dead_letters()) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_deleted", [False, True])
 @staged
 async def test_a_missing_topic_holds_back_only_the_keys_of_bad_records(script, is_deleted):
@@ -430,6 +437,7 @@ def after(cause, error):
     return error
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("error", "until_end", "seconds"),
     [

@@ -106,6 +106,7 @@ async def handled_by(consumer):
     return handler.started
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @staged
 async def test_a_rolling_deployment_repeats_no_record_behind_a_busy_key(script, protocol):
@@ -180,6 +181,7 @@ async def test_a_member_that_polls_gets_every_record_and_voids_the_list_by_movin
     assert await handled_by(member()) == ([3, 4, 5] if polls else [1, 3])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("offset", "keeps_text"), [(1, False), (0, True), (1, True), (2, True)])
 @staged
 async def test_a_reset_voids_the_list(script, offset, keeps_text):

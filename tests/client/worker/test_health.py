@@ -16,6 +16,8 @@ from tests.client.worker.processing import FOREVER, PROTOCOLS, T0, Handler, dist
 from tests.simulation.applications.scripted import staged
 from tests.support.polling import until
 
+pytestmark = pytest.mark.slow
+
 
 def fail_requests(script, keys, *, is_silent):
     """Have the broker ignore these requests, or close their connections."""

@@ -39,6 +39,7 @@ from tests.simulation.applications.scripted import staged
 # ---- order
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("order", "keys", "most", "finished"),
     [
@@ -76,6 +77,7 @@ async def test_a_long_backlog_in_one_partition_leaves_no_worker_idle(script):
 # ---- commits
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("enable_auto_commit", [True, False])
 @staged
 async def test_only_an_unbroken_run_of_finished_records_is_committed(script, enable_auto_commit):
@@ -120,6 +122,7 @@ async def test_markers_and_aborted_records_leave_no_lag(script, until_end):
         assert (handler.finished, await committed()) == ([2], [6])
 
 
+@pytest.mark.slow
 @staged
 async def test_until_end_leaves_later_records_and_needs_no_group(script):
     await fill(script, distinct(30))
@@ -203,6 +206,7 @@ async def test_on_error_retries_a_record_while_other_keys_go_on_and_then_skips_i
     assert (handler.started, await committed()) == ([0, 2, 0, 0, 1], [3])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("concurrency", [1, 3])
 @staged
 async def test_slow_retries_and_other_keys_take_turns(script, concurrency):
@@ -251,6 +255,7 @@ async def test_a_handler_whose_body_never_runs_is_refused(script):
     assert await committed() == [0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "call",
     [
@@ -363,6 +368,7 @@ async def test_a_close_that_is_cancelled_abandons_the_handlers_and_leaves_the_gr
 # ---- membership
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @staged
 async def test_a_handler_may_outlast_the_poll_interval(script, protocol):
@@ -372,6 +378,7 @@ async def test_a_handler_may_outlast_the_poll_interval(script, protocol):
     assert (handler.started, await committed(), script.warnings) == ([0, 1], [2], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @staged
 async def test_a_revocation_waits_for_running_handlers_so_that_nothing_is_repeated(script, protocol):
@@ -386,6 +393,7 @@ async def test_a_revocation_waits_for_running_handlers_so_that_nothing_is_repeat
     assert (sorted(first.started + second.started), script.warnings) == (sorted([*range(20)] * 2), [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @staged
 async def test_a_stuck_handler_delays_a_revocation_for_half_the_poll_interval(script, protocol):
@@ -447,6 +455,7 @@ async def test_a_listener_may_choose_the_start_and_commit(script):
     assert (handler.started, await committed()) == ([3, 4, 5], [4])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @staged
 async def test_processing_outlasts_an_outage(script, protocol):
@@ -480,6 +489,7 @@ async def test_an_outage_before_the_first_assignment_is_logged(script):
 # ---- limits
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "settings"),
     [({"max_pending_records": 50}, {}), ({}, {"max_buffered_bytes": 200_000})],

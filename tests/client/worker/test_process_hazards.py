@@ -74,6 +74,7 @@ async def test_the_commit_moves_on_after_the_log_was_trimmed_past_a_running_reco
         assert (handler.finished, await committed()) == ([1, 0, 5], [6])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @staged
 async def test_a_partition_that_was_full_at_its_revocation_is_read_when_it_returns(script, protocol):
@@ -99,6 +100,7 @@ async def test_records_that_wait_for_a_retry_count_towards_the_limit(script):
     assert (set(handler.started), await committed()) == (set(range(10)), [0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @staged
 async def test_rebalances_without_new_records_never_commit_past_the_end(script, protocol):
@@ -112,6 +114,7 @@ async def test_rebalances_without_new_records_never_commit_past_the_end(script, 
     assert await committed() == [3, 3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @staged
 async def test_closing_during_a_revocation_ends_soon_and_loses_nothing(script, protocol):

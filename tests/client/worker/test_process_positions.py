@@ -52,6 +52,7 @@ async def test_the_position_is_that_of_the_first_unfinished_record(script):
         assert (await consumer.position(T0), consumer.known_position(T0)) == (1, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("offset", "expected"), [(0, 0), (1, 1), (2, 1), (6, 1), (50, 1)])
 @staged
 async def test_a_commit_is_held_back_to_the_first_unfinished_record(script, offset, expected):
@@ -62,6 +63,7 @@ async def test_a_commit_is_held_back_to_the_first_unfinished_record(script, offs
         assert await committed() == [expected]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @pytest.mark.parametrize("cause", ["rebalance", "close"])
 @pytest.mark.parametrize("saves", ["position", "highest"])
@@ -160,6 +162,7 @@ async def test_a_handlers_commit_follows_with_its_text_once_the_earlier_records_
     assert [*seen, await stored()] == [(0, ""), (2, "after 1")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["raises", "is abandoned"])
 @pytest.mark.parametrize("way", ["directly", "committed", "aborted"])
 @staged
@@ -230,6 +233,7 @@ async def test_a_commit_after_process_has_ended_may_skip_the_record_that_failed(
     assert await left_over() == [2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_by_id", [False, True], ids=["metadata", "id"])
 @pytest.mark.parametrize(("order", "expected"), [("partition", [1, 2, 3]), ("none", [0, 0, 1])])
 @staged

@@ -36,6 +36,7 @@ from tests.support.polling import until
 # ---- ownership
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @pytest.mark.parametrize(("settings", "seconds"), [({}, 45), ({"max_poll_interval_ms": 10_000}, 15)])
 @staged
@@ -107,6 +108,7 @@ async def test_a_member_goes_on_where_it_stopped_if_it_still_owns_the_partition(
     assert handler.started == list(range(100))
 
 
+@pytest.mark.slow
 @staged
 async def test_a_cooperative_member_works_through_a_rebalance_that_outlasts_its_session(script):
     await fill(script, distinct(200))
@@ -145,6 +147,7 @@ async def test_a_start_at_the_end_is_committed_without_waiting_for_a_record(scri
         assert await committed() == [3, 3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @staged
 async def test_a_scheduled_run_that_cannot_commit_its_start_raises(script, protocol):
@@ -208,6 +211,7 @@ async def test_lag_and_status_count_unfinished_records(script):
         assert 10 < status.seconds_since_commit < 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("isolation_level", IsolationLevel)
 @pytest.mark.parametrize("limit", ["window", "buffer"])
 @staged
@@ -255,6 +259,7 @@ async def test_compressed_records_are_decoded_only_up_to_the_memory_limit(script
         assert 10 <= consumer.status().partitions[T0].pending_records <= 13
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @pytest.mark.parametrize("is_silent", [False, True])
 @staged

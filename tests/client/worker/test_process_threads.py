@@ -77,6 +77,7 @@ def test_keys_run_at_once_and_each_in_order_in_the_callers_context(consumer, com
     assert committed() == COUNT
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [ValueError(), StopIteration(), SystemExit(1), KeyboardInterrupt()])
 def test_the_handlers_own_error_is_raised_after_the_commit(consumer, committed, error):
     def handler(record):
@@ -112,6 +113,7 @@ def test_dead_letters_are_stored_from_the_handlers_threads(address, topic, consu
         assert [record.value for record in dead.records(until_end=True)] == [b"0", b"1000"]
 
 
+@pytest.mark.slow
 def test_dead_letters_are_replayed_on_the_handlers_threads(topic, consumer):
     def unrun(record):
         yield
@@ -164,6 +166,7 @@ def test_a_handler_may_close_the_consumer_and_the_listener_runs_on_the_calling_t
     assert (committed(), threads) == (6, [threading.current_thread()])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["thread", "signal handler", "Ctrl-C"])
 def test_a_stop_waits_for_the_running_handler(consumer, committed, way):
     def interrupt(*_):
@@ -222,6 +225,7 @@ def test_a_key_waits_for_its_abandoned_handler_when_the_partition_returns(addres
     assert committed() == COUNT
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "is_batched"), [(sync.Producer, False), (sync.LazyProducer, False), (sync.Producer, True)]
 )

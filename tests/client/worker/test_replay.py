@@ -88,6 +88,7 @@ async def test_a_record_that_was_stored_twice_is_handled_once_but_a_reused_offse
     assert [await replayed(), await replayed()] == [[1, 1], []]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_transactional", [False, True])
 @pytest.mark.parametrize("expired", [0, 1])
 @staged
@@ -254,6 +255,7 @@ async def test_a_handler_that_commits_its_record_does_not_move_the_group_back(sc
         assert (await consumer.replay(handle, POLICY), await committed()) == ((1, 2), [3])
 
 
+@pytest.mark.slow
 @staged
 async def test_an_outage_is_outlasted_and_a_bug_is_raised(script, caplog):
     caplog.set_level("ERROR", "ottla.client.consumer.dead_letter_writer")  # the simulation fails at a logged bug
@@ -295,6 +297,7 @@ async def test_closing_the_consumer_finishes_the_running_letter_and_no_other(scr
     assert (script.sockets, await replayed()) == ([], [1, 2])
 
 
+@pytest.mark.slow
 @staged
 async def test_a_stop_at_any_moment_repeats_no_letter(script):
     await reject(script, 2)

@@ -125,6 +125,7 @@ def plain_commits(script):
     return requests
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kip_890", [True, False])
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @staged
@@ -195,6 +196,7 @@ async def test_the_starting_position_is_committed_before_the_first_handler(scrip
     assert (await numbers(), await committed()) == ([0, 1], [5])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @staged
 async def test_a_scheduled_stage_commits_the_start_of_a_partition_without_waiting_records(script, protocol):
@@ -261,6 +263,7 @@ async def test_the_applications_commits_are_ignored_with_one_warning(script):
     assert (commits, await committed(), len(script.warnings)) == ([], [3], 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 @staged
 async def test_a_revocation_commits_the_finished_work(script, protocol):
@@ -275,6 +278,7 @@ async def test_a_revocation_commits_the_finished_work(script, protocol):
     assert sorted(first.finished + second.finished) == sorted(await numbers()) == sorted([*range(40)] * 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kip_890", [True, False])
 @pytest.mark.parametrize("seconds", [40, 200], ids=["short", "beyond the transaction timeout"])
 @pytest.mark.parametrize(
@@ -327,6 +331,7 @@ async def test_the_next_call_finds_out_whether_the_last_commit_has_succeeded(scr
     assert (await numbers(), commits) == ([0, 1, 2], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kip_890", [True, False])
 @pytest.mark.parametrize("is_open", [True, False], ids=["in a transaction", "idle"])
 @staged
@@ -341,6 +346,7 @@ async def test_a_newer_producer_ends_the_call(script, is_open, kip_890):
     assert (await numbers(), await committed()) == ([0], [1])
 
 
+@pytest.mark.slow
 @staged
 async def test_an_idle_stage_outlasts_the_expiry_of_its_transactional_id(script):
     await prepare(script, 1)
@@ -354,6 +360,7 @@ async def test_an_idle_stage_outlasts_the_expiry_of_its_transactional_id(script)
     assert await committed() == [2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_fetching", [True, False])
 @pytest.mark.parametrize("protocol", ["eager", "consumer"])
 @staged
@@ -385,6 +392,7 @@ UNWRITABLE = {
 STRICT = {"max.message.bytes": "2000", "cleanup.policy": "compact"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", UNWRITABLE)
 @staged
 async def test_an_output_that_cannot_be_written_is_the_error_of_its_record(script, kind):
@@ -422,6 +430,7 @@ async def test_a_refused_output_that_is_not_bad_is_retried_slowly_and_ends_a_run
     assert await numbers() == await numbers("dead") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["missing", "too small"])
 @staged
 async def test_a_dead_letter_waits_until_its_topic_takes_it(script, fault):
@@ -456,6 +465,7 @@ async def test_an_outage_of_a_serializers_registry_is_no_error_of_a_record(scrip
     assert await numbers() == [0, 10, 20]
 
 
+@pytest.mark.slow
 @staged
 async def test_a_replay_writes_the_outputs_of_each_letter_once(script):
     await prepare(script, 4)
@@ -497,6 +507,7 @@ async def test_process_does_not_commit_a_record_whose_outputs_nobody_writes(scri
     assert await committed() == [1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("use", ["send", "transaction", "commit", "transform"])
 @staged
 async def test_nothing_else_writes_with_the_producer_until_the_call_has_ended(script, use):

@@ -43,6 +43,7 @@ def stop_time_during_requests(monkeypatch):
     monkeypatch.setattr(ObjectStore, "_request", counted_request)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("auto_create", [True, False])
 def test_conversations_hold_as_on_a_single_broker(cluster_settings, auto_create):
     scenarios = [one for area in areas() for one in load_area(area) if one.auto_create_topics is auto_create]

@@ -9,6 +9,7 @@ from tests.cluster.simulation import promises
 from tests.cluster.simulation.model import Broker
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seeds", [range(15), pytest.param(range(15, 3000), marks=pytest.mark.soak)], ids=str)
 @pytest.mark.parametrize("promise", promises.PROMISES, ids=lambda promise: promise.__name__)
 @pytest.mark.timeout(1800)
@@ -60,6 +61,7 @@ class NeverRepeatsItsEntryProbe(Broker):
         self.fitness.note_failed_entry = lambda now: note(math.inf)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("broker_type", "promise", "symptom"),
     [

@@ -123,6 +123,7 @@ def test_pipelined_requests_are_spread_over_time_slices(run: Any) -> None:
     run(test)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_kafka_topic", [False, True])
 @pytest.mark.parametrize("is_packed", [False, True])
 def test_a_large_set_is_checked_and_appended_in_steps(run: Any, is_kafka_topic: bool, is_packed: bool) -> None:

@@ -85,6 +85,7 @@ def content(arguments):
     return [getattr(arguments, name) for name in FIELDS], entries, arguments.forgotten
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", VERSIONS)
 def test_direct_parsing_agrees_with_the_codec(harness, version):
     random = Random(version)
@@ -103,6 +104,7 @@ def test_direct_parsing_agrees_with_the_codec(harness, version):
             assert content(parsed) == content(copied)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", VERSIONS)
 def test_responses_are_identical_with_and_without_interceptors(harness, version):
     random, passive, active = Random(version), Observer(), Observer()

@@ -272,6 +272,7 @@ OF_TOPICS: tuple[dict[str, str], ...] = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("configs", OF_TOPICS, ids=["plain", "rolling", "rolling append time", "append time", "packed"])
 @pytest.mark.parametrize("seed", range(12))
 def test_requests_of_one_read_have_the_same_effects_as_one_by_one(
@@ -540,6 +541,7 @@ def produce_to(partitions: int, *, acks: int = -1, records: bytes | None = None)
     return ProduceRequest(acks=acks, timeout_ms=1000, topic_data=[TopicProduceData(name=TOPIC, partition_data=rows)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", [ApiKey.API_VERSIONS, ApiKey.PRODUCE])
 def test_pipelined_requests_are_spread_over_time_slices(begin: Begin, key: ApiKey) -> None:
     busy = begin()
@@ -568,6 +570,7 @@ def test_a_long_fetch_reads_its_socket_while_it_waits(begin):
     assert busy.one.channel.is_reading and not busy.one.responses()
 
 
+@pytest.mark.slow
 def test_reading_pauses_while_buffered_requests_wait_for_a_time_slice(begin: Begin) -> None:
     busy = begin()
     frame = busy.one.frame(ApiKey.API_VERSIONS, 0, ApiVersionsRequest())
@@ -591,6 +594,7 @@ def test_a_request_with_many_elements_is_spread_over_time_slices(begin: Begin) -
     assert [row.name for row in short.message.topics] == ["n0"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("acks", [1, -1])
 def test_a_produce_to_many_partitions_is_spread_over_time_slices_in_order(begin: Begin, acks: int) -> None:
     disk = ManualOffload()
@@ -697,6 +701,7 @@ def fetch_from(partitions: int, *, max_wait_ms: int, topic: str = TOPIC) -> Fetc
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ends_by", ["append", "time", "stop"])
 def test_a_fetch_of_many_partitions_is_spread_over_time_slices_around_its_wait(begin: Begin, ends_by: str) -> None:
     busy = begin(partitions=MANY)
@@ -721,6 +726,7 @@ def test_a_fetch_of_many_partitions_is_spread_over_time_slices_around_its_wait(b
     assert busy.one.channel.is_closed == (ends_by == "stop")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="asks Linux which files are open")
 def test_a_disconnect_during_a_large_fetch_releases_its_files(begin: Begin, tmp_path: Path) -> None:
     """A file that is leased stays open, even if its topic is deleted."""

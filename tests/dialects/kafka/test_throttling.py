@@ -75,6 +75,7 @@ def test_connections_share_a_produce_quota_that_was_set_after_they_connected(har
         assert len(responses) * 20_000 == pytest.approx(RATE * (SECONDS + BURST_SECONDS) / 2, rel=0.05)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("connections", [1, 3])
 @pytest.mark.parametrize("batch_bytes", [20_000, 110_000])
 def test_consumers_share_their_rate_even_if_a_batch_exceeds_the_burst(harness, batch_bytes, connections):

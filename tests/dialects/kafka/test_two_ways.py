@@ -113,6 +113,7 @@ def choose_request(random: Random, next_sequence: dict[int, int]) -> tuple[Any, 
     return version, acks, topic, partition, *(random_batch(random, next_sequence) for _ in range(count))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_fast_and_general_path_give_the_same_responses_and_logs(tmp_path: Path, seed: int) -> None:
     random, policy = Random(seed), "os" if seed % 3 else "fsync"

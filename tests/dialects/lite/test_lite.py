@@ -126,6 +126,7 @@ MISTAKES = [
 ]
 
 
+@pytest.mark.slow
 def test_an_invalid_request_gets_an_error_and_closes_the_connection(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         for text, code in MISTAKES:
@@ -142,6 +143,7 @@ def test_produce_to_an_internal_topic_is_rejected(run: Any) -> None:
     run(test)
 
 
+@pytest.mark.slow
 def test_an_invalid_request_gets_no_response_in_close_mode(run: Any) -> None:
     async def test(running: RunningBroker) -> None:
         for text, _ in MISTAKES:

@@ -2,10 +2,13 @@
 
 import json
 
+import pytest
 from playwright.sync_api import expect
 
 from ottla.client import OffsetAndMetadata, TopicPartition
 from tests.interop.console.actions import HTML, column, follow, submit
+
+pytestmark = pytest.mark.soak
 
 LAG_EDGES = """[...document.querySelectorAll("th")].filter(it => /lag/i.test(it.textContent))
     .map(it => it.getBoundingClientRect().right)"""

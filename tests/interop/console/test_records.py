@@ -12,6 +12,8 @@ from tests.interop.console.actions import HTML, column, submit
 from tests.support.process import launched
 from tests.support.web import FREE
 
+pytestmark = pytest.mark.soak
+
 SLOW_CONSOLE = """
 from ottla.cli.main import main
 from ottla.console.pages import records

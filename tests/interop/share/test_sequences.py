@@ -9,6 +9,8 @@ import pytest
 from tests.support.share import ACCEPT, GAP, REJECT, RELEASE, RENEW, Queue, error_name
 from tests.support.wire import batches_of, broker_at
 
+pytestmark = pytest.mark.soak
+
 TYPES = (ACCEPT, ACCEPT, RELEASE, RELEASE, RELEASE, RELEASE, REJECT, GAP, RENEW)
 
 
@@ -143,7 +145,7 @@ async def compare(sequence, seed, ottla, kafka):
             assert await anext(ours) == expected
 
 
-@pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 40))])
+@pytest.mark.parametrize("seed", range(40))
 @pytest.mark.parametrize("sequence", [delivery, membership, state])
 def test_responses_equal_kafkas(sequence, seed, ottla, kafka):
     asyncio.run(compare(sequence, seed, ottla, kafka))

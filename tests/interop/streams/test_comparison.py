@@ -16,6 +16,8 @@ from tests.support.streams import NO_DELAYS, NO_TASKS, Member, describe, prepare
 from tests.support.transactions import retrying
 from tests.support.wire import broker_at
 
+pytestmark = pytest.mark.soak
+
 SETTINGS = {**NO_DELAYS, "group.streams.num.standby.replicas": "1", "offsets.topic.num.partitions": "1"}
 TOPICS = {"one": 1, "two": 2, "pair": 2, "three": 3, "t": 4, "log": 4}
 VARIATIONS = (
@@ -137,7 +139,7 @@ async def topologies(broker, rng, group):
         yield list(member.statuses), member.active, plain((await describe(broker, group)).topology)
 
 
-@pytest.mark.parametrize("seed", [*range(10), *(pytest.param(n, marks=pytest.mark.soak) for n in range(10, 60))])
+@pytest.mark.parametrize("seed", range(60))
 @pytest.mark.parametrize("scenario", [membership, topologies])
 def test_responses_are_kafkas(addresses, scenario, seed):
     async def transcript(address):

@@ -14,6 +14,8 @@ from tests.support.ports import find_free_port
 from tests.support.streams import NO_DELAYS, Member, describe, prepare, settle, subtopology, topology
 from tests.support.transactions import retrying
 
+pytestmark = pytest.mark.soak
+
 SETTINGS = ("group.streams.num.standby.replicas=1", *(f"{name}={value}" for name, value in NO_DELAYS.items()))
 
 
@@ -55,7 +57,6 @@ async def create_and_delete(broker, source):
     assert (await broker.request(DeleteGroupsRequest(groups_names=["deleted"]), 2)).results[0].error_code == 0
 
 
-@pytest.mark.soak
 def test_groups_move_from_kafka_to_ottla_and_back_without_a_new_epoch(tmp_path):
     applications = []
 

@@ -18,6 +18,8 @@ import pytest
 from tests.interop.brokers import KAFKA_HOME, ROOT, Broker, OttlaBroker, make_broker
 from tests.interop.suites.outcomes import FOLDER, Outcome, check_as_recorded, lacking, passed_or
 
+pytestmark = pytest.mark.soak
+
 SUITE: Final = Path(os.environ.get("KAFKA_PYTHON", ROOT / ".cache/interop/kafka-python/kafka_python-3.0.12"))
 FILES: Final = tuple(f"test/integration/test_{kind}_integration.py" for kind in ("admin", "consumer", "producer"))
 NAME: Final = "kafka-python"

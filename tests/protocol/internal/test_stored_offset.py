@@ -47,6 +47,7 @@ def test_other_keys_versions_and_long_metadata_fall_back_to_the_codec() -> None:
     assert read_stored_offset(KEY, value_of(4, "x" * 127)) is None
 
 
+@pytest.mark.slow
 @given(
     key=st.sampled_from([KEY, encode_coordinator_key(OffsetCommitKey(group="", topic="", partition=-1))]),
     value=st.builds(value_of, st.sampled_from([3, 4]), st.text(max_size=60), st.sampled_from([bytes(16)]))

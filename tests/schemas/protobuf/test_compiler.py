@@ -185,6 +185,7 @@ assert os.wait()[1] == 0 and compile_in() == first
 """
 
 
+@pytest.mark.slow
 def test_a_fork_gets_its_own_protoc_and_both_exit_silently():
     result = subprocess.run([sys.executable, "-Werror", "-c", FORKING], capture_output=True, text=True, check=False)
     assert (result.returncode, result.stderr) == (0, "")

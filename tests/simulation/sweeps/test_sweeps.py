@@ -8,6 +8,8 @@ import pytest
 from tests.simulation.planted.catalog import SOURCE
 from tests.simulation.sweeps.scripts import CI_STEP, SCRIPTS
 
+pytestmark = pytest.mark.slow
+
 
 def check_sweep(*arguments):
     command = [sys.executable, "-m", "tests.simulation.sweeps", *arguments]

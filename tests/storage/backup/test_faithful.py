@@ -148,6 +148,7 @@ def view(ottla, address, jafka_port):
     return found
 
 
+@pytest.mark.slow
 def test_a_restored_broker_shows_all_that_the_original_showed(ottla):
     settings = ProducerSettings(transactional_id="writer", transaction_timeout_ms=900_000)
     with serving("a,b") as (address, jafka_port), sync.Producer(address, settings=settings) as writer:

@@ -54,6 +54,7 @@ def segments(world, name="t-0"):
     return {path for path in world.machine.disk.contents() if f"/{name}/" in path and path.endswith((".log", ".jafka"))}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("settings", [{}, JAFKA], ids=["kafka", "jafka"])
 @simulated(BUSY)
 async def test_retention_waits_for_a_backup(world, client, settings):
@@ -110,6 +111,7 @@ async def test_old_metadata_stays_during_a_backup(world, client):
     backup.audit()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [0, 1, 8], ids=["deleted", "shorter", "longer"])
 @simulated(BUSY)
 async def test_a_topic_that_is_deleted_and_recreated_meanwhile_is_copied_as_it_was(world, client, count):
@@ -271,6 +273,7 @@ async def test_a_running_broker_is_backed_up_only_with_all_its_directories(world
         await backup.run()
 
 
+@pytest.mark.slow
 @simulated(BUSY)
 async def test_a_slow_command_keeps_its_hold(world, client):
     await fill(client)

@@ -53,6 +53,7 @@ def test_the_properties_stand_in_for_a_retention_that_the_broker_has_not_stored(
     assert (copied.read_text() if copied.exists() else None) == expected
 
 
+@pytest.mark.slow
 def test_records_that_a_power_cut_left_only_in_the_journal_are_restored(ottla, tmp_path):
     values = cut_power(tmp_path / "crashed")
     assert ottla("backup", "create", "backup", "--data", "crashed").code == 0
@@ -61,6 +62,7 @@ def test_records_that_a_power_cut_left_only_in_the_journal_are_restored(ottla, t
         assert read_values(broker.address) == values
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_running", [False, True])
 def test_a_journal_that_was_set_aside_is_copied(ottla, is_running):
     """It may have the only copy of records whose partition was missing at a start."""

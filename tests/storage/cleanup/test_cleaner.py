@@ -466,6 +466,7 @@ def children(monkeypatch):
     return started
 
 
+@pytest.mark.slow
 def test_a_child_process_writes_the_same_files_as_a_thread_and_ends_with_the_round(tmp_path, children):
     files = []
     for disk in (ScratchDisk, LocalFileSystem):
@@ -492,6 +493,7 @@ def throttled(directory):
     return topic
 
 
+@pytest.mark.slow
 def test_a_pass_whose_child_is_killed_is_reported_and_repeated(tmp_path, children, caplog):
     topic = throttled(tmp_path)
     os.kill(children[0].pid, getattr(signal, "SIGKILL", signal.SIGTERM))
@@ -638,6 +640,7 @@ def test_failing_disk_during_a_pass_leaves_the_originals(tmp_path: Path) -> None
     assert topic.manager.begin_append(TP, make_batch(), leader_epoch=0).base_offset == 6
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_any_history_ends_in_the_newest_committed_values(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)

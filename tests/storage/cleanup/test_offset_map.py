@@ -41,6 +41,7 @@ def test_a_map_of_size_0_holds_one_key() -> None:
     assert offsets.is_full
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("memory_bytes", [100_000, 400_000])
 def test_memory_stays_within_the_given_limit(memory_bytes: int) -> None:
     """While it grows, too; and not far below it either: fewer keys mean more passes."""

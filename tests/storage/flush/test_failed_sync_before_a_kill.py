@@ -56,6 +56,7 @@ async def test_a_file_of_a_log_is_written_again(world, client, log_format, name,
     assert any(world.machine.disk.read("/data/t-0/partition.metadata"))
 
 
+@pytest.mark.slow
 @simulated()
 async def test_a_log_is_written_again_after_a_sync_of_the_volume(world, client):
     partition, *_ = (await client.create("t", 300, {})).partitions
@@ -68,6 +69,7 @@ async def test_a_log_is_written_again_after_a_sync_of_the_volume(world, client):
     await check_later_records_survive(world, client, partition)
 
 
+@pytest.mark.slow
 @simulated()
 async def test_a_retry_is_not_acknowledged_by_a_sync_of_the_volume(world, client):
     partition, *_ = (await client.create("t", 300, {})).partitions

@@ -126,6 +126,7 @@ def test_offsets_are_stable_across_segments_and_restarts(tmp_path: Path) -> None
     assert numbers(open_topic_log(tmp_path, SMALL)) == list(range(35))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_offsets_are_found_between_index_entries(tmp_path: Path, seed: int) -> None:
     rng = Random(seed)

@@ -30,6 +30,7 @@ def crashed():
     return lose_last_records()
 
 
+@pytest.mark.slow
 def test_a_power_cut_at_any_step_of_the_replay_loses_nothing(crashed):
     disk, expected = crashed
     for cut_at in range(Storage(deepcopy(disk)).faults.calls + 1):

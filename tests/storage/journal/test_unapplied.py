@@ -68,6 +68,7 @@ def test_a_returning_partition_is_recovered_although_the_last_shutdown_was_clean
     assert storage.contents()[A] == [*expected[A], (3, b"value")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_back", [False, True])
 def test_a_power_cut_at_any_step_keeps_the_waiting_entries(unmounted, is_back):
     disk, expected = unmounted

@@ -121,6 +121,7 @@ def test_a_frame_is_replayed_whether_or_not_its_parts_are_joined(value_bytes):
     storage.check_durable()
 
 
+@pytest.mark.slow
 def test_the_file_is_reused_without_growing():
     storage = journaling()
     segment_syncs = 0
@@ -211,6 +212,7 @@ def test_compaction_waits_until_the_entries_of_a_segment_are_released():
     storage.check_durable()
 
 
+@pytest.mark.slow
 def test_a_moved_log_leaves_no_entries_behind_and_uses_its_new_journal():
     storage = journaling()
     storage.append(A)

@@ -607,6 +607,7 @@ def test_the_log_serves_its_own_shard_only(tmp_path: Path) -> None:
         log.append(Shard("__consumer_offsets", 0), list(records(b"a")), 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ["metadata", "older", "plain", "unclean", "upgrade-levels-3.9-iv0"])
 def test_kafkas_metadata_logs_are_read_whole_and_carried_on(tmp_path: Path, case: str) -> None:
     """The voters that Kafka wrote are in our next snapshot, and the epoch goes on from Kafka's."""

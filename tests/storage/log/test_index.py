@@ -162,6 +162,7 @@ def test_lookups_cover_stored_and_added_entries(tmp_path):
         assert times.lookup(timestamp_ms + 1) == (timestamp_ms, offset)
 
 
+@pytest.mark.slow
 def test_checking_the_order_builds_no_object_per_entry(tmp_path):
     offsets, times = offset_index(tmp_path, max_size_bytes=1 << 20), time_index(tmp_path, max_size_bytes=1 << 20)
     for number in range(1, 5000):

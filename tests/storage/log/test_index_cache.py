@@ -56,6 +56,7 @@ def test_any_number_of_readers_stay_within_the_capacity_and_load_no_index_twice(
     assert host.filesystem.whole_reads == 2 * 8 * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("point", [None, CLEAN, UNCLEAN], ids=["rolls", "restart", "recovery"])
 def test_an_index_in_use_is_not_held_in_memory(tmp_path, monkeypatch, point):
     monkeypatch.setattr(index_cache, "CAPACITY_BYTES", 0)

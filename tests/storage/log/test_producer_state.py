@@ -151,6 +151,7 @@ def test_only_the_last_five_batches_are_recognized_as_duplicates() -> None:
     assert isinstance(raised.value, type(error_for_code(45)))
 
 
+@pytest.mark.slow
 def test_many_producers_stay_small_and_survive_a_snapshot_of_several_chunks():
     count = 5000
 

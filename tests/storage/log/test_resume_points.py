@@ -60,6 +60,7 @@ def test_retries_of_batches_before_the_point_are_duplicates(storage):
     assert restarted.begin(A, VALUE, producer=(1, 0, 3 * BATCHES_PER_POINT - 4)).is_duplicate
 
 
+@pytest.mark.slow
 def test_a_point_covers_nothing_that_a_power_cut_can_lose(storage):
     storage.begin(A, bytes(INTERVAL_BYTES))
     storage.offload.run_loop()

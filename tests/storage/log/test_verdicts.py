@@ -31,6 +31,7 @@ for _case in golden_lines("verdicts"):
         CASES.setdefault(_case["group"], []).append(_case)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("group", sorted(CASES))
 def test_appends_get_kafkas_recorded_results(tmp_path: Path, group: str) -> None:
     appended = 0

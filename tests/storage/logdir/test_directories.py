@@ -25,6 +25,8 @@ from tests.storage.logdir.golden import (
     partitions_of,
 )
 
+pytestmark = pytest.mark.slow
+
 CUT_TIME_INDEX = ("torn", TopicPartition("gz", 0))
 """Its time index was cut to 5 bytes: Kafka then looks for some times in the wrong segment and finds nothing."""
 

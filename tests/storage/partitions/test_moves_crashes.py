@@ -21,6 +21,8 @@ from tests.storage.crashes import CONFIGS, KEPT, Workload, at_sampled_cuts, chec
 from tests.storage.disks import FaultyDisk
 from tests.storage.harness import ManualOffload, make_batch
 
+pytestmark = pytest.mark.slow
+
 STEPS = 60
 DIRECTORIES = ("/data", "/more")
 

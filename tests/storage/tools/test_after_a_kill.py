@@ -53,6 +53,7 @@ def test_a_partition_is_not_formatted_as_a_log_directory(data):
     assert "specify its parent" in refused(command(data / "t-0"))[1]
 
 
+@pytest.mark.slow
 def test_a_wrong_producer_in_the_transaction_index_is_found(data):
     with started(data) as broker:
         broker.stop()

@@ -102,6 +102,7 @@ def test_repair_removes_a_corrupt_snapshot(tmp_path: Path) -> None:
     assert problems(directory) == []
 
 
+@pytest.mark.slow
 def test_directory_is_described(tmp_path: Path) -> None:
     with tarfile.open(GOLDEN / "directories" / "torn.tar.gz") as archive:
         archive.extractall(tmp_path, filter="fully_trusted")

@@ -567,6 +567,7 @@ def test_a_heartbeat_that_changes_nothing_writes_nothing(harness: ConsumerHarnes
 # -- any order of events ----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_no_partition_ever_has_two_owners_and_in_the_end_each_has_one(seed: int) -> None:
     """Members join, leave, fall silent and come back in any order, over restarts, while topics grow."""

@@ -57,6 +57,7 @@ async def test_a_task_moves_after_its_revocation_and_changes_roles_in_place(brok
     assert (b.active, b.standby) == (BOTH, set())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 @on_broker(STANDBY)
 async def test_no_task_has_two_owners_despite_lost_responses(broker, seed):
@@ -241,6 +242,7 @@ def test_a_rebalance_and_a_deletion_survive_restarts(tmp_path):
     asyncio.run(run({**STANDBY, "log.dirs": str(tmp_path)}))
 
 
+@pytest.mark.slow
 @on_broker(STANDBY)
 async def test_the_command_line_shows_tasks_partitions_and_lag(broker):
     async def ottla(*words):

@@ -65,6 +65,7 @@ async def test_topic_problems_are_reported_until_they_are_fixed(broker):
     assert (member.statuses, member.active) == ({}, {"0_0"})
 
 
+@pytest.mark.slow
 @on_broker(NO_DELAYS)
 async def test_an_invalid_topology_creates_no_group(broker, monkeypatch):
     monkeypatch.setattr(layout, "MAX_TASKS", 3)

@@ -163,6 +163,7 @@ def test_a_new_deny_version_rechecks_idle_partitions(tmp_path):
     assert [type(read.error) for read in consumer.broker.fetches.fetch(plan, None)] == [TopicAuthorizationFailed] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_session_stays_in_step_with_the_logs(tmp_path, seed):
     draw = random.Random(seed)

@@ -112,6 +112,7 @@ def request_for(topic: str, kinds: str, *, acks: int, is_topic_repeated: bool = 
     return ProduceRequest(transactional_id=None, acks=acks, timeout_ms=5000, topic_data=topics)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_topic_repeated", [False, True])
 @pytest.mark.parametrize("acks", [1, ACKS_ALL])
 @on_broker()
