@@ -4,6 +4,7 @@ The steps are found in the client's trace of its requests, so a new one is cover
 """
 
 import logging
+import re
 import threading
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -23,6 +24,8 @@ from tests.mirror.harness import ORDERS, commit, transact
 LOGS = TopicPartition("logs", 0)
 WRITABLE = "writable"
 FAILURE = "the request has failed"
+REPORTED = f"{FAILURE}|has correlation id"
+"""A request that fails before it is sent has used up an id, so the next one on its connection may fail too."""
 
 
 class Killed(BaseException):
@@ -125,13 +128,15 @@ class Sweep:
         result = self.promote(partial(interrupt, number))
         found = self.observe()
         is_done = result is not None and not result.code
-        has_accepted_a_failure = is_done and "--force" in self.words and FAILURE in result.err
+        has_accepted_a_failure = is_done and "--force" in self.words and re.search(REPORTED, result.err)
         for key, topic in found.items():
             expected = self.expected[key]
             if has_accepted_a_failure and expected.offset is not None:
                 expected = expected._replace(offset=topic.offset, retention_ms=topic.retention_ms)
             assert topic.state == WRITABLE or not is_done, f"{key} is still a mirror"
-            assert topic.state != WRITABLE or topic == expected, f"{key} is writable too early"
+            assert topic.state != WRITABLE or topic == expected, (
+                f"{key} is writable too early, after request {number}: {result}"
+            )
             assert topic.state != COPYING or topic.end == self.initial[key].end, f"{key} has a marker too early"
         if found == self.initial and not self.has_late_commit:
             return
