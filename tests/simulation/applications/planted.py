@@ -62,7 +62,7 @@ PLANTED_IN_CLIENT = {
         44,
     ),
     "process_skips_one_record_too_many": Planted(FINISHED_LIST, "runs[0].end <= offset", "runs[0].end < offset", 44),
-    "process_ignores_keys": Planted(SCHEDULE, "record.key if by_key else lane", "lane", 52),
+    "process_ignores_keys": Planted(SCHEDULE, "fields[KEY] if by_key else lane", "lane", 52),
     "revocation_waits_for_no_handler": Planted(
         GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 37
     ),

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from ottla.client.consumer.deserializing import Deserializers
-from ottla.client.consumer.records import ConsumerRecord, new_tuple
+from ottla.client.consumer.records import ConsumerRecord, RecordFields, new_tuple
 from ottla.client.serializers import Deserializer
 
 
@@ -16,26 +14,23 @@ def deserialized(
     try:
         return _converted(record, key_deserializer, value_deserializer)
     except Exception as error:
+        vars(error)["consumer_record"] = record
         where = f"offset {record.offset} of {record.topic}-{record.partition}"
         error.add_note(f"while deserializing {where}; the next poll skips this record")
         raise
 
 
-def deserialized_for_handler(record: ConsumerRecord, functions: Deserializers) -> ConsumerRecord:
-    """Like `deserialized`, but the worker says what becomes of a record that fails."""
+def deserialized_for_handler(record: RecordFields, functions: Deserializers) -> ConsumerRecord:
+    """Like `deserialized`, but leave an exception to the worker."""
     return _converted(record, functions.key, functions.value)
 
 
-def _converted(record: tuple[Any, ...], for_key: Deserializer | None, for_value: Deserializer | None) -> ConsumerRecord:
+def _converted(record: RecordFields, for_key: Deserializer | None, for_value: Deserializer | None) -> ConsumerRecord:
     topic, partition, offset, timestamp_ms, key, value, headers = record
-    try:
-        if key is not None and for_key is not None:
-            key = for_key(key)
-        if value is not None and for_value is not None:
-            value = for_value(value)
-    except Exception as error:
-        vars(error)["consumer_record"] = record
-        raise
+    if key is not None and for_key is not None:
+        key = for_key(key)
+    if value is not None and for_value is not None:
+        value = for_value(value)
     return new_tuple(ConsumerRecord, (topic, partition, offset, timestamp_ms, key, value, headers))
 
 

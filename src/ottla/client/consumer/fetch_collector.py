@@ -14,7 +14,7 @@ from ottla.client.consumer.decoding import deserialized
 from ottla.client.consumer.deserializing import Deserializers, Preparations
 from ottla.client.consumer.fetch_buffer import FetchBuffer, FetchedPartition
 from ottla.client.consumer.loan import Loan
-from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord, new_tuple
+from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord, RecordFields, new_tuple
 from ottla.client.consumer.subscription import PartitionState
 from ottla.client.consumer.unfinished import WatchedRecords
 from ottla.client.serializers import Deserializer
@@ -72,10 +72,11 @@ class OpenBatch:
             return self.last_index + 1 - self.index
         return bisect_left(self.rows, end, self.index, key=_offset_of) - self.index
 
+    def fields_of(self, row: Record) -> RecordFields:
+        return self.topic, self.partition, row.offset, row.timestamp, row.key, row.value, row.headers
+
     def record_of(self, row: Record) -> ConsumerRecord:
-        return new_tuple(
-            ConsumerRecord, (self.topic, self.partition, row.offset, row.timestamp, row.key, row.value, row.headers)
-        )
+        return new_tuple(ConsumerRecord, self.fields_of(row))
 
 
 class FetchCollector:
@@ -122,13 +123,13 @@ class FetchCollector:
         records = self.last_batch = WatchedRecords(opened.rows[start : opened.index])
         return ConsumerBatch(state.partition, records, state.position, opened.leader_epoch, opened.high_watermark)
 
-    def take_records(self, end: int, max_records: int) -> list[ConsumerRecord]:
+    def take_records(self, end: int, max_records: int) -> list[RecordFields]:
         """Like `take_batch`, for a worker. It keeps its own account of what is finished, so none is `last_returned`."""
         opened = self._open()
         assert opened is not None
         start = opened.index
         self._advance(opened, min(max_records, opened.count_before(end)))
-        return [opened.record_of(row) for row in opened.rows[start : opened.index]]
+        return [opened.fields_of(row) for row in opened.rows[start : opened.index]]
 
     def take_record(self, deserialize: object = True) -> ConsumerRecord | None:
         """Return the next record. If a deserializer raises, the position stays at that record until the next call.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, Generic, NamedTuple
+from typing import Any, Final, Generic, NamedTuple
 
 from ottla.client.runtime.generics import generic_tuple
 from ottla.client.runtime.type_variables import ReadKeyT, ReadValueT
@@ -30,6 +30,10 @@ class ConsumerRecord(NamedTuple, Generic[ReadKeyT, ReadValueT]):
     key: ReadKeyT
     value: ReadValueT
     headers: Headers
+
+
+RecordFields = tuple[Any, ...]
+"""A `ConsumerRecord`, or a plain tuple of its fields. Garbage collection skips only the plain one."""
 
 
 @dataclass(frozen=True, slots=True)

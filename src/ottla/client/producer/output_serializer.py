@@ -3,11 +3,36 @@
 from __future__ import annotations
 
 from collections.abc import Container
-from typing import Any
+from typing import Any, final
+
+from mypy_extensions import mypyc_attr
 
 from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.router import OutgoingRecord, RecordRouter
 from ottla.client.producer.serializing import TopicSerializers
+from ottla.records.record import Headers
+
+
+@final
+@mypyc_attr(acyclic=True)
+class Output:
+    """A serialized output that waits for a transaction.
+
+    Thousands wait at a time. Unlike an `OutgoingRecord`, this can be part of no cycle, so garbage collection skips it.
+    """
+
+    __slots__ = ("headers", "key", "partition", "timestamp_ms", "topic", "value")
+
+    def __init__(self, record: OutgoingRecord) -> None:
+        self.topic: str = record.topic
+        self.key: bytes | None = record.key
+        self.value: bytes | None = record.value
+        self.partition: int | None = record.partition
+        self.headers: Headers = record.headers
+        self.timestamp_ms: int = record.timestamp_ms
+
+    def to_send(self) -> OutgoingRecord:
+        return OutgoingRecord(self.topic, self.key, self.value, self.partition, self.headers, self.timestamp_ms)
 
 
 class OutputSerializer:
@@ -26,14 +51,14 @@ class OutputSerializer:
         topic, value, key = output[0], output[1], output[2]
         return topic in self._topics and (self._serializers is None or not self._serializers.missing(topic, key, value))
 
-    def serialize(self, output: tuple[Any, ...]) -> OutgoingRecord:
+    def serialize(self, output: tuple[Any, ...]) -> Output:
         """Check and serialize an output that is prepared."""
         topic, value, key, partition, headers, timestamp_ms = output
         if self._serializers is not None:
             key, value = self._serializers.serialize(topic, key, value)
-        return self._router.record(topic, value, key, partition, headers, timestamp_ms)
+        return Output(self._router.record(topic, value, key, partition, headers, timestamp_ms))
 
-    def raw(self, output: NewRecord[bytes, bytes]) -> OutgoingRecord:
+    def raw(self, output: NewRecord[bytes, bytes]) -> Output:
         """Like `serialize` for a record that the serializers must not see, such as a dead letter."""
         topic, value, key, partition, headers, timestamp_ms = output
-        return self._router.serialized_record(topic, value, key, partition, headers, timestamp_ms)
+        return Output(self._router.serialized_record(topic, value, key, partition, headers, timestamp_ms))

@@ -15,9 +15,8 @@ from ottla.client.arguments.validation import wrong_type
 from ottla.client.group.membership import race
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
 from ottla.client.producer.new_record import NewRecord
-from ottla.client.producer.output_serializer import OutputSerializer
+from ottla.client.producer.output_serializer import Output, OutputSerializer
 from ottla.client.producer.producer import Producer
-from ottla.client.producer.router import OutgoingRecord
 from ottla.client.producer.transactions import TransactionManager, TransactionPhase
 from ottla.client.runtime.logs import client_logger
 from ottla.errors import KafkaError, TopicAuthorizationFailed, UnknownTopicId, UnknownTopicOrPartition
@@ -120,7 +119,7 @@ class OutputWriter:
     async def begin(self) -> None:
         await self._producer.begin_transaction()
 
-    async def write(self, records: Sequence[OutgoingRecord]) -> None:
+    async def write(self, records: Sequence[Output]) -> None:
         """Send records in the open transaction, and wait for their acknowledgements.
 
         Raises `UnknownTopicId` if one of their topics is deleted or replaced meanwhile. That blames no record: the
@@ -149,7 +148,7 @@ class OutputWriter:
             if info is None and error is not None and (isinstance(error, _ABSENCES) or not error.retriable):
                 raise UnknownTopicId(str(error))
 
-    async def _send(self, records: Sequence[OutgoingRecord]) -> None:
+    async def _send(self, records: Sequence[Output]) -> None:
         producer, transactions = self._producer, self._transactions
         number, append = transactions.number, self._router.append
         for start in range(0, len(records), RECORDS_PER_TURN):
@@ -157,7 +156,7 @@ class OutputWriter:
                 await asyncio.sleep(0)
             transactions.check_writable(number)
             producer._accumulator.close_old_batches()
-            for record in records[start : start + RECORDS_PER_TURN]:
+            for record in map(Output.to_send, records[start : start + RECORDS_PER_TURN]):
                 if append(record) is None:
                     record.transaction = number
                     await producer._place_blocking(record)

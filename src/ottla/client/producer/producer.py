@@ -46,7 +46,7 @@ from ottla.client.runtime.at_exit import OpenProducer, exit_flush
 from ottla.client.runtime.generics import Generic
 from ottla.client.runtime.logs import client_logger, records_text
 from ottla.client.runtime.type_variables import SentKeyT, SentValueT
-from ottla.client.serializers import AnySerializer, checked
+from ottla.client.serializers import AnySerializer
 from ottla.clock import Clock, SystemClock
 from ottla.errors import KafkaError, RequestTimedOut, RetriableError
 from ottla.model import TopicPartition
@@ -194,8 +194,8 @@ class Producer(Generic[SentKeyT, SentValueT]):
             self._accumulator,
             stick_bytes=settings.batch_size,
             wall_ms=(clock or SystemClock()).wall_ms,
-            key_serializer=checked(plain_key),
-            value_serializer=checked(plain_value),
+            key_serializer=plain_key,
+            value_serializer=plain_value,
             partitioner=partitioner,
             placement=settings.partitioner,
         )

@@ -79,6 +79,15 @@ def _delivery(batch: ProducerBatch, index: int, timestamp_ms: int) -> Delivery:
     return delivery
 
 
+def _serialized(data: Any, serializer: Callable[[Any], object] | None) -> bytes | None:
+    """This is `serializers.checked`, without its two calls of uncompiled code for bytes and text."""
+    if data is not None and serializer is not None:
+        data = serializer(data)
+    if data is None or isinstance(data, bytes):
+        return data
+    return data.encode() if isinstance(data, str) else as_bytes(data)
+
+
 class TopicQueues:
     """The partition queues of one topic."""
 
@@ -123,8 +132,8 @@ class RecordRouter:
         *,
         stick_bytes: int,
         wall_ms: Callable[[], int],
-        key_serializer: Callable[[Any], bytes | None],
-        value_serializer: Callable[[Any], bytes | None],
+        key_serializer: Callable[[Any], object] | None,
+        value_serializer: Callable[[Any], object] | None,
         partitioner: Callable[[str, bytes | None, bytes | None, int], Any] | None,
         placement: str = DEFAULT_PLACEMENT,
     ) -> None:
@@ -135,7 +144,6 @@ class RecordRouter:
         self._wall_ms = wall_ms
         self._key_serializer = key_serializer
         self._value_serializer = value_serializer
-        self._takes_bytes = key_serializer is as_bytes and value_serializer is as_bytes
         self._partitioner = partitioner
         self._place_key = None if placement == DEFAULT_PLACEMENT else KEY_PLACEMENTS[placement]
         """None for the default, which compiled code calls directly."""
@@ -159,10 +167,7 @@ class RecordRouter:
         self, topic: Any, value: Any, key: Any, partition: Any, headers: Any, timestamp_ms: Any
     ) -> OutgoingRecord:
         """Check and serialize the arguments of `Producer.send`, on any thread."""
-        if value is not None and not (self._takes_bytes and isinstance(value, bytes)):
-            value = self._value_serializer(value)
-        if key is not None and not (self._takes_bytes and isinstance(key, bytes)):
-            key = self._key_serializer(key)
+        value, key = _serialized(value, self._value_serializer), _serialized(key, self._key_serializer)
         return self.serialized_record(topic, value, key, partition, headers, timestamp_ms)
 
     def serialized_record(

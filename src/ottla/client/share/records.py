@@ -71,19 +71,14 @@ def deserialize_all(records: Sequence[ShareRecord], deserializers: Sequence[Dese
         except Exception as error:
             if converted:
                 break
+            vars(error)["consumer_record"] = record
             error.add_note(f"while deserializing offset {record.offset} of {record.topic}-{record.partition}")
             raise
     return converted
 
 
 def deserialized_share_record(record: ShareRecord, functions: Deserializers) -> ShareRecord:
-    """Apply deserializers. An exception keeps its type and gains the raw record as `consumer_record`."""
-    try:
-        key, value = _convert(functions.key, record.key), _convert(functions.value, record.value)
-    except Exception as error:
-        vars(error)["consumer_record"] = record
-        raise
-    return record._replace(key=key, value=value)
+    return record._replace(key=_convert(functions.key, record.key), value=_convert(functions.value, record.value))
 
 
 def _convert(deserializer: Deserializer | None, data: bytes | None) -> Any:

@@ -22,7 +22,7 @@ from ottla.client.producer.new_record import NewRecord
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage
 from ottla.client.worker.failures import FailedRecord, Retry, Skip
-from ottla.client.worker.jobs import Batch, Job, Work, describe
+from ottla.client.worker.jobs import HEADERS, Batch, Job, Work, describe
 from ottla.client.worker.letters.letter_format import is_no_receipt
 from ottla.client.worker.letters.policy import DeadLetters
 from ottla.client.worker.letters.tally import LetterTally
@@ -70,6 +70,7 @@ class Attempts:
         dispatch: Callable[[], None],
     ) -> None:
         self._handler = options.function
+        self._admits_without_headers = options.admits is None
         self._decode = options.decode
         self._uses_threads = options.uses_threads
         self._schedule = schedule
@@ -96,7 +97,11 @@ class Attempts:
         if isinstance(work, Batch):
             records = self._records_of(work)
             return self._handler(records) if records else None
-        return self._handler(self._record_of(work)) if self._admits(work.record) else None
+        return self._handler(self._record_of(work)) if self._is_admitted(work) else None
+
+    def _is_admitted(self, job: Job) -> bool:
+        """The usual check looks only at headers, so it is skipped for a record that has none."""
+        return (self._admits_without_headers and not job.fields[HEADERS]) or self._admits(job.record)
 
     def _record_of(self, job: Job) -> Any:
         """Return the record for the handler, or raise the error that `on_error` gets instead."""
@@ -104,11 +109,17 @@ class Attempts:
             job.refusal = None
             raise refusal
         functions = job.intake.deserializers
-        return job.record if functions is None else self._decode(job.record, functions)
+        if functions is None:
+            return job.record
+        try:
+            return self._decode(job.fields, functions)
+        except Exception as error:
+            vars(error)["consumer_record"] = job.record
+            raise
 
     def _records_of(self, batch: Batch) -> list[ConsumerRecord]:
-        admits, records = self._admits, []
-        batch.handled = [job for job in batch.jobs if admits(job.record)]
+        records = []
+        batch.handled = [job for job in batch.jobs if self._is_admitted(job)]
         for job in batch.handled:
             if job.refusal is not None and len(batch.jobs) > 1:
                 raise _MustRunAlone(batch.jobs.index(job))

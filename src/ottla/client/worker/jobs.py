@@ -5,16 +5,22 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 from ottla.client.consumer.deserializing import Deserializers
 from ottla.client.consumer.finished_list import Inheritance
-from ottla.client.consumer.records import ConsumerRecord
-from ottla.client.producer.router import OutgoingRecord
+from ottla.client.consumer.records import ConsumerRecord, RecordFields, new_tuple
+from ottla.client.producer.output_serializer import Output
 from ottla.client.runtime.outage import Outage
 from ottla.model import TopicPartition
 from ottla.records.record import Headers
 
+OFFSET: Final = 2
+TIMESTAMP: Final = 3
+KEY: Final = 4
+VALUE: Final = 5
+HEADERS: Final = 6
+"""Positions in `RecordFields`."""
 OVERHEAD_BYTES: Final = 400
 """The approximate size of a pending record's objects, and of each header's, without the data."""
 
@@ -42,6 +48,7 @@ class Job:
     __slots__ = (
         "attempts",
         "batch",
+        "fields",
         "intake",
         "is_blameless",
         "is_blocked",
@@ -53,16 +60,16 @@ class Job:
         "outage",
         "output_size",
         "outputs",
-        "record",
         "refusal",
         "size",
         "window",
     )
 
-    def __init__(self, window: JobWindow, number: int, record: ConsumerRecord, lane: object, intake: Intake) -> None:
+    def __init__(self, window: JobWindow, number: int, fields: RecordFields, lane: object, intake: Intake) -> None:
         self.window = window
         self.number = number
-        self.record = record
+        self.fields = fields
+        """The raw record. It is a plain tuple until `record` is used, because thousands may be pending."""
         self.intake = intake
         self.lane = lane
         """None if the record need not wait for any other."""
@@ -76,7 +83,7 @@ class Job:
         self.outage: Outage | None = None
         """The failed attempts, once one has been followed by a retry."""
         self.is_finished = False
-        self.outputs: Sequence[OutgoingRecord] = ()
+        self.outputs: tuple[Output, ...] = ()
         """For `transform`, what its transaction writes."""
         self.output_size = 0
         self.is_dead_letter = False
@@ -84,7 +91,14 @@ class Job:
         """Why an output could not be written. The next attempt fails with this instead of running the handler."""
         self.is_blameless = False
         """Whether its error says nothing about it, and so ends the call whatever `on_error` would decide."""
-        self.size = size_of(record.key, record.value, record.headers)
+        self.size = size_of(fields[KEY], fields[VALUE], fields[HEADERS])
+
+    @property
+    def record(self) -> ConsumerRecord:
+        """The raw record. In a queue it is a `ShareRecord`, which begins with the same fields."""
+        if type(self.fields) is tuple:
+            self.fields = new_tuple(ConsumerRecord, self.fields)
+        return cast(ConsumerRecord, self.fields)
 
     @property
     def jobs(self) -> list[Job]:

@@ -25,8 +25,8 @@ from operator import attrgetter
 from typing import Final
 
 from ottla.client.consumer.finished_list import FinishedRun
-from ottla.client.consumer.records import ConsumerRecord
-from ottla.client.worker.jobs import Batch, Intake, Job, JobWindow, Work, size_of
+from ottla.client.consumer.records import RecordFields
+from ottla.client.worker.jobs import KEY, OFFSET, TIMESTAMP, Batch, Intake, Job, JobWindow, Work, size_of
 from ottla.model import TopicPartition
 
 _RUN_KEY: Final = attrgetter("is_finished", "intake.leader_epoch")
@@ -126,20 +126,20 @@ class Schedule:
         """Return how many more records the window may take."""
         return self._max_records - len(window.jobs)
 
-    def add(self, window: JobWindow, records: Iterable[ConsumerRecord], intake: Intake) -> list[Job]:
+    def add(self, window: JobWindow, records: Iterable[RecordFields], intake: Intake) -> list[Job]:
         """Append raw records to a window, and note if that fills it. Those that it has inherited are finished."""
         added = []
         lanes, by_key, lane = window.lanes, self._order == "key", True if self._order == "partition" else None
         inheritance = window.inheritance
         with self._lock:
-            for record in records:
+            for fields in records:
                 self._count += 1
-                job = Job(window, self._count, record, record.key if by_key else lane, intake)
+                job = Job(window, self._count, fields, fields[KEY] if by_key else lane, intake)
                 added.append(job)
                 window.jobs.append(job)
                 window.size += job.size
                 self._size += job.size
-                if inheritance.runs and inheritance.claim(record.offset, intake.leader_epoch, record.timestamp_ms):
+                if inheritance.runs and inheritance.claim(fields[OFFSET], intake.leader_epoch, fields[TIMESTAMP]):
                     job.is_finished = True
                     self._trim(window)
                     continue
@@ -164,7 +164,7 @@ class Schedule:
         earlier = kept.pop(job.record.offset, None)
         if earlier is None:
             return False
-        if earlier.record != job.record:
+        if earlier.fields != job.fields:
             kept.clear()
             return False
         job.outputs, job.is_dead_letter, job.is_finished = earlier.outputs, earlier.is_dead_letter, True

@@ -11,11 +11,11 @@ from typing import Final
 
 from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.deserializing import Deserializers
-from ottla.client.consumer.records import ConsumerRecord
+from ottla.client.consumer.records import RecordFields
 from ottla.client.consumer.subscription import NO_FINISHED_LIST, PartitionState
 from ottla.client.registry.errors import RegistryError
 from ottla.client.runtime.outage import is_outage
-from ottla.client.worker.jobs import Intake, JobWindow
+from ottla.client.worker.jobs import OFFSET, Intake, JobWindow
 from ottla.client.worker.partitions.completion import Completion
 from ottla.client.worker.partitions.windows import ConsumerParts, Windows
 from ottla.client.worker.registry_wait import RegistryWait
@@ -104,7 +104,7 @@ class PartitionReader:
             self.registry.end_outage()
         else:
             return False
-        leader_epoch = state.epochs.before(records[0].offset + 1)  # batches are joined only within an epoch
+        leader_epoch = state.epochs.before(records[0][OFFSET] + 1)  # batches are joined only within an epoch
         self._schedule.add(window, records, Intake(deserializers, leader_epoch, self._loop.time()))
         self._collector.acknowledge()  # the rule for a loop's last result does not apply
         self._worker.dispatch()
@@ -118,7 +118,7 @@ class PartitionReader:
             self._completion.inherit(state, window)
             state.finished_list = NO_FINISHED_LIST
 
-    def _take_batch(self, end: int, limit: int) -> list[ConsumerRecord]:
+    def _take_batch(self, end: int, limit: int) -> list[RecordFields]:
         share = self._schedule.max_bytes // self._schedule.partitions
         self._collector.widen(limit, min(READ_BYTES, share // 4 + 1))
         return self._collector.take_records(end, limit)

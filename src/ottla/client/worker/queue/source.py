@@ -12,10 +12,9 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Final, cast
+from typing import Final
 
 from ottla.client.consumer.deserializing import Deserializers, Preparations
-from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.registry.errors import RegistryError
 from ottla.client.runtime.outage import is_outage
 from ottla.client.share.locks import RecordLock
@@ -170,7 +169,7 @@ class QueueSource:
         intake = Intake(
             None if functions == (None, None) else functions, NO_LEADER_EPOCH, self._loop.time(), is_suspect
         )
-        (job,) = self._schedule.add(window, [cast(ConsumerRecord, record)], intake)  # it has the same fields first
+        (job,) = self._schedule.add(window, [record], intake)
         self._lock_of[job] = lock
         if is_suspect:
             self._suspects.append(job)

@@ -74,7 +74,7 @@ class OutputKeeper:
         """Make a dead letter the only output of the record that has just failed."""
         await self.writer.look_up(topic)
         (job,) = current_work().jobs
-        job.outputs = [self.writer.serializer.raw(NewRecord(topic, record.value, record.key, headers=headers))]
+        job.outputs = (self.writer.serializer.raw(NewRecord(topic, record.value, record.key, headers=headers)),)
         job.is_dead_letter = True
 
     async def _prepare(self, preparation: Preparation) -> None:

@@ -12,8 +12,7 @@ from typing import Protocol, TypeGuard
 
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.producer.new_record import NewRecord
-from ottla.client.producer.output_serializer import OutputSerializer
-from ottla.client.producer.router import OutgoingRecord
+from ottla.client.producer.output_serializer import Output, OutputSerializer
 from ottla.client.registry.errors import RegistryError
 from ottla.client.runtime.logs import records_text
 from ottla.client.worker.jobs import Job, Work
@@ -48,9 +47,9 @@ class OutputSteps:
     def keep(self, work: Work, result: object) -> Iterator[Preparation]:
         """Raises if the result cannot be used. The work then has no outputs."""
         if isinstance(work, Job):
-            records: list[OutgoingRecord] = []
-            yield from self._serialize(work, result, records)
-            work.outputs = records
+            outputs: list[Output] = []
+            yield from self._serialize(work, result, outputs)
+            work.outputs = tuple(outputs)
         else:
             yield from self._keep_entries(work.handled, result)
 
@@ -58,25 +57,29 @@ class OutputSteps:
         """The error of one entry becomes the refusal of its record, so that the other records need no further call."""
         if isinstance(result, NewRecord) or not _is_listing(result):
             raise _wrong_entries("None" if result is None else f"a {type(result).__name__}", len(jobs))
-        outputs: list[list[OutgoingRecord]] = []
+        outputs: list[tuple[Output, ...]] = []
         refusals: dict[Job, Exception] = {}
         for entry in result:
             if len(outputs) == len(jobs):
                 raise _wrong_entries(f"more than {len(jobs)} entries", len(jobs))
             job = jobs[len(outputs)]
-            outputs.append([])
+            own: list[Output] = []
             try:
-                yield from self._serialize(job, entry, outputs[-1])
+                if isinstance(entry, NewRecord) and self._receipts is None and self._serializer.is_prepared(entry):
+                    own.append(self._serialize_prepared(entry))  # the usual entry is spared a generator
+                else:
+                    yield from self._serialize(job, entry, own)
             except Exception as error:
                 if job.is_blameless:
                     raise
-                refusals[job], outputs[-1] = error, []
+                refusals[job], own = error, []
+            outputs.append(tuple(own))
         if len(outputs) < len(jobs):
             raise _wrong_entries(f"{len(outputs)} entries", len(jobs))
         for index, job in enumerate(jobs):
             job.outputs, job.refusal = outputs[index], refusals.get(job)
 
-    def _serialize(self, job: Job, result: object, records: list[OutgoingRecord]) -> Iterator[Preparation]:
+    def _serialize(self, job: Job, result: object, outputs: list[Output]) -> Iterator[Preparation]:
         """Append what the transaction of one record writes."""
         serializer = self._serializer
         for output in _outputs_of(result):
@@ -87,13 +90,16 @@ class OutputSteps:
                 yield preparation
                 if preparation.error is not None:
                     raise preparation.error
-            try:
-                records.append(serializer.serialize(output))
-            except Exception as error:
-                mark_as_of_output(error)
-                raise
+            outputs.append(self._serialize_prepared(output))
         if self._receipts is not None:
-            records.extend([serializer.raw(receipt) for receipt in self._receipts.receipts_of(job.record)])
+            outputs.extend([serializer.raw(receipt) for receipt in self._receipts.receipts_of(job.record)])
+
+    def _serialize_prepared(self, output: NewRecord) -> Output:
+        try:
+            return self._serializer.serialize(output)
+        except Exception as error:
+            mark_as_of_output(error)
+            raise
 
 
 def mark_as_of_output(error: Exception) -> Exception:

@@ -28,6 +28,7 @@ from ottla.client.consumer.commits import PROCESS_COMMIT_SECONDS, Commits
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.group.membership import wait_for_event
 from ottla.client.network.retry import Backoff
+from ottla.client.producer.output_serializer import Output
 from ottla.client.producer.outputs import OutputWriter
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage, outage_from
@@ -215,8 +216,8 @@ class Stage:
                 await wait_for_event(self._woken, IDLE_SECONDS)
                 continue
             try:
-                await self._leave_out_missing_topics()
-                await self._transact(self._shares)
+                outputs = await self._leave_out_missing_topics()
+                await self._transact(self._shares, outputs)
             except Exception as error:
                 await self._recover(error)
             else:
@@ -224,12 +225,15 @@ class Stage:
                 is_awaited = self._flushes or any(window.is_full for window in self._windows.values())
                 await asyncio.sleep(0 if is_awaited else PAUSE_SECONDS)
 
-    async def _leave_out_missing_topics(self) -> None:
+    async def _leave_out_missing_topics(self) -> list[Output]:
+        """Cut the shares if necessary, and return their outputs."""
         self._is_writing, self._began_at = True, None
-        topics = {record.topic for share in self._shares for job in share.jobs for record in job.outputs}
-        if missing := await self._writer.find_missing(topics):
+        outputs = _outputs_of(self._shares)
+        if missing := await self._writer.find_missing({output.topic for output in outputs}):
             shares = [self._cut(share, missing) for share in self._shares if self._is_owned(share)]
             self._shares = [share for share in shares if share is not None]
+            outputs = _outputs_of(self._shares)
+        return outputs
 
     def _cut(self, share: Share, missing: Mapping[str, KafkaError]) -> Share | None:
         """Return the part of a share before its first output for a missing topic."""
@@ -242,7 +246,7 @@ class Stage:
                     return None
         return share
 
-    async def _transact(self, shares: Sequence[Share]) -> None:
+    async def _transact(self, shares: Sequence[Share], outputs: Sequence[Output]) -> None:
         """The coordinator accepts offsets only from a current member, and a new owner waits for their transaction.
 
         It does not check who owns a partition. A member that has lost one and joined again would pass that check.
@@ -250,9 +254,9 @@ class Stage:
         self._is_writing = False
         await self._writer.begin()
         self._began_at = self._loop.time()
-        if records := [record for share in shares for job in share.jobs for record in job.outputs]:
+        if outputs:
             self._is_writing = True
-            await self._writer.write(records)
+            await self._writer.write(outputs)
             self._is_writing = False
         if (commits := self._commits) is not None:
             self._check_owned(shares)
@@ -353,3 +357,7 @@ class Stage:
         if now - self._warned_at.get(message, -math.inf) >= QUIET_SECONDS:
             self._warned_at[message] = now
             _log.warning(message, *arguments)
+
+
+def _outputs_of(shares: Sequence[Share]) -> list[Output]:
+    return [output for share in shares for job in share.jobs for output in job.outputs]
