@@ -93,7 +93,7 @@ PLANTED_IN_CLIENT = {
     ),
     "batch_is_in_the_order_of_its_lanes": Planted(SCHEDULE, "jobs.sort(key=_NUMBER)", "pass", 77),
     "two_batches_share_a_lane": Planted(
-        SCHEDULE, "(last := lanes.get(job.lane)) is None:", "(last := lanes.get(job.lane)) is None or last.batch:", 94
+        SCHEDULE, "lanes.get(job.lane)) is not None:", "lanes.get(job.lane)) is not None and not last.batch:", 94
     ),
     "second_half_overtakes_a_retry": Planted(SCHEDULE, "(not job.is_blocked or job in followers)", "True", 84),
     "outage_splits_a_batch": Planted(ATTEMPTS, "self._dead_letters.is_bad(failed):", "True:", 94),
