@@ -8,16 +8,15 @@ import sys
 import threading
 import time
 from collections import defaultdict
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from ottla.client import sync
 from ottla.client.admin import UpgradeType
-from tests.cluster.brokers import Cluster
-from tests.cluster.services import Postgres
-from tests.interop.brokers import KafkaBroker, OttlaBroker
+from tests.interop.brokers import KafkaBroker
+from tests.interop.deployments import KINDS, running
 from tests.interop.transactions import pipelines, stage_worker
 from tests.interop.transactions.stage_worker import BAD_MULTIPLES, SESSION_SECONDS, TRANSACTION_SECONDS
 from tests.support.polling import wait_until
@@ -29,19 +28,6 @@ SOURCES = {"middle": "first", "last": "middle"}
 """The topic that each stage reads, by the one that it writes."""
 RESULTS = (*SOURCES, "dead")
 PATIENCE_SECONDS = 240
-
-
-@contextmanager
-def running(kind, folder):
-    with ExitStack() as cleanup:
-        if kind == "cluster":
-            database = cleanup.enter_context(Postgres()).create_database()
-            broker = Cluster(folder, {"ottla.cluster.database": database, "ottla.cluster.store": "database"}, *SETTINGS)
-        else:
-            broker = {"ottla": OttlaBroker, "kafka": KafkaBroker}[kind](folder, *SETTINGS)
-        cleanup.callback(broker.stop)
-        broker.start()
-        yield broker
 
 
 class Chain:
@@ -170,7 +156,7 @@ class Chain:
 
 
 def test_a_chain_outlasts_a_kill_of_its_workers_and_of_the_broker(tmp_path):
-    with running("ottla", tmp_path / "broker") as broker, ExitStack() as cleanup:
+    with running("ottla", tmp_path / "broker", *SETTINGS) as broker, ExitStack() as cleanup:
         chain = Chain(broker, "consumer", tmp_path, cleanup)
         chain.start(1)
         chain.catch_up()
@@ -185,9 +171,9 @@ def test_a_chain_outlasts_a_kill_of_its_workers_and_of_the_broker(tmp_path):
 @pytest.mark.soak
 @pytest.mark.parametrize("transaction_version", [2, 1], ids=["kip_890", "kip_98"])
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
-@pytest.mark.parametrize("kind", ["ottla", "cluster", "kafka"])
+@pytest.mark.parametrize("kind", KINDS)
 def test_a_chain_writes_each_result_once(tmp_path, kind, protocol, transaction_version):
-    with running(kind, tmp_path / "broker") as broker, ExitStack() as cleanup:
+    with running(kind, tmp_path / "broker", *SETTINGS) as broker, ExitStack() as cleanup:
         if transaction_version == 1:
             with sync.Admin(broker.address) as admin:
                 errors = admin.quorum.update_features({"transaction.version": 1}, UpgradeType.SAFE_DOWNGRADE)
