@@ -18,7 +18,7 @@ PLANTED_IN_CLIENT = {
         MEMBERSHIP,
         "            if is_overdue:\n",
         "            if is_overdue:\n                self._gate.is_wanted = False\n",
-        3,
+        13,
     ),
     "stalled_member_commits_as_a_non_member": Planted(
         MEMBERSHIP, "self.removal = removal", "self._assigner.identity = MemberIdentity()", 3
@@ -37,9 +37,9 @@ PLANTED_IN_CLIENT = {
         GROUP, "await self.commits.auto_commit(partitions, is_last=self._is_changing)", "pass", 18
     ),
     "new_topic_starts_at_its_end": Planted(GROUP, "if is_new and default", "if False and default", 5),
-    "assign_ignores_committed_offsets": Planted(GROUP, "await self.committed(added) if added and", "{} if", 10),
+    "assign_ignores_committed_offsets": Planted(GROUP, "await self.committed(added) if added and", "{} if", 14),
     "reset_is_silent": Planted(
-        "client/consumer/fetch_errors.py", '_log.warning("%s: %s; cont', '_log.debug("%s: %s; cont', 3
+        "client/consumer/fetch_errors.py", '_log.warning("%s: %s; cont', '_log.debug("%s: %s; cont', 2
     ),
     "revocation_is_acknowledged_first": Planted(
         "client/group/consumer.py",
@@ -52,17 +52,17 @@ PLANTED_IN_CLIENT = {
     # `process`
     "process_commits_its_position": Planted(PARTITIONS + "windows.py", "if lowest_unfinished is None:", "if True:", 9),
     "process_keeps_its_read_ahead": Planted(
-        PARTITIONS + "source.py", "state.rewind(offset)", "state.rewind(state.position)", 9
+        PARTITIONS + "source.py", "state.rewind(offset)", "state.rewind(state.position)", 44
     ),
-    "process_ignores_its_lease": Planted("client/group/lease.py", "not self.is_needed or", "True or", 12),
+    "process_ignores_its_lease": Planted("client/group/lease.py", "not self.is_needed or", "True or", 76),
     "process_commits_no_finished_list": Planted(
         PARTITIONS + "offset_commits.py",
         "offset, finished_list.encode(self._place(state, offset), runs)",
         'offset, ""',
-        44,
+        77,
     ),
-    "process_skips_one_record_too_many": Planted(FINISHED_LIST, "runs[0].end <= offset", "runs[0].end < offset", 44),
-    "process_ignores_keys": Planted(SCHEDULE, "fields[KEY] if by_key else lane", "lane", 52),
+    "process_skips_one_record_too_many": Planted(FINISHED_LIST, "runs[0].end <= offset", "runs[0].end < offset", 77),
+    "process_ignores_keys": Planted(SCHEDULE, "fields[KEY] if by_key else lane", "lane", 77),
     "revocation_waits_for_no_handler": Planted(
         GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 37
     ),
@@ -70,11 +70,11 @@ PLANTED_IN_CLIENT = {
         CONSUMER, "state.position if self._processing is None else", "state.position if True else", 9
     ),
     "bad_record_is_skipped_unstored": Planted(
-        "client/worker/letters/writer.py", "await self._send(PLAIN, record, headers)", "pass", 44
+        "client/worker/letters/writer.py", "await self._send(PLAIN, record, headers)", "pass", 84
     ),
     # `transform`
     "offset_passes_an_unfinished_record": Planted(
-        STAGE, "state.position if next_offset is None", "state.position if True", 8
+        STAGE, "state.position if next_offset is None", "state.position if True", 23
     ),
     "abort_counts_as_a_commit": Planted(STAGE, "if await self._settle():", "if await self._settle() or True:", 8),
     "commit_in_doubt_is_repeated": Planted(STAGE, "if await self._settle():", "if await self._settle() and False:", 23),
@@ -106,32 +106,43 @@ PLANTED_IN_CLIENT = {
         SCHEDULE, "for job in window.jobs if job.is_finished}", "for job in window.jobs}", 17
     ),
     # `replay`
-    "replay_waits_for_any_partition": Planted(REPLAY, "if all(stable_ends[", "if any(stable_ends["),
-    "replay_waits_for_the_first_partition": Planted(REPLAY, "transactions(partitions)", "transactions(partitions[:1])"),
-    "replay_waits_for_the_stable_ends": Planted(
-        REPLAY, " ends = await self._receipt_reader", " ends = await self._letter_reader"
+    "replay_waits_for_any_partition": Planted(REPLAY, "if all(stable_ends[", "if any(stable_ends[", 79),
+    "replay_waits_for_the_first_partition": Planted(
+        REPLAY, "transactions(partitions)", "transactions(partitions[:1])", 79
     ),
-    "replay_aborts_no_predecessor": Planted(REPLAY, "await options.producer.start()", "pass"),
+    "replay_waits_for_the_stable_ends": Planted(
+        REPLAY, " ends = await self._receipt_reader", " ends = await self._letter_reader", 25
+    ),
+    "replay_aborts_no_predecessor": Planted(REPLAY, "await options.producer.start()", "pass", 25),
     "aborted_receipt_counts": Planted(
-        REPLAY, "_read_receipts(self._letter_reader", "_read_receipts(self._receipt_reader"
+        REPLAY, "_read_receipts(self._letter_reader", "_read_receipts(self._receipt_reader", 79
     ),
     "open_transaction_hides_receipts": Planted(
-        REPLAY, "IsolationLevel.READ_UNCOMMITTED", "IsolationLevel.READ_COMMITTED"
+        REPLAY, "IsolationLevel.READ_UNCOMMITTED", "IsolationLevel.READ_COMMITTED", 63
     ),
-    "aborted_letter_is_replayed": Planted(REPLAY, "IsolationLevel.READ_COMMITTED", "IsolationLevel.READ_UNCOMMITTED"),
+    "aborted_letter_is_replayed": Planted(
+        REPLAY, "IsolationLevel.READ_COMMITTED", "IsolationLevel.READ_UNCOMMITTED", 25
+    ),
     "receipts_of_one_partition_are_read": Planted(
-        REPLAY, "await reader.consumer.assign(partitions)", "await reader.consumer.assign(partitions[:1])"
+        REPLAY, "await reader.consumer.assign(partitions)", "await reader.consumer.assign(partitions[:1])", 25
     ),
-    "offsets_of_two_partitions_are_compared": Planted(REPLAY, "if letter.partition == self.partition:", "if True:"),
-    "receipt_finishes_a_later_letter": Planted(REPLAY, "return letter.offset < self.offset", "return True"),
-    "receipt_finishes_no_late_copy": Planted(REPLAY, "return letter.timestamp_ms <= self.timestamp_ms", "return False"),
+    "offsets_of_two_partitions_are_compared": Planted(REPLAY, "if letter.partition == self.partition:", "if True:", 49),
+    "receipt_finishes_a_later_letter": Planted(REPLAY, "return letter.offset < self.offset", "return True", 49),
+    "receipt_finishes_no_late_copy": Planted(
+        REPLAY, "return letter.timestamp_ms <= self.timestamp_ms", "return False", 63
+    ),
     "letter_needs_all_its_receipts": Planted(
-        REPLAY, "is_finished = any(", "is_finished = letter_id in self._receipts and all("
+        REPLAY, "is_finished = any(", "is_finished = letter_id in self._receipts and all(", 25
     ),
     "each_copy_is_replayed": Planted(
-        REPLAY, "self._claims.setdefault(letter_id, place) != place", "not self._claims.setdefault(letter_id, place)"
+        REPLAY,
+        "self._claims.setdefault(letter_id, place) != place",
+        "not self._claims.setdefault(letter_id, place)",
+        25,
     ),
-    "batch_gets_one_receipt": Planted(REPLAY, "map(self._store_receipt, given)", "map(self._store_receipt, given[:1])"),
+    "batch_gets_one_receipt": Planted(
+        REPLAY, "map(self._store_receipt, given)", "map(self._store_receipt, given[:1])", 49
+    ),
     # A queue's `process`
     "stop_accepts_unfinished_jobs": Planted(
         QUEUE + "source.py", "AcknowledgeType.RELEASE, unf", "AcknowledgeType.ACCEPT, unf", 86
@@ -141,24 +152,25 @@ PLANTED_IN_CLIENT = {
         "client/share/locks.py",
         "for lock in self._held.values() if lock.block)",
         "for lock in self._held.values() if lock.block and not self.has_worker)",
-        86,
+        70,
     ),
     "failed_job_is_released": Planted(
         QUEUE + "source.py",
         "self._take_held([job for job, lock in self._lock_of.items() if not self._locks.is_held(lock)])",
         "self._acknowledgements.send(AcknowledgeType.RELEASE, self._take_held([j for j in self._lock_of if j.outage]))",
+        31,
     ),
     "second_delivery_runs_beside_the_first": Planted(
-        QUEUE + "source.py", "(window := self._windows.get(record[:3])) is None", "True"
+        QUEUE + "source.py", "(window := self._windows.get(record[:3])) is None", "True", 73
     ),
     "job_starts_without_its_lock": Planted(
-        "client/worker/assembly.py", " and (lock := locks.find(record)) is not None and lock.record is record", ""
+        "client/worker/assembly.py", " and (lock := locks.find(record)) is not None and lock.record is record", "", 45
     ),
     "fetch_drops_its_acknowledgements": Planted(
-        "client/share/session.py", "_fetch_topics(added, carried)", "_fetch_topics(added, carried[1:])"
+        "client/share/session.py", "_fetch_topics(added, carried)", "_fetch_topics(added, carried[1:])", 45
     ),
     "queue_ends_with_one_partition": Planted(
-        QUEUE + "end.py", "    while ends:", "    count = len(ends)\n    while ends and len(ends) == count:"
+        QUEUE + "end.py", "    while ends:", "    count = len(ends)\n    while ends and len(ends) == count:", 45
     ),
     # Several brokers
     "seek_forgets_the_epochs": Planted(
@@ -167,7 +179,7 @@ PLANTED_IN_CLIENT = {
     "plain_commit_has_no_epoch": Planted(COMMITS, "len(info.replicas) < 2", "True", 41),
     # The producer and the share consumer
     "failed_job_is_accepted": Planted(
-        "client/share/consumer.py", "outcome = AcknowledgeType.RELEASE", "outcome = AcknowledgeType.ACCEPT", 24
+        "client/share/consumer.py", "outcome = AcknowledgeType.RELEASE", "outcome = AcknowledgeType.ACCEPT", 4
     ),
-    "lock_is_not_renewed": Planted("client/share/locks.py", ">= lock.seconds / 3", ">= lock.seconds * 3", 59),
+    "lock_is_not_renewed": Planted("client/share/locks.py", ">= lock.seconds / 3", ">= lock.seconds * 3", 95),
 }
