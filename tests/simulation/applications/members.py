@@ -213,6 +213,8 @@ class Member(Application, RebalanceListener):
 
     async def handle(self, partition, records):
         for record in records:
+            if self.stage.has_signals and self.misbehaves(0.1):
+                self.stop()
             await self.work()
             if self._closing is not None:
                 return

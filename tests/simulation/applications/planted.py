@@ -31,7 +31,7 @@ PLANTED_IN_CLIENT = {
         2,
     ),
     "signal_handler_commits_unfinished_work": Planted(
-        "client/consumer/unfinished.py", "if task is asyncio.current_task():", "if True:", 39
+        "client/consumer/unfinished.py", "if task is asyncio.current_task():", "if True:", 83
     ),
     "revocation_does_not_commit": Planted(
         GROUP, "await self.commits.auto_commit(partitions, is_last=self._is_changing)", "pass", 18

@@ -45,6 +45,7 @@ class Scenario:
             self.kind = "crew"
             world.settings["group.share.delivery.count.limit"] = DELIVERY_LIMIT
         self.stage.has_batches = self.kind in WORKER_KINDS and self._has_variant("Batched", 0.45)
+        self.stage.has_signals = self.kind == "group" and self._has_variant("SIGTERM", 0.25)
         if not self.cluster and world.chance(0.3):
             world.settings["max.incremental.fetch.session.cache.slots"] = 0
         self.writers, self.readers, self.groups, self.queues = [], [], [], []

@@ -41,6 +41,8 @@ class Stage:
         """Whether writers give most records one of a few keys."""
         self.has_batches = False
         """Whether most workers have a `Batched` handler, and writers send enough to fill it."""
+        self.has_signals = False
+        """Whether members that poll are often stopped with a record in hand."""
         self.disturbed_until = -1
         self.processes = []
         self.topics = []
