@@ -101,7 +101,7 @@ PLANTED_IN_CLIENT = {
     "cancelled_batch_counts_as_finished": Planted(
         ATTEMPTS, "self._repeat(work, [work.jobs])", "self._schedule.end(work, is_finished=isinstance(work, Batch))", 77
     ),
-    "kept_record_loses_its_outputs": Planted(SCHEDULE, "= earlier.outputs, earlier", "= (), earlier", 17),
+    "kept_record_loses_its_outputs": Planted(SCHEDULE, "= earlier.outputs, earlier", "= (), earlier", 48),
     "unfinished_record_is_kept": Planted(
         SCHEDULE, "for job in window.jobs if job.is_finished}", "for job in window.jobs}", 17
     ),
@@ -145,9 +145,9 @@ PLANTED_IN_CLIENT = {
     ),
     # A queue's `process`
     "stop_accepts_unfinished_jobs": Planted(
-        QUEUE + "source.py", "AcknowledgeType.RELEASE, unf", "AcknowledgeType.ACCEPT, unf", 86
+        QUEUE + "source.py", "AcknowledgeType.RELEASE", "AcknowledgeType.ACCEPT", 86
     ),
-    "stop_waits_for_no_job": Planted(QUEUE + "source.py", "drain(set(self._windows.values()))", "drain(set())", 45),
+    "stop_waits_for_no_job": Planted(QUEUE + "source.py", "worker.drain(windows)", "worker.drain(set())", 35),
     "worker_renews_no_lock": Planted(
         "client/share/locks.py",
         "for lock in self._held.values() if lock.block)",
@@ -163,14 +163,12 @@ PLANTED_IN_CLIENT = {
     "second_delivery_runs_beside_the_first": Planted(
         QUEUE + "source.py", "(window := self._windows.get(record[:3])) is None", "True", 73
     ),
-    "job_starts_without_its_lock": Planted(
-        "client/worker/assembly.py", " and (lock := locks.find(record)) is not None and lock.record is record", "", 45
-    ),
+    "job_starts_without_its_lock": Planted("client/worker/assembly.py", " and locks.may_start(record)", "", 86),
     "fetch_drops_its_acknowledgements": Planted(
         "client/share/session.py", "_fetch_topics(added, carried)", "_fetch_topics(added, carried[1:])", 45
     ),
     "queue_ends_with_one_partition": Planted(
-        QUEUE + "end.py", "    while ends:", "    count = len(ends)\n    while ends and len(ends) == count:", 45
+        QUEUE + "end.py", "    while ends:", "    count = len(ends)\n    while ends and len(ends) == count:", 35
     ),
     # Several brokers
     "seek_forgets_the_epochs": Planted(
