@@ -75,7 +75,7 @@ def _latencies_ms(target: Target) -> list[float]:
         assert worker.stdout is not None
         try:
             for _ in range(SINGLE_JOBS + 1):
-                producer.send(queue, b"{}").result()
+                producer.send(queue, b"{}")
                 acknowledged_at = time.monotonic()
                 latencies.append(1000 * (float(worker.stdout.readline()) - acknowledged_at))
                 time.sleep(PAUSE_SECONDS)

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Generic, NamedTuple, cast
 
 from ottla.client.consumer.deserializing import Deserializers
+from ottla.client.consumer.records import new_tuple
 from ottla.client.runtime.generics import generic_tuple
 from ottla.client.runtime.type_variables import ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer
@@ -78,7 +79,8 @@ def deserialize_all(records: Sequence[ShareRecord], deserializers: Sequence[Dese
 
 
 def deserialized_share_record(record: ShareRecord, functions: Deserializers) -> ShareRecord:
-    return record._replace(key=_convert(functions.key, record.key), value=_convert(functions.value, record.value))
+    key, value = _convert(functions.key, record.key), _convert(functions.value, record.value)
+    return new_tuple(ShareRecord, (*record[:4], key, value, *record[6:]))
 
 
 def _convert(deserializer: Deserializer | None, data: bytes | None) -> Any:
