@@ -82,7 +82,7 @@ def test_a_commit_voids_only_the_steps_that_read_its_files(project):
     assert soak(project) == (0, ["first"])
 
 
-@pytest.mark.parametrize("variable", ["ARGUMENT", "OTTLA_ANYTHING"])
+@pytest.mark.parametrize("variable", ["ARGUMENT", "OTTLA_ANYTHING", "PYTEST_ADDOPTS", "PART"])
 def test_a_result_does_not_count_for_another_command(project, variable):
     soak(project)
     assert soak(project, **{variable: "1"}) == (0, ALL)
@@ -90,6 +90,11 @@ def test_a_result_does_not_count_for_another_command(project, variable):
 
 def test_an_edit_during_a_step_voids_its_result(project):
     assert soak(project, "first", DURING="echo more >docs/guide.md") == (1, ["first"])
+    assert soak(project) == (0, ALL)
+
+
+def test_an_edit_of_the_source_also_voids_the_later_steps_since_they_test_the_earlier_build(project):
+    assert soak(project, "first second", DURING='[ "$1" = second ] || echo more >src/broker.py')[0] == 1
     assert soak(project) == (0, ALL)
 
 
