@@ -13,7 +13,7 @@ from ottla.client.group.offsets import OffsetAndMetadata
 from ottla.client.requests.positions import RESET, Anchor, Position, check_one_offset, resolve
 from ottla.client.requests.results import or_raise
 from ottla.errors import GroupIdNotFound, KafkaError
-from ottla.inputs.doubts import doubt
+from ottla.inputs.doubts import doubt, only_warning
 from ottla.model import TopicPartition
 
 EMPTY: Final = "Empty"
@@ -54,11 +54,12 @@ async def plan_reset(
     if is_share and group is not None and group.group_type != SHARE:
         raise ResetRefused(f"group {name!r} is not a share group; if it was created by mistake, delete it first")
     if not is_share and group is None and await _has_share_settings(admin, name):
-        doubt(
-            f"group {name!r} has the settings of a share group, but a reset creates it as a consumer group, which "
-            "share consumers cannot join",
-            option="use --share",
-        )
+        with only_warning():  # released scripts may reset such a group
+            doubt(
+                f"group {name!r} has the settings of a share group, but a reset creates it as a consumer group, which "
+                "share consumers cannot join",
+                option="use --share",
+            )
     rows = {row.partition: row for row in await _rows_of(admin, name, topics, partitions)}
     logs = {key: range(row.beginning or 0, row.high_watermark or 0) for key, row in rows.items()}
     committed = {key: row.committed for key, row in rows.items() if row.committed is not None}
