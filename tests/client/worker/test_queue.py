@@ -422,3 +422,19 @@ async def test_a_handler_cannot_put_its_job_back(script):
     with pytest.raises(RuntimeError, match="let on_error retry it"):
         await work(consumer.put_back, consumer)
     assert await lag() == 1
+
+
+@staged
+async def test_a_long_job_in_a_late_delivery_holds_up_the_others_only_briefly(script):
+    await prepare(script, 1)
+    async with worker() as peer:
+        await peer.subscribe("t")
+        for _ in range(3):
+            await peer.release(await peer.next_record())
+    handler = Jobs(seconds={0: 20}, default=0)
+    async with working(handler, concurrency=2):
+        await script.append("t", 1)
+        await asyncio.sleep(5)
+        assert handler.started == [0]
+        await asyncio.sleep(8)
+        assert handler.finished == [1]

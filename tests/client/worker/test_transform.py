@@ -721,3 +721,12 @@ async def test_process_refuses_the_outputs_of_a_batch(script):
         await consumer.subscribe("t")
         with pytest.raises(TypeError, match="use `transform`"):
             await consumer.process(Batched(lambda records: [[NewRecord("out", b"")] for _ in records]))
+
+
+@pytest.mark.parametrize("handler", [Copier(), Batched(BatchCopier())], ids=["plain", "batched"])
+@staged
+async def test_a_serializer_that_raises_stop_iteration_fails_its_record(script, handler):
+    await prepare(script, 1)
+    with pytest.raises(RuntimeError, match="a serializer has raised StopIteration"):
+        await transform(script, handler, producer=new_producer(script, value_serializer=lambda _: next(iter(()))))
+    assert await committed() == []

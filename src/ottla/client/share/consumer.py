@@ -191,8 +191,8 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
         """Call a handler for each job, and accept the job when it returns, until the consumer is closed.
 
         A job is acquired only when a handler is free, and its lock is renewed until it is finished. A retry happens in
-        this worker, and uses up no delivery attempt. Beyond the jobs that its handlers take at once, a worker holds at
-        most 100, or as many again if that is more.
+        this worker, and uses up no delivery attempt. A worker stops acquiring when it holds 100 jobs more than its
+        handlers take at once. If they take more than 100, the limit is twice their number.
 
         A job whose lock is lost is logged, and is delivered again. Its handler goes on, and this worker starts the job
         again only after that. A stop accepts the running jobs once they have finished, and releases the waiting ones.

@@ -27,13 +27,15 @@ from ottla.errors import KafkaError
 from ottla.model import NO_LEADER_EPOCH, AcknowledgeType, TopicPartition
 
 WAITING_JOBS: Final = 100
-"""A worker holds at most this many jobs beyond those that its handlers take at once, or as many again if more."""
+"""How many jobs may wait for a retry while all handlers are busy, unless the handlers take more than this at once."""
 SUSPECT_DELIVERIES: Final = 4
 """From this delivery on, a job may be what has ended its workers. By default, the fifth is its last.
 
 The broker hands out such jobs in ever smaller lots, and for their last delivery alone, so that one job cannot use up
 the attempts of others. A worker would defeat that by fetching more. So it acquires nothing until it has tried them.
 """
+SUSPECT_SECONDS: Final = 10.0
+"""The longest time for which such a job keeps the worker from acquiring others. It may just be a long one."""
 
 
 class QueueSource:
@@ -178,9 +180,13 @@ class QueueSource:
         schedule = self._schedule
         room = schedule.capacity + max(WAITING_JOBS, schedule.capacity) - len(self._windows)
         wanted = min(schedule.count_vacancies(), room) - len(self._unprepared)
-        self._suspects = [job for job in self._suspects if not job.is_finished and job.outage is None]
+        self._suspects = [job for job in self._suspects if self._is_still_suspect(job)]
         self._locks.demand = 0 if self._suspects else max(0, wanted)
         self._member.wake_sessions()
+
+    def _is_still_suspect(self, job: Job) -> bool:
+        has_been_tried = job.is_finished or job.outage is not None
+        return not has_been_tried and self._loop.time() - job.intake.read_at < SUSPECT_SECONDS
 
     # ---- finishing jobs
 

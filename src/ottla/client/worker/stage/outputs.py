@@ -97,6 +97,8 @@ class OutputSteps:
     def _serialize_prepared(self, output: NewRecord) -> Output:
         try:
             return self._serializer.serialize(output)
+        except StopIteration as error:  # it would end a compiled generator as if all outputs were kept
+            raise mark_as_of_output(RuntimeError("a serializer has raised StopIteration")) from error
         except Exception as error:
             mark_as_of_output(error)
             raise
