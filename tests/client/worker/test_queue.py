@@ -48,6 +48,21 @@ class Jobs(Handler):
         await super().__call__(record)
 
 
+class FromRegistry(PreparedDeserializer):
+    """It gets its schema at the loop time `back_at`."""
+
+    def __init__(self, back_at):
+        self.back_at, self.is_ready = back_at, False
+
+    def prepared(self, data, headers, *, is_key):
+        return int if self.is_ready else None
+
+    async def prepare(self, data, headers, *, is_key):
+        if asyncio.get_running_loop().time() < self.back_at:
+            raise RegistryUnavailable("down")
+        self.is_ready = True
+
+
 async def prepare(script, count, *, start="earliest"):
     await fill(script, distinct(count))
     async with Admin(PLAIN_ADDRESS) as admin:
@@ -223,20 +238,9 @@ async def test_a_job_is_not_retried_after_its_lock_is_lost(script):
 
 @staged
 async def test_an_outage_of_the_registry_uses_up_no_delivery_attempt(script):
-    class Deserializer(PreparedDeserializer):
-        is_ready = False
-
-        def prepared(self, data, headers, *, is_key):
-            return int if self.is_ready else None
-
-        async def prepare(self, data, headers, *, is_key):
-            if script.loop.now < back_at:
-                raise RegistryUnavailable("down")
-            self.is_ready = True
-
     await prepare(script, 2)
     handler, back_at = Jobs(), script.loop.now + 400
-    async with working(handler, worker(value_deserializer=Deserializer())) as consumer:
+    async with working(handler, worker(value_deserializer=FromRegistry(back_at))) as consumer:
         await asyncio.sleep(60)
         assert list(consumer.status().problems) == ["registry"]
         await asyncio.sleep(350)
@@ -424,17 +428,19 @@ async def test_a_handler_cannot_put_its_job_back(script):
     assert await lag() == 1
 
 
+@pytest.mark.parametrize("needs_schema", [False, True])
 @staged
-async def test_a_long_job_in_a_late_delivery_holds_up_the_others_only_briefly(script):
+async def test_a_job_in_a_late_delivery_runs_alone_for_at_most_ten_seconds(script, needs_schema):
     await prepare(script, 1)
     async with worker() as peer:
         await peer.subscribe("t")
         for _ in range(3):
             await peer.release(await peer.next_record())
     handler = Jobs(seconds={0: 20}, default=0)
-    async with working(handler, concurrency=2):
+    consumer = worker(value_deserializer=FromRegistry(script.loop.now + 3) if needs_schema else int)
+    async with working(handler, consumer, concurrency=2):
         await script.append("t", 1)
         await asyncio.sleep(5)
         assert handler.started == [0]
-        await asyncio.sleep(8)
+        await asyncio.sleep(11)
         assert handler.finished == [1]

@@ -167,7 +167,7 @@ class QueueSource:
         record = lock.record
         if (window := self._windows.get(record[:3])) is None:
             window = self._windows[record[:3]] = JobWindow(TopicPartition(record.topic, record.partition))
-        is_suspect = record.delivery_count >= SUSPECT_DELIVERIES
+        is_suspect = _is_suspect(lock)
         intake = Intake(
             None if functions == (None, None) else functions, NO_LEADER_EPOCH, self._loop.time(), is_suspect
         )
@@ -181,7 +181,8 @@ class QueueSource:
         room = schedule.capacity + max(WAITING_JOBS, schedule.capacity) - len(self._windows)
         wanted = min(schedule.count_vacancies(), room) - len(self._unprepared)
         self._suspects = [job for job in self._suspects if self._is_still_suspect(job)]
-        self._locks.demand = 0 if self._suspects else max(0, wanted)
+        has_suspect = bool(self._suspects) or any(map(_is_suspect, self._unprepared))
+        self._locks.demand = 0 if has_suspect else max(0, wanted)
         self._member.wake_sessions()
 
     def _is_still_suspect(self, job: Job) -> bool:
@@ -237,3 +238,7 @@ class QueueSource:
             "registry": self._registry.describe_outage(),
             "handler": self.worker.describe_failing(self._windows.values()),
         }
+
+
+def _is_suspect(lock: RecordLock) -> bool:
+    return lock.record.delivery_count >= SUSPECT_DELIVERIES
