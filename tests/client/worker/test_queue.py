@@ -100,11 +100,14 @@ async def working(handler, consumer=None, **options):
 
 @staged
 async def test_each_job_runs_once_and_acknowledgements_join_fetches(script):
+    async def handle(job):
+        finished.append(job.offset)
+
     await prepare(script, 64)
-    handler, requests = Jobs(default=0), Counter()
+    finished, requests = [], Counter()
     script.on_request = lambda request: requests.update([type(request)])
-    await work(handler, concurrency=16)
-    assert (sorted(handler.finished), await lag(), script.warnings) == ([*range(64)], 0, [])
+    await work(handle, concurrency=16)
+    assert (finished, await lag(), script.warnings) == ([*range(64)], 0, [])
     assert (requests[ShareFetchRequest] <= 8, requests[ShareAcknowledgeRequest]) == (True, 1)  # the one that closes
 
 

@@ -63,6 +63,18 @@ class Runner(ABC):
             self._awake += 1
             self._wake_one()
 
+    def dispatch_gradually(self) -> None:
+        """Wake one task now, and others in the next iteration of the loop if records are still ready then.
+
+        For a source that fills all handlers with each response. If they never wait, one task does all that work.
+        """
+        if self._awake or not self._schedule.active:
+            self.dispatch()
+        else:
+            self._awake += 1
+            self._wake_one()
+            self._loop.call_soon(self.dispatch)
+
     def _set_timer(self, now: float) -> None:
         """Have `dispatch` called when a batch has waited long enough."""
         due_at = self._schedule.next_due_at(now)

@@ -186,6 +186,10 @@ class Worker:
         """Start the records that are ready."""
         self._runner.dispatch()
 
+    def dispatch_gradually(self) -> None:
+        """Like `dispatch`, but cheaper for a burst of short handlers."""
+        self._runner.dispatch_gradually()
+
     def notify(self) -> None:
         """Have the source look at the schedule. Any thread may call this."""
         if not self._is_notified:

@@ -154,7 +154,7 @@ class QueueSource:
         while self._unprepared and (functions := self._deserializers_of(self._unprepared[0])) is not None:
             self._add(self._unprepared.popleft(), functions)
             self._registry.end_outage()
-        self.worker.dispatch()
+        self.worker.dispatch_gradually()
 
     def _deserializers_of(self, lock: RecordLock) -> Deserializers | None:
         if isinstance(self._deserializers, Deserializers):
