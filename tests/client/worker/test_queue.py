@@ -431,13 +431,15 @@ async def test_a_handler_cannot_put_its_job_back(script):
     assert await lag() == 1
 
 
-@pytest.mark.parametrize("needs_schema", [False, True])
+@pytest.mark.parametrize(("delivery", "needs_schema"), [(4, False), (4, True), (5, False)])
 @staged
-async def test_a_job_in_a_late_delivery_runs_alone_for_at_most_ten_seconds(script, needs_schema):
+async def test_a_job_runs_alone_for_ten_seconds_in_its_fourth_delivery_and_to_its_end_later(
+    script, delivery, needs_schema
+):
     await prepare(script, 1)
     async with worker() as peer:
         await peer.subscribe("t")
-        for _ in range(3):
+        for _ in range(delivery - 1):
             await peer.release(await peer.next_record())
     handler = Jobs(seconds={0: 20}, default=0)
     consumer = worker(value_deserializer=FromRegistry(script.loop.now + 3) if needs_schema else int)
@@ -446,4 +448,6 @@ async def test_a_job_in_a_late_delivery_runs_alone_for_at_most_ten_seconds(scrip
         await asyncio.sleep(5)
         assert handler.started == [0]
         await asyncio.sleep(11)
-        assert handler.finished == [1]
+        assert handler.finished == ([1] if delivery == 4 else [])
+        await asyncio.sleep(10)
+    assert (sorted(handler.finished), len(script.warnings)) == ([0, 1], delivery - 4 + needs_schema)

@@ -12,19 +12,23 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Final
+from typing import Final, cast
 
 from ottla.client.consumer.deserializing import Deserializers, Preparations
 from ottla.client.registry.errors import RegistryError
+from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import is_outage
 from ottla.client.share.locks import RecordLock
 from ottla.client.share.member import ShareGroupMember
-from ottla.client.worker.jobs import Intake, Job, JobWindow
+from ottla.client.share.records import ShareRecord
+from ottla.client.worker.jobs import Intake, Job, JobWindow, describe
 from ottla.client.worker.queue.acknowledgements import Acknowledgements, warn_of_redelivery
 from ottla.client.worker.registry_wait import RegistryWait
 from ottla.client.worker.worker import Worker
 from ottla.errors import KafkaError
 from ottla.model import NO_LEADER_EPOCH, AcknowledgeType, TopicPartition
+
+_log = client_logger("ottla.client.share.consumer")
 
 WAITING_JOBS: Final = 100
 """How many jobs may wait for a retry while all handlers are busy, unless the handlers take more than this at once."""
@@ -35,7 +39,10 @@ The broker hands out such jobs in ever smaller lots, and for their last delivery
 the attempts of others. A worker would defeat that by fetching more. So it acquires nothing until it has tried them.
 """
 SUSPECT_SECONDS: Final = 10.0
-"""The longest time for which such a job keeps the worker from acquiring others. It may just be a long one."""
+"""In its fourth delivery, a job keeps the worker from acquiring others only this long, since it may just be a long one.
+
+A later delivery may be the last of its neighbours too, so it runs alone to its end. It is logged after this time.
+"""
 
 
 class QueueSource:
@@ -186,8 +193,16 @@ class QueueSource:
         self._member.wake_sessions()
 
     def _is_still_suspect(self, job: Job) -> bool:
-        has_been_tried = job.is_finished or job.outage is not None
-        return not has_been_tried and self._loop.time() - job.intake.read_at < SUSPECT_SECONDS
+        if job.is_finished or job.outage is not None:  # it has been tried
+            return False
+        if self._loop.time() - job.intake.read_at < SUSPECT_SECONDS:
+            return True
+        deliveries = cast(ShareRecord, job.record).delivery_count
+        if deliveries > SUSPECT_DELIVERIES and job.window.reported_at < job.intake.read_at:
+            job.window.reported_at = self._loop.time()
+            message = "no job is acquired until %s has ended, because it is in delivery %d and may end this worker"
+            _log.warning(message, describe(job), deliveries)
+        return deliveries > SUSPECT_DELIVERIES
 
     # ---- finishing jobs
 
