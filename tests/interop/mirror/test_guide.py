@@ -89,6 +89,7 @@ def test_the_guide_works(kafka, administrator, tmp_path, monkeypatch, cleanup):
     reader = cleanup.enter_context(closing(Reader(tmp_path, address=administrator.bootstrap)))
     admin = cleanup.enter_context(Admin(administrator.bootstrap, cluster=administrator.cluster_settings()))
     admin.users.set_password("mirror", "on-ottla")
+    admin.users.set_password("shop", "secret")
     for block in (grant, profiles, preview):
         reader.do(block)
     assert admin.list_topics() == []

@@ -202,8 +202,8 @@ def list_(filters: Sequence[AclFilter], as_json: bool, bootstrap: str) -> None:
         found = await _find(filters, bootstrap)
         for acl in found:
             if acl.permission is Permission.DENY and (problem := next(acl_problems(acl), None)):
-                warn(f"{_sentence(acl)} may never match: {problem}; replace it")
-        rows = [_fields(acl) for acl in found]
+                warn(f"{acl_sentence(acl)} may never match: {problem}; replace it")
+        rows = [acl_fields(acl) for acl in found]
         if as_json:
             print_json(rows)
         else:
@@ -271,7 +271,7 @@ def explain(principal: str, operation: str, resources: Named, host: str | None, 
                 if wider.is_allowed:
                     is_allowed, reason, acl = wider._replace(reason=f"for whole topics, on the cluster: {wider.reason}")
         if as_json:
-            print_json({"is_allowed": is_allowed, "reason": reason, "acl": acl and _fields(acl)})
+            print_json({"is_allowed": is_allowed, "reason": reason, "acl": acl and acl_fields(acl)})
         else:
             print_line(f"{'allowed' if is_allowed else 'denied'}: {reason}")
         return DONE if is_allowed else FAILED
@@ -294,12 +294,12 @@ async def _decide(
         return _Verdict(is_open, f"the resource has no ACL, and {ALLOW_EVERYONE} is {str(is_open).lower()}")
     for other in covering:
         if host is None and other.host != WILDCARD and other.applies_to(principal, other.host, operation):
-            warn(f"ignored without --host: {_sentence(other)}")
+            warn(f"ignored without --host: {acl_sentence(other)}")
     acl = deciding_acl(covering, principal, host or WILDCARD, operation)
     if acl is None:
         return _Verdict(False, f"no ACL on the resource allows {principal} to {_word(operation)}")
     implication = "" if acl.operation in (operation, Operation.ALL) else f", which implies {_word(operation)}"
-    return _Verdict(acl.permission is Permission.ALLOW, f"ACL {_sentence(acl)}{implication}", acl)
+    return _Verdict(acl.permission is Permission.ALLOW, f"ACL {acl_sentence(acl)}{implication}", acl)
 
 
 async def _authorizer_settings(admin: Admin) -> dict[str, str]:
@@ -323,11 +323,11 @@ async def _find(filters: Sequence[AclFilter], bootstrap: str) -> list[Acl]:
         return sorted(found)
 
 
-def _fields(acl: Acl) -> dict[str, str]:
+def acl_fields(acl: Acl) -> dict[str, str]:
     return {key: _word(value) if isinstance(value, IntEnum) else value for key, value in acl._asdict().items()}
 
 
-def _sentence(acl: Acl) -> str:
+def acl_sentence(acl: Acl) -> str:
     prefix = " prefix" if acl.pattern is Pattern.PREFIXED else ""
     origin = "" if acl.host == WILDCARD else f" from {acl.host}"
     resource = f"{_word(acl.resource)}{prefix} {acl.name}"
@@ -336,9 +336,9 @@ def _sentence(acl: Acl) -> str:
 
 def _report(results: Mapping[Acl, KafkaError | None], done: str, *, as_json: bool) -> int:
     if as_json:
-        print_json([{**_fields(acl), "error": error and error.name} for acl, error in results.items()])
+        print_json([{**acl_fields(acl), "error": error and error.name} for acl, error in results.items()])
     else:
         for acl, error in results.items():
             if error is None:
-                print_line(f"{done}: {_sentence(acl)}")
-    return failed_rows((_sentence(acl), error) for acl, error in results.items())
+                print_line(f"{done}: {acl_sentence(acl)}")
+    return failed_rows((acl_sentence(acl), error) for acl, error in results.items())

@@ -10,6 +10,7 @@ from typing import Final
 
 import click
 
+from ottla.cli.commands.mirror_grant import grant
 from ottla.cli.commands.mirror_options import SourceOptions, selection_options, source_options
 from ottla.cli.common.options import Amount, bootstrap_option, cluster_settings, examples, json_option
 from ottla.cli.common.output import (
@@ -36,6 +37,7 @@ from ottla.mirror.promotion import QUIET_SECONDS, Incomplete, Promoted, Promotio
 from ottla.mirror.side import Side
 from ottla.mirror.status import IDLE, UNVERIFIED, PartitionStatus, check_status, read_status, selected_mirrors
 from ottla.mirror.survey import Mirror, reach_source
+from ottla.mirror.users import missing_users_warning
 from ottla.model import TopicPartition
 from ottla.system.timeouts import timeout_after
 
@@ -49,6 +51,9 @@ def mirror() -> None:
 
     -b, -X, --config and --profile apply to the target. The source has options of its own.
     """
+
+
+mirror.add_command(grant)
 
 
 def _run(work: Awaitable[int]) -> None:
@@ -221,6 +226,7 @@ async def _check_status(
             async with timeout_after(LOST_SOURCE_SECONDS):
                 await reach_source(source)
             rows, unmatched = await check_status(source, target, selection, Messages(say, warn))
+            await _warn_of_missing_users(source, target)
         for problem in unmatched:
             say_error(problem)
         return rows, FAILED if unmatched else DONE
@@ -228,8 +234,14 @@ async def _check_status(
         cause = str(error) or "the source does not respond"
         say_error(f"the copy cannot be verified, and the lag is that of the copier's last report: {cause}")
         rows = await read_status(target, mirrors.values(), {})
+        await _warn_of_missing_users(None, target)
         code = UNREACHABLE if isinstance(error, SourceUnreachable | TimeoutError) else FAILED
         return [row._replace(state=UNVERIFIED) if row.state == COPYING else row for row in rows], code
+
+
+async def _warn_of_missing_users(source: Side | None, target: Side) -> None:
+    if warning := await missing_users_warning(source, target):
+        warn(warning)
 
 
 @asynccontextmanager
@@ -295,6 +307,7 @@ def promote(
             async with _source_of(source, mirrors) as original:
                 if mirrors or (original is not None and not force):  # it may have topics that were never copied
                     lost = await _why_lost(original, is_forced=force)
+                    await _warn_of_missing_users(None if lost else original, target)
                     promotion = Promotion(
                         None if lost else original, target, selection, Messages(say, warn), is_forced=force
                     )
