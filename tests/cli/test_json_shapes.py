@@ -33,6 +33,7 @@ WORDS: Final = {
     "topics alter": ("orders", "-c", "retention.ms=100000000"),
     "topics grow": ("orders", "3"),
     "topics trim": ("orders", "--before", "0"),
+    "topics erase": ("customers", "--key", "ann", "--key-hex", "ff"),
     "security init": ("secure",),
     "profiles set": ("local", "acks=1"),
     "profiles show": ("local",),
@@ -121,6 +122,7 @@ def places(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]
         with sync.Admin(address) as admin:
             admin.create_topic("orders", partitions=2)
             admin.create_topic("load")
+            admin.create_topic("customers", configs={"cleanup.policy": "compact"})
             admin.create_acls([Acl("User:ann", Operation.READ, Resource.TOPIC, "orders")])
             admin.call(lambda one: one.users.set_scram_password("ann", "secret"))
             admin.call(lambda one: one.users.alter_quotas({QuotaEntity("ann"): {"request_percentage": 1}}))

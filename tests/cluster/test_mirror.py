@@ -2,13 +2,18 @@
 
 from contextlib import aclosing
 
+import pytest
+
 from ottla.config.mirror_mark import MirrorMark
 from ottla.mirror.side import Copy, Side
 from ottla.model import EARLIEST_TIMESTAMP, TopicPartition
 from ottla.protocol.mirror import CopiedPartition
+from ottla.testing import EmbeddedBroker
+from tests.cli.harness import Ottla
 from tests.cluster.brokers import Cluster
 from tests.metrics.harness import monitored
 from tests.mirror.crashes import check_copy_through_crashes
+from tests.mirror.harness import Pair
 from tests.security.support import asynchronous
 from tests.support.batches import batch
 from tests.support.wire import broker_at
@@ -24,6 +29,31 @@ def test_the_copy_survives_crashes_of_the_source_the_copier_and_a_broker(tmp_pat
             cluster.start()
 
         check_copy_through_crashes(tmp_path, cluster.addresses, crash)
+
+
+@pytest.mark.slow
+def test_keys_are_erased_before_and_after_the_promotion(tmp_path, cluster_settings, capsys, monkeypatch):
+    ottla = Ottla(capsys, monkeypatch)
+    with (
+        EmbeddedBroker() as source,
+        Cluster(tmp_path, cluster_settings, "log.cleaner.backoff.ms=100", node_ids=(1, 2)) as cluster,
+    ):
+
+        def erase(key):
+            result = ottla("topics", "erase", "orders", "--key", key, "-b", cluster.addresses)
+            assert result.code == 0, result.err
+            return ottla("consume", "orders", "--until", "end", "-b", cluster.addresses).out
+
+        source.create_topic("orders", 2, configs={"cleanup.policy": "compact", "min.compaction.lag.ms": 3_600_000})
+        for partition in (0, 1):
+            for key, value in [("ann", "first"), ("bob", "second"), ("eve", "kept"), ("ann", None)]:
+                source.produce("orders", value, key=key, partition=partition)
+        pair = Pair(source, cluster, ottla)
+        pair.copy()
+        assert "first" not in erase("ann")
+        pair.promote()
+        left = erase("bob")
+        assert (left.count("second"), left.count("kept")) == (0, 2)
 
 
 @asynchronous

@@ -103,6 +103,11 @@ SHAPES: Final[dict[str, Shape]] = {
     "topics alter": OUTCOMES,
     "topics grow": OUTCOMES,
     "topics trim": [{**PLACE, "previous_beginning_offset": "number", "beginning_offset": "number?", "error": "text?"}],
+    "topics erase": {
+        "topic": "text",
+        "keys": [{"key": "text?", "key_base64": "text", "was_found": "yes/no", "erased_values": "number"}],
+        "remaining_copies": ["text"],
+    },
     "topics delete": OUTCOMES,
     "topics offsets": [{**PLACE, "beginning_offset": "number?", "end_offset": "number?", "offset_at_time": "number?"}],
     "produce": {
@@ -315,6 +320,7 @@ SHAPES: Final[dict[str, Shape]] = {
         "acknowledged": LATENCIES,
         "received": LATENCIES,
     },
+    "mirror grant": [{"side": "text", **ACL, "error": "text?"}],
     "mirror run": {
         "topics": "number",
         "partitions": "number",

@@ -48,6 +48,7 @@ class LogConfig(NamedTuple):
     segment_ms: int = 604_800_000
     ottla_format: str = KAFKA_FORMAT
     ottla_mirror: str = ""
+    ottla_mirror_eager_compaction: bool = False
 
     @property
     def is_jafka(self) -> bool:
@@ -62,6 +63,11 @@ class LogConfig(NamedTuple):
     def is_compacted(self) -> bool:
         """Whether the cleanup policy includes compaction."""
         return "compact" in self.cleanup_policy
+
+    @property
+    def is_compacted_eagerly(self) -> bool:
+        """Whether the cleaner rolls the active segment. No client can write the record that would roll a mirror's."""
+        return self.ottla_mirror_eager_compaction and bool(self.ottla_mirror) and self.is_compacted
 
     @classmethod
     def resolve(cls, broker: BrokerConfig, dynamic: Mapping[str, str], overrides: Mapping[str, str]) -> LogConfig:
@@ -81,7 +87,10 @@ class LogConfig(NamedTuple):
         values["message_timestamp_type"] = TIMESTAMP_TYPES[values["message_timestamp_type"]]
         if values["ottla_mirror"]:  # it follows the source's log start instead, so it outlives a lost source
             values["retention_ms"] = values["retention_bytes"] = -1
-        return cls(**values)
+        config = cls(**values)
+        if config.is_compacted_eagerly:
+            return config._replace(min_compaction_lag_ms=0, min_cleanable_dirty_ratio=0.0)
+        return config
 
 
 def _inherited(setting: Setting, broker: BrokerConfig, dynamic: Mapping[str, str]) -> Value:

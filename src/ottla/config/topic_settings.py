@@ -17,6 +17,7 @@ FORMAT: Final = "ottla.format"
 KAFKA_FORMAT: Final = "kafka"
 JAFKA_FORMAT: Final = "jafka"
 MIRROR: Final = "ottla.mirror"
+EAGER_COMPACTION: Final = "ottla.mirror.eager.compaction"
 
 KAFKA_TOPIC_SETTINGS: Final = table(
     Setting("cleanup.policy", LIST, ("delete",), list_of("compact", "delete", may_be_empty=True), MEDIUM,
@@ -136,6 +137,10 @@ OTTLA_TOPIC_SETTINGS: Final = table(
     Setting(MIRROR, STRING, "", None, MEDIUM, internal=True,
             doc="Marks a read-only copy of a topic in another cluster, and names that source. Only `ottla mirror` "
                 "changes it."),
+    Setting(EAGER_COMPACTION, BOOLEAN, False, None, MEDIUM, internal=True,
+            doc="Whether the cleaner compacts all new records of a mirror, whatever their age and the dirty ratio, "
+                "including those in the active segment. `ottla topics erase` sets it while it runs. Other topics "
+                "ignore it."),
 )  # fmt: skip
 """Ottla's topic settings, which are described only when set."""
 

@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Final, TypeVar
 
+from ottla.config import erasure_mark
+
 GROUPS: Final = "groups"
 ACLS: Final = "acls"
 QUOTAS: Final = "quotas"
@@ -49,6 +51,8 @@ class Selection:
         return (not self.topics or _matches(name, self.topics)) and not _matches(name, self.excluded_topics)
 
     def has_group(self, group_id: str) -> bool:
+        if group_id.startswith(erasure_mark.GROUP_PREFIX):  # its copy would outlive it, and raise alerts for its lag
+            return False
         return GROUPS not in self.skipped and not _matches(group_id, self.excluded_groups)
 
     def missing_topics(self, existing: Collection[str]) -> list[str]:

@@ -7,6 +7,7 @@ from typing import Final
 
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.requests.chunks import chunks
+from ottla.config import erasure_mark
 from ottla.config.topic_settings import KAFKA_TOPIC_SETTINGS, MIRROR
 from ottla.errors import KafkaError
 from ottla.mirror.model import Messages, some
@@ -45,10 +46,13 @@ def _is_chosen(entry: ConfigEntry) -> bool:
 
 def _changes(original: Mapping[str, ConfigEntry], copy: Mapping[str, ConfigEntry]) -> dict[str, str | None]:
     """A chosen value is set even if the target inherits the same, since its brokers' settings may change."""
+    overrides = {name: entry.value for name, entry in original.items() if entry.source is ConfigSource.TOPIC}
+    temporary = erasure_mark.NAMES if erasure_mark.is_temporary(overrides) else ()
     return {
         name: entry.value
         for name, entry in original.items()
         if is_copied(entry)
+        and name not in temporary
         and (
             name not in copy
             or copy[name].value != entry.value

@@ -206,11 +206,22 @@ class Side:
         return FetchPosition(topic_id, offset, epoch, max_bytes)
 
     async def fetch(
-        self, key: TopicPartition, topic_id: TopicId, offset: int, isolation: IsolationLevel
+        self,
+        key: TopicPartition,
+        topic_id: TopicId,
+        offset: int,
+        isolation: IsolationLevel,
+        *,
+        follower: int | None = None,
     ) -> PartitionData:
-        """Fetch from one partition, with retries. Without records, none follow `offset`. Raises `KafkaError`."""
+        """Fetch from a partition's leader or a `follower`, with retries.
+
+        Without records, none follow `offset`. Raises `KafkaError`.
+        """
 
         async def request(connection: Connection, _: list[TopicPartition]) -> dict[TopicPartition, PartitionData]:
+            if follower is not None:
+                connection = await self.cluster.connection_to(follower)
             plan = without_session({key: self.position(key, topic_id, offset, FETCH_BYTES)})
             send = partial(send_fetch, self.cluster, connection, plan, max_bytes=FETCH_BYTES, isolation_level=isolation)
             deadline = time.monotonic() + THROTTLED_SECONDS

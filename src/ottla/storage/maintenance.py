@@ -242,7 +242,14 @@ class LogMaintenance:
                 with suppress(KafkaStorageError):  # the next run repeats it, and appends report a failing disk
                     log.roll()
 
+    def _roll_for_eager_compaction(self) -> None:
+        for log in self._logs.opened.values():
+            if log.failure is None and log.config.is_compacted_eagerly:
+                with suppress(KafkaStorageError):  # the cleaner's next round repeats it
+                    log.roll()
+
     def _clean(self) -> None:
+        self._roll_for_eager_compaction()
         if self._retention is not None:
             self._retention.resume()
         if self._cleaner is None:

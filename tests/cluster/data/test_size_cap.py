@@ -228,6 +228,18 @@ async def test_producers_do_not_wait_for_a_dirty_ratio_that_only_they_could_reac
     await until(lambda: has_room_after_freeing(node))
 
 
+@on_loop
+async def test_an_erasure_does_not_wait_for_the_next_assessment_of_a_long_history(cluster):
+    cluster.config = COMPACTED._replace(min_cleanable_dirty_ratio=0.0)
+    node = await cluster.start(TP)
+    for value in (b"old", b"new"):
+        await node.write(value, key=b"ann")
+    await node.seal()
+    node.log.led(TP).next_compaction_at = math.inf
+    await node.jobs.compact()
+    assert len(await node.values()) == 1
+
+
 @pytest.mark.parametrize("is_commit", [True, False])
 @on_loop
 async def test_a_transaction_whose_first_records_were_deleted_can_still_end(cluster, is_commit):

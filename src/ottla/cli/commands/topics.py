@@ -1,4 +1,4 @@
-"""`ottla topics`: create, list, describe, alter, grow, trim, delete, offsets."""
+"""`ottla topics`: create, list, describe, alter, grow, trim, erase, delete, offsets."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import click
 
 from ottla.cli.commands.configs import check_are_set, warn_of_deletion
+from ottla.cli.commands.erase.command import erase
 from ottla.cli.commands.topic_trim import trim
 from ottla.cli.common.options import (
     MAX_PARTITIONS,
@@ -60,6 +61,7 @@ def _admin(bootstrap: str) -> Admin:
     epilog=examples(
         "ottla topics create orders --partitions 3 --config retention.ms=86400000",
         "ottla topics create payments refunds --if-not-exists",
+        "ottla topics create customers --config cleanup.policy=compact",
     )
 )
 @click.argument("names", nargs=-1, required=True, metavar="NAME...")
@@ -394,3 +396,4 @@ def offsets(names: tuple[str, ...], at: str | None, as_json: bool, bootstrap: st
 
 
 topics.add_command(trim)
+topics.add_command(erase)

@@ -68,4 +68,4 @@ def _denies(authorized_operations: int, operation: Operation) -> bool:
 
 
 def _lacking(operation: Operation, resource: str) -> str:
-    return f"this needs the {operation.name.title()} permission on {resource}"
+    return f"this needs the {operation.name.title().replace('_', '')} permission on {resource}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from ottla.cluster.data.cache_directory import CacheDirectory
@@ -60,8 +60,11 @@ class Compactor:
         self._cache = cache
         self._worker = Worker(context.filesystem)
 
-    async def compact(self, partitions: Iterable[LedPartition], settings: BrokerConfig, *, is_urgent: bool) -> None:
+    async def compact(self, partitions: Collection[LedPartition], settings: BrokerConfig, *, is_urgent: bool) -> None:
         """Run one pass over each eligible partition, the dirtiest first. If `is_urgent`, over each dirty one."""
+        for partition in partitions:
+            if partition.is_serving and partition.log.config.is_compacted_eagerly:
+                partition.log.roll()  # a later pass finds the segment sealed
         now = self._context.clock.monotonic()
         ratios: dict[LedPartition, float] = {}
         for partition in [one for one in partitions if _is_due(one, now, is_urgent=is_urgent)]:
@@ -201,6 +204,9 @@ class Compactor:
 
 def _is_due(partition: LedPartition, now: float, *, is_urgent: bool) -> bool:
     may_gain = partition.cleaned_to < partition.sealed_end and partition.compaction_failure is None
+    config = partition.log.config
+    # An erasure sets both, and must not wait for the next assessment of a long history.
+    is_urgent = is_urgent or (config.min_cleanable_dirty_ratio == 0 and config.min_compaction_lag_ms == 0)
     return _may_compact(partition) and (partition.next_compaction_at <= now or (is_urgent and may_gain))
 
 

@@ -1,0 +1,143 @@
+"""The options and the report of `ottla topics erase`."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable, Sequence
+from contextlib import aclosing
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from ottla.cli.common.options import MAX_SECONDS, Amount, bootstrap_option, cluster_settings, examples, json_option
+from ottla.cli.common.output import DONE, FAILED, Refused, count_text, print_json, print_line, run, say, say_error, warn
+from ottla.client.admin.rules import UnsafeChange, check_not_internal
+
+if TYPE_CHECKING:
+    from ottla.cli.commands.erase.erasure import Erasure
+    from ottla.cli.commands.erase.keys import Keys
+
+TIMEOUT_SECONDS: Final = 600
+
+
+@click.command(
+    epilog=examples(
+        "ottla topics erase customers --key customer-7",
+        "ottla topics erase customers --key ann --key-hex 00000000010e --timeout 3600",
+    )
+)
+@click.argument("name")
+@click.option("--key", "texts", multiple=True, metavar="TEXT", help="A key to erase; repeat for more.")
+@click.option("--key-hex", multiple=True, metavar="HEX", help="A binary key, as `consume --keys --hex` prints it.")
+@click.option("--key-base64", multiple=True, metavar="BASE64", help="A binary key, as `consume --json` prints it.")
+@click.option(
+    "--timeout",
+    "timeout_seconds",
+    type=Amount(MAX_SECONDS),
+    default=TIMEOUT_SECONDS,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long to wait for compaction. Searching the topic does not count.",
+)
+@json_option
+@bootstrap_option
+def erase(
+    *,
+    name: str,
+    texts: Sequence[str],
+    key_hex: Sequence[str],
+    key_base64: Sequence[str],
+    timeout_seconds: float,
+    as_json: bool,
+    bootstrap: str,
+) -> None:
+    """Permanently remove all values of some keys from a compacted topic.
+
+    It finds the keys in every partition, writes tombstones, has the topic compacted, and restores its settings. It
+    exits with 0 only after it has seen that no value is left. If it is interrupted, run it again.
+
+    Run it on a standby too. There it waits for the copied tombstones instead of writing any.
+    """
+    # These would slow down all of `topics`.
+    from ottla.cli.commands.erase.erasure import Erasure
+    from ottla.cli.commands.erase.keys import Keys
+    from ottla.client.producer.producer import Producer, ProducerSettings
+    from ottla.mirror.side import Side
+
+    if "" in texts:
+        raise click.BadParameter("it is empty; for the empty key, use --key-hex ''", param_hint="--key")
+    wanted = [text.encode("utf-8", "surrogateescape") for text in texts]
+    wanted += _decode(key_hex, bytes.fromhex, "--key-hex")
+    wanted += _decode(key_base64, partial(base64.b64decode, validate=True), "--key-base64")
+    if not wanted:
+        raise click.UsageError("name a key with --key, --key-hex or --key-base64")
+
+    async def work() -> int:
+        try:
+            check_not_internal(name, "erasing keys of")
+        except UnsafeChange as error:
+            raise Refused(str(error)) from None
+        keys = Keys(wanted)
+        settings = ProducerSettings(enable_idempotence=False)  # a repeated tombstone does no harm
+        producer: Producer[bytes, bytes] = Producer(bootstrap, settings=settings, cluster=cluster_settings())
+        async with aclosing(Side(bootstrap, cluster_settings())) as side, producer:
+            erasure = Erasure(side, producer, name, keys, timeout_seconds)
+            await erasure.run()
+        return _report(name, keys, erasure, as_json=as_json)
+
+    run(work())
+
+
+def _decode(texts: Sequence[str], decode: Callable[[str], bytes], option: str) -> list[bytes]:
+    try:
+        return [decode(text) for text in texts]
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint=option) from None
+
+
+def _report(topic: str, keys: Keys, erasure: Erasure, *, as_json: bool) -> int:
+    from ottla.cli.commands.erase.keys import key_name, key_text
+
+    copies = _remaining_copies(erasure)
+    if as_json:
+        rows = [
+            {
+                "key": key_text(key),
+                "key_base64": base64.b64encode(key).decode(),
+                "was_found": key in keys.found,
+                "erased_values": erasure.erased[key],
+            }
+            for key in keys.wanted
+        ]
+        print_json({"topic": topic, "keys": rows, "remaining_copies": copies})
+    for key in keys.wanted:
+        if key not in keys.found:
+            say(f"{key_name(key)} has no record in {topic}; check the key, unless it was erased before")
+        elif not as_json:
+            print_line(f"{key_name(key)}: erased {count_text(erasure.erased[key], 'value')}, and none is left")
+    for key, similar in keys.similar.items():
+        options = " ".join(f"--key-hex {one.hex()}" for one in sorted(similar))
+        warn(f"keys that contain {key_name(key)} after a schema id were not erased; check whose they are: {options}")
+    if doubtful := [key for key in keys.wanted if keys.may_have_another_form(key)]:
+        names = ", ".join(map(key_name, doubtful))
+        say_error(f"{topic} has keys with a schema id, or binary ones; give the stored bytes of {names} with --key-hex")
+    say("copies may remain in:")
+    for copy in copies:
+        say(f"  {copy}")
+    return FAILED if doubtful else DONE
+
+
+def _remaining_copies(erasure: Erasure) -> list[str]:
+    copies = ["the replaced segments, until file.delete.delay.ms has passed"]
+    if erasure.is_trimmed:
+        copies.append("records before a partition's beginning offset, until their segment is deleted")
+    if erasure.is_ottla:
+        copies.append("a single broker's journal, until a clean stop, and the files that recovery or repair set aside")
+        copies.append("a cluster's database and object store, until they have freed the space")
+    if erasure.source is not None:
+        copies.append(f"the source, {erasure.source}: run this command there too")
+    copies.append("standbys and other mirrors: run this command on each")
+    copies.append("backups: run this command again after a restore")
+    copies.append("exports, dead letters and other topics")
+    return copies

@@ -1,0 +1,236 @@
+"""`ottla topics erase`, on a broker and on its standby."""
+
+import json
+
+import pytest
+
+from ottla.acls import ANONYMOUS, Acl, Operation, Permission, Resource
+from ottla.cli.commands.erase import erasure
+from ottla.cli.commands.erase.erasure import Erasure
+from ottla.cli.commands.erase.settings import TemporarySettings
+from ottla.client import ProducerSettings, sync
+from ottla.client.admin.configs import ConfigResource, ConfigSource
+from ottla.schemas.wire import frame
+from ottla.testing import EmbeddedBroker
+from tests.cli.harness import Ottla
+from tests.mirror.harness import Pair, committed, values
+from tests.support.acls import AUTHORIZER
+
+pytestmark = pytest.mark.slow
+
+QUICK = {"log.cleaner.backoff.ms": "20", "log.initial.task.delay.ms": "0", "log.segment.delete.delay.ms": "0"}
+COMPACT = {"cleanup.policy": "compact"}
+OWN = {
+    "cleanup.policy": "compact,delete",
+    "min.compaction.lag.ms": "3600000",
+    "max.compaction.lag.ms": "86400000",
+    "min.cleanable.dirty.ratio": "0.9",
+}
+TOPIC = ConfigResource.topic("orders")
+
+
+@pytest.fixture
+def ottla(capsys, monkeypatch):
+    monkeypatch.setattr(erasure, "POLL_SECONDS", 0.05)
+    return Ottla(capsys, monkeypatch)
+
+
+@pytest.fixture
+def broker():
+    with EmbeddedBroker(QUICK | AUTHORIZER | {"allow.everyone.if.no.acl.found": "true"}) as running:
+        yield running
+
+
+@pytest.fixture
+def erase(ottla, broker):
+    return lambda *words, on=broker: ottla("topics", "erase", "orders", "-b", on.address, "--timeout", "60", *words)
+
+
+def fill(broker, configs=COMPACT, **options):
+    broker.create_topic("orders", 3, configs=configs)
+    broker.produce("orders", "secret", key="ann", partition=0, **options)
+    broker.produce("orders", "kept", key="anne", partition=0)
+
+
+def stored(broker):
+    return [value for value in values(broker, uncommitted=True) if value is not None]
+
+
+def overrides(broker):
+    with sync.Admin(broker.address) as admin:
+        entries = admin.describe_configs([TOPIC])[TOPIC].values()
+    return {one.name: one.value for one in entries if one.source is ConfigSource.TOPIC and one.name != "ottla.mirror"}
+
+
+def alter(broker, changes):
+    with sync.Admin(broker.address) as admin:
+        assert admin.alter_configs({TOPIC: changes}) == {TOPIC: None}
+
+
+def kill_while_waiting(erase, **where):
+    async def never(*_, **__):
+        pass
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(TemporarySettings, "restore", never)
+        patch.setattr(Erasure, "_roll", never)
+        patch.setattr(erasure, "ROLL_MS", 0)
+        assert erase("--key", "ann", "--timeout", "0", **where).code == 1
+
+
+def test_text_and_binary_keys_are_erased_in_every_partition(broker, erase):
+    fill(broker)
+    for partition, key, value in [(2, b"ann", b""), (1, b"\xff", b"secret"), (2, b"\xfe", b"secret")]:
+        broker.produce("orders", value, key=key, partition=partition)
+    result = erase("--key", "ann", "--key", "bob", "--key-hex", "ff", "--key-base64", "/g==", "--json")
+    assert (result.code, stored(broker), overrides(broker)) == (0, [b"kept"], COMPACT)
+    rows = [(row["key"], row["was_found"], row["erased_values"]) for row in json.loads(result.out)["keys"]]
+    assert rows == [("ann", True, 2), ("bob", False, 0), (None, True, 1), (None, True, 1)]
+    assert all(text in result.err for text in ("key 'bob' has no record", "journal", "backups"))
+    assert "warning" not in result.err
+    assert erase("--key", "ann")[:2] == (0, "key 'ann': erased 0 values, and none is left\n")
+
+
+def test_unsuitable_topics_and_keys_are_refused(broker, erase, ottla):
+    assert (erase("--key", "ann").code, broker.topics()) == (1, [])
+    fill(broker, {})
+    result = erase("--key", "ann")
+    assert (result.code, values(broker)) == (1, [b"secret", b"kept"])
+    assert "is not compacted" in result.err
+    assert {erase(*words).code for words in [(), ("--key", ""), ("--key-hex", "f"), ("--key-base64", "é")]} == {2}
+    assert "internal topic" in ottla("topics", "erase", "_schemas", "--key", "a", "-b", broker.address).err
+
+
+@pytest.mark.parametrize("configs", [COMPACT, OWN], ids=["inherited", "own"])
+def test_a_repeat_restores_the_settings_that_killed_runs_replaced(broker, erase, configs):
+    fill(broker, configs)
+    kill_while_waiting(erase)
+    broker.produce("orders", "secret", key="ann", partition=1)
+    kill_while_waiting(erase)
+    assert overrides(broker) != configs
+    assert (erase("--key", "ann").code, stored(broker), overrides(broker)) == (0, [b"kept"], configs)
+    with sync.Admin(broker.address) as admin:
+        assert not admin.groups.committed("ottla-erase-orders")
+
+
+def test_a_run_that_finds_no_value_restores_the_settings_except_one_changed_since(broker, erase):
+    fill(broker, OWN)
+    kill_while_waiting(erase)
+    alter(broker, {"min.cleanable.dirty.ratio": "0.3"})
+    assert (erase("--key", "bob").code, overrides(broker)) == (0, OWN | {"min.cleanable.dirty.ratio": "0.3"})
+
+
+def test_saved_settings_that_are_lost_are_not_guessed(broker, erase, ottla):
+    fill(broker, OWN)
+    kill_while_waiting(erase)
+    assert ottla("groups", "delete", "ottla-erase-orders", "-b", broker.address).code == 0
+    result = erase("--key", "ann")
+    assert result.code == 1
+    assert "no longer has them" in result.err
+
+
+def test_a_value_in_an_open_transaction_is_awaited_and_an_aborted_one_erased(broker, erase):
+    fill(broker, OWN)
+    with sync.Producer(broker.address, settings=ProducerSettings(transactional_id="loader")) as producer:
+        producer.begin_transaction()
+        producer.send_and_wait("orders", b"secret", key=b"bob", partition=1)
+        result = erase("--key", "bob", "--timeout", "0")
+        assert (result.code, overrides(broker)) == (1, OWN)
+        assert "an open transaction in orders-1" in result.err
+        producer.abort_transaction()
+    assert (erase("--key", "ann", "--key", "bob").code, stored(broker)) == (0, [b"kept"])
+
+
+def test_a_segment_that_begins_in_the_future_is_rolled_if_the_topic_accepts_that_time(broker, erase, monkeypatch):
+    monkeypatch.setattr(erasure, "ROLL_AGAIN_SECONDS", 0)
+    fill(broker, timestamp_ms=erasure.wall_ms() + 3_000_000)
+    alter(broker, {"message.timestamp.after.max.ms": "60000"})
+    result = erase("--key", "ann", "--timeout", "0")
+    assert result.code == 1
+    assert "raise message.timestamp.after.max.ms" in result.err
+    alter(broker, {"message.timestamp.after.max.ms": None})
+    assert (erase("--key", "ann").code, stored(broker)) == (0, [b"kept"])
+
+
+@pytest.mark.parametrize(("rounds", "code", "left"), [(2, 0, []), (1, 1, [b"again"])], ids=["erased", "left"])
+def test_a_key_that_is_written_again_is_noticed(broker, erase, monkeypatch, rounds, code, left):
+    wait, partitions = Erasure._wait_for_compaction, [3]
+
+    async def write_and_wait(self, scans):
+        if partitions:
+            await self._side.admin.grow_topic("orders", 4)
+            broker.produce("orders", "again", key="ann", partition=partitions.pop())
+        await wait(self, scans)
+
+    monkeypatch.setattr(Erasure, "_wait_for_compaction", write_and_wait)
+    monkeypatch.setattr(erasure, "MAX_ROUNDS", rounds)
+    fill(broker)
+    result = erase("--key", "ann")
+    assert (result.code, stored(broker), overrides(broker)) == (code, [b"kept", *left], COMPACT), result.err
+    assert "written" in result.err
+
+
+@pytest.mark.parametrize("denied", ["READ TOPIC", "WRITE TOPIC", "ALTER_CONFIGS TOPIC", "READ GROUP"])
+def test_without_a_permission_nothing_changes(broker, erase, denied):
+    fill(broker, OWN)
+    operation, resource = denied.split()
+    allowed = Acl(ANONYMOUS, Operation.ALL, Resource[resource], "*")
+    with sync.Admin(broker.address) as admin:
+        admin.create_acls([allowed, allowed._replace(operation=Operation[operation], permission=Permission.DENY)])
+    result = erase("--key", "ann")
+    assert (result.code, values(broker), overrides(broker)) == (1, [b"secret", b"kept"], OWN)
+    assert f"permission on {resource.lower()}" in result.err
+
+
+def test_a_corrupt_batch_does_not_pass_for_a_key_without_records(broker, erase):
+    fill(broker)
+    broker.restart()
+    segment = broker.directory / "orders-0" / f"{0:020}.log"
+    assert values(broker)
+    with segment.open("r+b") as file:
+        file.write(segment.read_bytes().replace(b"ann", b"axx", 1))
+    assert erase("--key", "ann").code == 1
+
+
+def test_a_key_with_a_schema_id_needs_its_stored_bytes(broker, erase):
+    broker.create_topic("orders", 1, configs=COMPACT)
+    old, new = frame(1, b"\x06ann"), frame(2, b"\x06ann")
+    broker.produce("orders", "old", key=old)
+    broker.produce("orders", "new", key=new)
+    assert erase("--key", '{"name": "ann"}').code == 1
+    result = erase("--key", "ann")
+    assert result.code == 1
+    assert f"--key-hex {old.hex()} --key-hex {new.hex()}" in result.err
+    result = erase("--key-hex", new.hex())
+    assert (result.code, stored(broker)) == (0, [b"old"])
+    assert f"--key-hex {old.hex()}" in result.err
+
+
+def test_a_standby_waits_for_the_tombstones_and_compacts_its_active_segment(broker, erase, ottla):
+    fill(broker, OWN)
+    with EmbeddedBroker(QUICK) as standby:
+        pair = Pair(broker, standby, ottla)
+        pair.copy()
+        before = overrides(standby)
+        result = erase("--key", "ann", "--timeout", "0", on=standby)
+        assert (result.code, overrides(standby)) == (1, before)
+        assert "waiting for tombstones in orders-0" in result.err
+        kill_while_waiting(erase, on=standby)
+
+        kill_while_waiting(erase)  # after the tombstone, with temporary settings
+        pair.copy()
+        assert committed(standby, "ottla-erase-orders") is None
+        assert (erase("--key", "ann", on=standby).code, stored(standby), overrides(standby)) == (0, [b"kept"], before)
+
+        standby.restart(crash=True)
+        broker.produce("orders", "later", key="bob", partition=0)
+        pair.copy()
+        pair.promote()
+        assert stored(standby) == [b"kept", b"later"]
+
+
+def test_an_ordinary_topic_keeps_its_active_segment(broker):
+    fill(broker, COMPACT | {"ottla.mirror.eager.compaction": "true", "max.compaction.lag.ms": "1000000"})
+    broker.produce("orders", None, key="ann", partition=0)
+    broker.advance(2000)
+    assert len(list((broker.directory / "orders-0").glob("*.log"))) == 1
