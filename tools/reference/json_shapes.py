@@ -105,7 +105,7 @@ SHAPES: Final[dict[str, Shape]] = {
     "topics trim": [{**PLACE, "previous_beginning_offset": "number", "beginning_offset": "number?", "error": "text?"}],
     "topics erase": {
         "topic": "text",
-        "keys": [{"key": "text?", "key_base64": "text", "was_found": "yes/no", "erased_values": "number"}],
+        "keys": [{"key": "text?", "key_hex": "text", "was_found": "yes/no", "erased_values": "number"}],
         "remaining_copies": ["text"],
     },
     "topics delete": OUTCOMES,

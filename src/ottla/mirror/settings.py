@@ -52,12 +52,12 @@ def _changes(original: Mapping[str, ConfigEntry], copy: Mapping[str, ConfigEntry
         name: entry.value
         for name, entry in original.items()
         if is_copied(entry)
-        and name not in temporary
         and (
             name not in copy
             or copy[name].value != entry.value
             or (not entry.is_default and copy[name].source is not ConfigSource.TOPIC)
         )
+        and name not in temporary
     }
 
 

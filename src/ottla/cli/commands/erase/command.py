@@ -104,7 +104,7 @@ def _report(topic: str, keys: Keys, erasure: Erasure, *, as_json: bool) -> int:
         rows = [
             {
                 "key": key_text(key),
-                "key_base64": base64.b64encode(key).decode(),
+                "key_hex": key.hex(),
                 "was_found": key in keys.found,
                 "erased_values": erasure.erased[key],
             }
