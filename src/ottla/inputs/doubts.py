@@ -72,6 +72,12 @@ def doubt(problem: str, kind: str | None = None, *, option: str = "") -> None:
     Doubts().report(problem, kind, option=option)
 
 
+def is_strict() -> bool:
+    """Return whether the running command or page stops at a doubt."""
+    rule = _APPLIED.get(None)
+    return rule is not None and rule._way_on is not None
+
+
 @contextmanager
 def only_warning(excused: Container[str] | None = None) -> Iterator[None]:
     """Let a block's doubts warn even in a strict command: all of them, or those whose kind or text is `excused`."""

@@ -1,5 +1,6 @@
 """`produce --input csv` and `--key-field`, without a schema."""
 
+import asyncio
 import codecs
 import json
 import subprocess
@@ -7,7 +8,9 @@ import uuid
 
 import pytest
 
+from ottla.cli.commands.produce import json_objects
 from ottla.cli.common import input_lines
+from ottla.inputs.doubts import Doubts
 from tests.support.process import OTTLA
 
 PLAIN = 'id,name,note\n1,Müller,"a, ""b""\nc"\n2,bob,\n'
@@ -138,6 +141,43 @@ def test_a_file_with_one_json_array_gets_the_command_for_its_elements(load, tmp_
 @pytest.mark.parametrize("text", ['[{"id": 1}]\n[{"id": 2}]\n', "[main] started\n", "[1, 2]\n"])
 def test_lines_that_are_meant_as_they_are_get_no_advice_about_arrays(load, text):
     assert load(text, "--strict") == ((0, "", ""), [(None, line) for line in text.splitlines()])
+
+
+@pytest.mark.parametrize("chunk_bytes", [1, 1000])
+@pytest.mark.parametrize("text", ['{\n  "id": 7\n}\n' * 2, '\ufeff{"id": "ü",\r\n\r\n "item": [1]}'])
+def test_a_json_object_on_several_lines_is_a_likely_mistake(load, monkeypatch, text, chunk_bytes):
+    monkeypatch.setattr(input_lines, "CHUNK_BYTES", chunk_bytes)
+    monkeypatch.setattr(json_objects, "NEXT_LINE_SECONDS", 60)
+    result, records = load(text, "--strict")
+    assert (result.code, records, "--input whole" in result.err) == (1, [], True)
+    result, records = load(text)
+    assert (result.code, len(records), result.err.count("--input whole")) == (0, len(text.splitlines()), 1)
+
+
+@pytest.mark.parametrize("text", ["{", '{"id":\n{"id": 2}', "{\n  return 1;\n}", '{"id": 1\n\n"a"', "{main} up\n{"])
+def test_broken_json_and_other_lines_with_braces_are_sent_without_a_warning(load, monkeypatch, text):
+    monkeypatch.setattr(input_lines, "CHUNK_BYTES", 1)
+    assert load(text, "--strict") == ((0, "", ""), [(None, line) for line in text.splitlines()])
+
+
+def test_an_unfinished_object_is_sent_although_its_pipe_stays_open(monkeypatch):
+    monkeypatch.setattr(json_objects, "NEXT_LINE_SECONDS", 0)
+
+    async def pipe():
+        yield [b"{"]
+        await asyncio.Event().wait()
+
+    async def first_lines():
+        return await asyncio.wait_for(anext(json_objects.doubting_split_object(pipe(), "pipe")), 60)
+
+    with Doubts(way_on="go on").applied():
+        assert asyncio.run(first_lines()) == [b"{"]
+
+
+@pytest.mark.parametrize("row", ["04.05.2026;tea;04.05.2026", "tea;;cake"])
+def test_a_first_row_that_cannot_be_a_header_is_told_of_columns(load, row):
+    assert "if the file has no header, add only --columns" in load(row, "-i", "csv")[0].err
+    assert len(load(row, "-i", "csv", "--columns", "a,b,c")[1]) == 1
 
 
 def test_options_describe_what_the_file_does_not_show(load):

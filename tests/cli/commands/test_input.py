@@ -145,6 +145,11 @@ def test_decode_streams(ottla, tmp_path, monkeypatch, flags):
     assert peak < 2_000_000 < 8_000_000 < (tmp_path / "out").stat().st_size
 
 
+def test_a_format_after_f_is_told_of_the_format_option(ottla):
+    done = ottla("consume", "t", "-f", "%k %s")
+    assert (done.code, "use --format" in done.err) == (2, True)
+
+
 def test_append_does_not_truncate_a_file_of_another_kind(ottla, tmp_path):
     notes = tmp_path / "notes.txt"
     notes.write_text("these are not records\n")

@@ -215,11 +215,48 @@ def amounts_schema(tmp_path):
     return path
 
 
-@pytest.mark.parametrize(("mark", "amounts"), [(",", [1234, -12000]), (".", [1.234, "-12.000"])])
+@pytest.mark.parametrize(("mark", "amounts"), [(",", [1234, -12000, "9.90"]), (".", [1.234, "-12.000", "9,90"])])
 def test_the_decimal_mark_decides_about_a_point_in_a_field_that_also_takes_text(ottla, amounts_schema, mark, amounts):
     rows = "amount;n\n1.234;1\n-12.000;2\n9,90;3\n007;4\n"
     assert ottla(f"produce t -i csv --schema {amounts_schema} --decimal-mark {mark} --strict", rows).code == 0
-    assert [record["value"]["amount"] for record in decoded(ottla)] == [*amounts, "9,90", "007"]
+    assert [record["value"]["amount"] for record in decoded(ottla)] == [*amounts, "007"]
+
+
+@pytest.mark.parametrize("marks", [",.", ".,"])
+def test_a_number_with_the_chosen_mark_is_stored_so_that_a_decimal_reads_all_its_digits(ottla, amounts_schema, marks):
+    stored = {"−0,5": -0.5, "1.234,50": "1234.50", "1,234": 1.234, "1.234.567": 1234567, "n/a": "n/a"}
+    stored["12345678901234567890,12"] = "12345678901234567890.12"
+    rows = "".join(f"{cell.translate(str.maketrans(',.', marks))};9,90\n" for cell in stored)
+    command = f"produce t -q -i csv --schema {amounts_schema} --decimal-mark {marks[0]} --strict"
+    assert ottla(command, f"amount;note\n{rows}") == (0, "", "")
+    assert [record["value"] for record in decoded(ottla)] == [
+        {"amount": one, "note": "9,90"} for one in stored.values()
+    ]
+
+
+def test_a_decimal_comma_without_the_option_stays_text_with_one_warning(ottla, amounts_schema):
+    Path("in.csv").write_text("amount;tax\n9,90;1.234\n1,5;n/a\n")
+    done = ottla(f"produce t in.csv -i csv --schema {amounts_schema} --strict")
+    assert (done.code, done.err.count("set --decimal-mark")) == (0, 1)
+    assert [record["value"]["amount"] for record in decoded(ottla)] == ["9,90", "1,5"]
+
+
+def test_the_decimal_mark_only_warns_in_a_field_for_strings(ottla):
+    """A schema that is derived from a model declares a `Decimal` in the same way as a `str`."""
+    done = ottla("produce t -i csv --schema order.json --decimal-mark , --strict", CSV.replace("007", "9,90"))
+    assert (done.code, "write '9.90'" in done.err, decoded(ottla)[0]["value"]["name"]) == (0, True, "9,90")
+
+
+def test_a_decimal_comma_stays_in_the_string_branch_of_an_avro_union(ottla):
+    Path("union.avsc").write_text(avro(size=["double", "string"]))
+    assert ottla("produce t -q -i csv --schema union.avsc --decimal-mark , --strict", 'size\n"1,5"\n') == (0, "", "")
+    assert decoded(ottla)[0]["value"] == {"size": "1,5"}
+
+
+def test_a_strict_command_checks_a_whole_file_against_the_schema_before_sending(ottla):
+    Path("in.csv").write_text(f"{CSV}Total;;1;yes;\n")
+    done = ottla("produce t in.csv -i csv --schema order.avsc --strict")
+    assert (done.code, "line 3" in done.err, decoded(ottla)) == (1, True, [])
 
 
 @pytest.mark.slow

@@ -155,6 +155,8 @@ def consume(
         raise click.UsageError("--format, --json and --keys/--headers are mutually exclusive")
     if template is not None and is_given("delimiter"):
         raise click.UsageError("--delimiter cannot be used with --format; put the delimiter in the format")
+    if "%" in start:  # kcat and rpk take a format after -f
+        raise click.UsageError("-f is short for --from, which takes a position; for a format, use --format")
     if group == "":
         raise click.BadParameter("the group id must not be empty", param_hint="--group")
     null_bytes = null.encode("utf-8", "surrogateescape")

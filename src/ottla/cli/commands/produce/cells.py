@@ -62,13 +62,20 @@ class PointUsage:
         return (
             f"--decimal-mark reads {shown(self._thousands)} as {self._thousands.replace('.', '')}, "
             f"but {shown(self._decimals)} has a decimal point; use one decimal mark in all cells, "
-            "and check the numbers that were already sent"
+            "and check any numbers that were already sent"
         )
 
 
 def has_contested_point(text: str, kinds: Kind, numbers: Numbers) -> bool:
     """Whether a cell has a point that marks thousands for the user, in a field that also takes JSON's spelling."""
     return numbers.decimal_mark == "," and "." in text and Kind.TEXT in kinds and Kind.NUMBER in kinds
+
+
+def respelled_number(text: str, mark: str) -> str | None:
+    """Return `1234.50` for a cell such as `1.234,50`. Return None if the cell is no number, or is already plain."""
+    bare = text.strip()
+    plain = plain_numeral(bare, mark)
+    return plain if plain and plain != bare and _PLAIN_NUMBER.fullmatch(plain) else None
 
 
 def convert(text: str, shape: Shape, numbers: Numbers) -> Any:

@@ -1,11 +1,10 @@
-"""The options and the final report of `ottla produce`."""
+"""`ottla produce`: check its options, and connect the input to the sender."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import re
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -17,6 +16,7 @@ import click
 from ottla.cli.commands.produce.csv_input import CsvOptions
 from ottla.cli.commands.produce.options import SchemaOptions, csv_options, schema_options
 from ottla.cli.commands.produce.reading import InputReader
+from ottla.cli.commands.produce.report import ProduceReport
 from ottla.cli.commands.produce.sending import TopicSender
 from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.options import (
@@ -30,20 +30,11 @@ from ottla.cli.common.options import (
     producer_options,
     producer_settings,
 )
-from ottla.cli.common.output import (
-    DONE,
-    code_of,
-    count_text,
-    describe_error,
-    print_json,
-    run,
-    say,
-    say_error,
-)
+from ottla.cli.common.output import DONE, code_of, run
 from ottla.client.admin.rules import check_written_by_hand
-from ottla.client.producer.producer import ACKS, Producer
-from ottla.errors import KafkaError, MessageTooLarge
-from ottla.inputs.doubts import doubt, only_warning
+from ottla.client.producer.producer import ACKS
+from ottla.errors import KafkaError
+from ottla.inputs.doubts import doubt, is_strict, only_warning
 
 SUBJECT_SECONDS: Final = 2.0
 """How long plain input waits to learn whether its topic has a schema."""
@@ -88,6 +79,13 @@ SUBJECT_SECONDS: Final = 2.0
 @csv_options
 @schema_options
 @click.option("--keep-partition", is_flag=True, help="Send each JSON record to the partition that it names.")
+@click.option(
+    "--skip-records",
+    type=click.IntRange(min=0),
+    default=0,
+    metavar="N",
+    help="Leave out the first N records of the input, to continue a run that stopped.",
+)
 @click.option("--transactional", is_flag=True, help="Write all input in one transaction: entirely or not at all.")
 @click.option("--transactional-id", metavar="ID", help="Like --transactional, and fence earlier runs with this ID.")
 @delimiter_option
@@ -110,6 +108,7 @@ def produce(
     csv: CsvOptions,
     schemas: SchemaOptions,
     keep_partition: bool,
+    skip_records: int,
     transactional: bool,
     transactional_id: str | None,
     delimiter: bytes,
@@ -122,9 +121,11 @@ def produce(
 
     Plain JSON lines need no option: each line is a value. --input json is for the output of `consume --json`.
 
-    An invalid line stops the command after all earlier lines are sent; only a file's encoding is checked first. A
-    record may be as large as the topic allows, up to max.request.size (100,000,000 bytes). --json reports counts, sizes
-    and each partition's first and last offset.
+    An invalid line stops the command. At a terminal or with --strict, regular files are checked first, so nothing is
+    sent. Otherwise, and from a pipe, the earlier lines are sent, and the error says how to continue.
+
+    A record may be as large as the topic allows, up to max.request.size (100,000,000 bytes). --json reports counts,
+    sizes and each partition's first and last offset.
 
     A row of CSV becomes a JSON object of strings. With a schema, values are read as JSON, and cells are converted to
     the types of their fields. --registry alone implies --encode. What `consume --decode --json` printed is written
@@ -174,6 +175,7 @@ def produce(
         encoding=encoding,
         csv=csv,
         conversion=Conversion(key_fields) if key_fields else None,
+        skip_records=skip_records,
     )
     settings = producer_settings(
         allow_transactions=True, transactional_id=f"ottla-produce-{os.urandom(8).hex()}" if transactional else None
@@ -194,11 +196,18 @@ def produce(
             sender.plain_value_warning = await _plain_value_warning(topic)
             with only_warning():
                 check_written_by_hand(topic)
-        report = ProduceReport(sender.producer, topic, as_json=as_json, is_quiet=quiet, is_atomic=is_atomic)
+        report = ProduceReport(
+            sender, topic, skipped=skip_records, as_json=as_json, is_quiet=quiet, is_atomic=is_atomic
+        )
         try:
             async with sender:
-                records = source.read(files or ("-",), sender.max_record_bytes, settings.max_request_size)
-                problem = await (sender.send_atomically if is_atomic else sender.send_all)(records)
+                inputs = files or ("-",)
+                max_bytes = source.max_input_bytes(sender.max_record_bytes, settings.max_request_size)
+                # A script that is not strict may rely on getting the rows before a footer.
+                problem = await sender.check_all(source.preview(inputs, max_bytes)) if is_strict() else None
+                if problem is None:
+                    send = sender.send_atomically if is_atomic else sender.send_all
+                    problem = await send(source.read(inputs, max_bytes))
         except asyncio.CancelledError:
             report.show(is_interrupted=True)
             raise
@@ -251,60 +260,3 @@ async def _plain_value_warning(topic: str) -> str | None:
 def _unescaped(text: str) -> bytes:
     r"""Expand \t and \0."""
     return text.replace("\\t", "\t").replace("\\0", "\0").encode("utf-8", "surrogateescape")
-
-
-class ProduceReport:
-    """The final summary, as a line on stderr or as JSON on stdout."""
-
-    def __init__(self, producer: Producer, topic: str, *, as_json: bool, is_quiet: bool, is_atomic: bool) -> None:
-        self._is_atomic = is_atomic
-        self._producer = producer
-        self._topic = topic
-        self._as_json = as_json
-        self._is_quiet = is_quiet
-        self._started = time.monotonic()
-
-    def show(self, problem: Exception | None = None, *, is_interrupted: bool = False) -> None:
-        """Print the summary and the error, if any. --quiet suppresses only a successful summary."""
-        producer = self._producer
-        seconds = time.monotonic() - self._started
-        is_uncommitted = self._is_atomic and (problem is not None or is_interrupted)
-        count = 0 if is_uncommitted else producer.delivered_count
-        failed_count = producer.failed_count + producer.delivered_count - count
-        rate = count / seconds if seconds > 0 else 0.0
-        if self._as_json:
-            print_json(self._document(count, failed_count, seconds, rate, problem))
-        elif not self._is_quiet or problem is not None or is_interrupted:
-            failed = f", {failed_count:,} failed" if failed_count else ""
-            say(f"{count_text(count, 'record')} in {seconds:.2f} s ({rate:,.0f}/s){failed}")
-        if isinstance(problem, KafkaError):
-            say_error(describe_error(problem))
-        elif problem is not None and count and not self._as_json:
-            say_error(f"{problem} (the records before it were sent, and a second run would send them again)")
-        elif problem is not None:
-            say_error(str(problem))
-
-    def _document(
-        self, count: int, failed_count: int, seconds: float, rate: float, problem: Exception | None
-    ) -> dict[str, object]:
-        written = sorted(self._producer.written.items()) if count else []
-        return {
-            "topic": self._topic,
-            "records": count,
-            # An oversized record may be refused before it reaches the producer.
-            "failed": failed_count or int(isinstance(problem, MessageTooLarge)),
-            "bytes": sum(totals.size_bytes for _, totals in written),
-            "seconds": round(seconds, 6),
-            "records_per_second": round(rate),
-            "partitions": [
-                {
-                    "partition": partition.partition,
-                    "records": totals.records,
-                    "bytes": totals.size_bytes,
-                    "first_offset": totals.first_offset,
-                    "last_offset": totals.last_offset,
-                }
-                for partition, totals in written
-            ],
-            "error": problem.name if isinstance(problem, KafkaError) else None if problem is None else str(problem),
-        }

@@ -35,6 +35,7 @@ class CsvOptions:
     skip_lines: int = 0
     columns: Sequence[str] | None = None
     dropped: Sequence[str] = ()
+    reports_repeated_header: bool = True
 
 
 class CsvRow(NamedTuple):
@@ -68,6 +69,7 @@ class _Table:
         self._is_guessed = options.separator is None
         self._columns = None if options.columns is None else _checked_names(options.columns, "--columns")
         self._dropped = options.dropped
+        self._reports_repeated_header = options.reports_repeated_header
         self._is_padded: bool | None = None
         self._pending: list[str] = []
         self._number = 1
@@ -152,8 +154,11 @@ class _Table:
         if not (is_empty_string or any(map(str.strip, cells))):
             return None
         if self._columns is None:
-            replace = f", or replace the header with --skip-lines {self._number} --columns NAME,...; {_TITLE_HINT}"
-            self._columns = _checked_names(cells, self._where(), replace)
+            remedies = (
+                f", or replace the header with --skip-lines {self._number} --columns NAME,...; "
+                f"if the file has no header, add only --columns; {_TITLE_HINT}"
+            )
+            self._columns = _checked_names(cells, self._where(), remedies)
             if len(self._columns) == 1 and self._columns[0].startswith(("# ", "```")):
                 raise Refused(f"{self._where()} looks like a comment instead of the header; use --skip-lines")
             if any(map(_NUMBER.fullmatch, self._columns)):
@@ -173,7 +178,8 @@ class _Table:
         if expected == 1 and self._is_guessed and (found := re.search(r"[;\t]", _QUOTED.sub("", line))):
             raise Refused(f"{self._where()}: the header has no {found[0]!r}; set --separator, or {_TITLE_HINT}")
         if _name(cells[0]) == self._columns[0] and list(map(_name, cells[:expected])) == self._columns:
-            say(f"{self._where()} repeats the header and is skipped")
+            if self._reports_repeated_header:
+                say(f"{self._where()} repeats the header and is skipped")
             return None
         return dict(zip(self._columns, cells, strict=False))
 
@@ -190,5 +196,5 @@ def _checked_names(cells: Sequence[str], where: str, other_remedies: str = "") -
         raise Refused(f"{where}: column {[*names, ''].index('') + 1} has no name; name it{other_remedies}")
     for name, count in Counter(names).items():
         if count > 1:
-            raise Refused(f"{where}: {count} columns are named {name!r}; rename them")
+            raise Refused(f"{where}: {count} columns are named {name!r}; rename them{other_remedies}")
     return names

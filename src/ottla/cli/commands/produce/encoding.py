@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any, Final
 
-from ottla.cli.commands.produce.cells import Numbers, PointUsage, convert, has_contested_point
+from ottla.cli.commands.produce.cells import Numbers, PointUsage, convert, has_contested_point, respelled_number
 from ottla.cli.commands.produce.csv_input import QuotedEmpty
 from ottla.cli.commands.produce.json_input import load_line
 from ottla.cli.commands.produce.options import SchemaChoice
@@ -18,9 +18,10 @@ from ottla.cli.common.schema_registry import read_schema, split_version, using
 from ottla.client.registry.client import RegistryClient, load_shape
 from ottla.client.registry.errors import RegistryError
 from ottla.client.registry.serializers import RegistrySerializer
-from ottla.inputs.doubts import Doubt, doubt
-from ottla.schemas.json_text import shown
+from ottla.inputs.doubts import Doubt, doubt, only_warning
+from ottla.schemas.json_text import is_numeral, shown
 from ottla.schemas.model import ParsedSchema, SchemaType
+from ottla.schemas.numerals import DECIMAL_MARKS
 from ottla.schemas.shapes import Kind, Shape, shape_of
 
 _UNDECLARED: Final = Shape(Kind.TEXT, is_optional=True)
@@ -103,12 +104,15 @@ class SchemaEncoder:
 
     def _convert(self, text: str, shape: Shape, numbers: Numbers, column: str | None = None) -> Any:
         try:
-            value = convert(text, shape, numbers)
+            if self.schema[0] is SchemaType.JSON and Kind.TEXT in shape.kinds and shape is not _UNDECLARED:
+                value = _convert_json_string(text, shape, numbers, column)
+            else:
+                value = convert(text, shape, numbers)
             if has_contested_point(text, shape.kinds, numbers) and (problem := self._points[column].add(text.strip())):
                 raise Doubt(problem, value=value)
             return value
         except Doubt as found:
-            place = "" if column is None else f"column {shown(column)}: "
+            place = _place(column)
             doubt(f"{place}{found}", place or "cells")
             return found.value
 
@@ -126,6 +130,34 @@ class SchemaEncoder:
                 f"the schema has no field for the column {shown(column)}; use --drop-column, or one of {listed}"
             )
         return name or column
+
+
+def _convert_json_string(text: str, shape: Shape, numbers: Numbers, column: str | None) -> Any:
+    """Convert a cell for a field that takes strings in JSON Schema, and so may be a Pydantic `Decimal`.
+
+    The schema accepts the text `9,90`, but a `Decimal` does not. The cell is read as `9.90` if the field also takes
+    numbers and the user has named the decimal mark. With only one of those signs, the text is kept with a warning.
+    """
+    mark, takes_numbers = numbers.decimal_mark, Kind.NUMBER in shape.kinds
+    if mark is None:
+        if takes_numbers and not is_numeral(text) and any(respelled_number(text, each) for each in DECIMAL_MARKS):
+            _warn_of_text(text, column, "if it is a number, set --decimal-mark")
+    elif plain := respelled_number(text, mark):
+        if takes_numbers:
+            return convert(plain, shape, Numbers("."))
+        if "," in text:
+            _warn_of_text(text, column, f"the schema declares a string, so if it is a number, write {shown(plain)}")
+    return convert(text, shape, numbers)
+
+
+def _warn_of_text(text: str, column: str | None, remedy: str) -> None:
+    place = _place(column)
+    with only_warning():  # the text may be meant
+        doubt(f"{place}{shown(text)} is stored as text, which a Decimal cannot read; {remedy}", f"{place}text")
+
+
+def _place(column: str | None) -> str:
+    return "" if column is None else f"column {shown(column)}: "
 
 
 def _takes_text(shape: Shape) -> bool:

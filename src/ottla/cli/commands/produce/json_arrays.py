@@ -72,4 +72,4 @@ class ArrayWatch:
         if self._sends_text and self._count == 1 and (self._file or self.may_be_array):
             with suppress(ValueError, RecursionError), only_warning():
                 if isinstance(load_value(self._first.decode()), list):
-                    doubt(f"{self.advice} (it was sent as one record, which --input whole does without this warning)")
+                    doubt(f"{self.advice} (it becomes one record, which --input whole does without this warning)")

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from ottla.cli.commands.produce.sending import InputRecord
+from ottla.cli.commands.produce.input_record import InputRecord
 from ottla.cli.common.options import MAX_PARTITIONS, MAX_TIMESTAMP_MS
 from ottla.cli.common.output import Refused
 from ottla.config.values import INT32_MAX

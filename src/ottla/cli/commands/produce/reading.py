@@ -10,17 +10,18 @@ import stat
 import sys
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import BinaryIO, Final, TypeVar
 
 from ottla.cli.commands.produce.csv_input import CsvOptions, CsvRow, read_rows
+from ottla.cli.commands.produce.input_record import InputRecord
 from ottla.cli.commands.produce.json_arrays import ArrayWatch
 from ottla.cli.commands.produce.json_input import DecodedRecord, JsonParser
-from ottla.cli.commands.produce.sending import InputRecord
+from ottla.cli.commands.produce.json_objects import doubting_split_object
 from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.input_lines import read_lines, read_text_lines, read_whole
 from ottla.cli.common.options import BINARY
-from ottla.cli.common.output import Refused
+from ottla.cli.common.output import Refused, count_text
 from ottla.errors import MessageTooLarge
 from ottla.inputs.doubts import Doubt, doubt
 from ottla.records.record import Headers
@@ -49,21 +50,36 @@ class InputReader:
     encoding: str | None
     csv: CsvOptions = field(default_factory=CsvOptions)
     conversion: Conversion | None = None
+    skip_records: int = 0
 
-    async def read(
-        self, files: Sequence[str], max_record_bytes: int, max_request_bytes: int
-    ) -> AsyncIterator[Iterable[InputRecord]]:
-        """Yield records in chunks. Raises `Refused` or `MessageTooLarge` after the last valid record."""
-        max_bytes = max_record_bytes
+    def max_input_bytes(self, max_record_bytes: int, max_request_bytes: int) -> int:
+        """Return the limit on the input for one record. JSON may be much longer than the record that it describes."""
         if self.form == "json" or (self.conversion is not None and self.conversion.encoded):
-            max_bytes = min(max_bytes * _JSON_BYTES_PER_BYTE + _JSON_ENVELOPE_BYTES, 2 * max_request_bytes)
+            return min(max_record_bytes * _JSON_BYTES_PER_BYTE + _JSON_ENVELOPE_BYTES, 2 * max_request_bytes)
+        return max_record_bytes
+
+    async def preview(self, files: Sequence[str], max_bytes: int) -> AsyncIterator[Iterable[InputRecord]]:
+        """Like `read`, but only for the regular files, which can be read again afterwards."""
+        quiet = replace(self, csv=replace(self.csv, reports_repeated_header=False))
+        skipper = _Skipper(self.skip_records)
+        for file in filter(_is_regular, files):
+            with _opened(file) as (stream, source), _rewinding(stream):
+                async for records in quiet._read_stream(stream, source, max_bytes):
+                    yield skipper.rest_of(records)
+
+    async def read(self, files: Sequence[str], max_bytes: int) -> AsyncIterator[Iterable[InputRecord]]:
+        """Yield records in chunks. Raises `Refused` or `MessageTooLarge` after the last valid record."""
         for file in filter(_is_regular, files):
             with _opened(file) as (stream, source), _rewinding(stream), suppress(MessageTooLarge):
                 await self._check_encoding(stream, source, max_bytes)
+        skipper = _Skipper(self.skip_records)
         for file in files:
             with _opened(file) as (stream, source):
                 async for records in self._read_stream(stream, source, max_bytes):
-                    yield records
+                    yield skipper.rest_of(records)
+        if skipper.remaining:
+            found = count_text(self.skip_records - skipper.remaining, "record")
+            raise Refused(f"--skip-records is {self.skip_records}, but the input has only {found}")
 
     async def _check_encoding(self, stream: BinaryIO, source: str, max_bytes: int) -> None:
         """Read a file in advance. After a refusal half way, a run with --encoding would send the first rows twice."""
@@ -147,9 +163,12 @@ class InputReader:
         )
         sends_text = not self._parses_lines and self.key_separator is None and self.delimiter == b"\n"
         array = ArrayWatch(None if source == _STANDARD_INPUT else source, sends_text=sends_text)
+        chunks = self._lines(stream, source, max_bytes, array.see_first)
+        if sends_text and self.encoding != BINARY:
+            chunks = doubting_split_object(chunks, source)
         number = 1
         try:
-            async for lines in self._lines(stream, source, max_bytes, array.see_first):
+            async for lines in chunks:
                 array.add(lines)
                 if self.form == "json":
                     parsed = array.explaining(_parse_lazily(parser.parse, lines, source, number))
@@ -189,6 +208,19 @@ class InputReader:
         return InputRecord(where, key, None if value == self.null else value, self.headers, self.partition)
 
 
+@dataclass(slots=True)
+class _Skipper:
+    """Leaves out the first records of the input, which may span several chunks and files."""
+
+    remaining: int
+
+    def rest_of(self, records: Iterable[InputRecord]) -> Iterator[InputRecord]:
+        rest = iter(records)
+        while self.remaining and next(rest, None) is not None:
+            self.remaining -= 1
+        return rest
+
+
 @contextmanager
 def _opened(file: str) -> Iterator[tuple[BinaryIO, str]]:
     """Provide the stream, and its name in messages."""
@@ -210,12 +242,12 @@ def _is_regular(file: str) -> bool:
 
 @contextmanager
 def _rewinding(stream: BinaryIO) -> Iterator[None]:
-    """Return to the present position, which standard input may have inherited. Lines are read without a buffer."""
-    position = os.lseek(stream.fileno(), 0, os.SEEK_CUR)
+    """Return to the present position, which standard input may have inherited."""
+    position = stream.tell()
     try:
         yield
     finally:
-        os.lseek(stream.fileno(), position, os.SEEK_SET)
+        stream.seek(position)
 
 
 async def _replayed(records: Iterable[DecodedRecord], conversion: Conversion) -> AsyncIterator[list[InputRecord]]:

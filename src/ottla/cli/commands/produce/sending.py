@@ -5,17 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Final, Self
 
-from ottla.cli.common.options import MAX_TIMESTAMP_MS, cluster_settings
-from ottla.cli.common.output import SHUTDOWN_SECONDS, Refused, say, warn
+from ottla.cli.commands.produce.input_record import InputRecord
+from ottla.cli.commands.produce.topic_rules import TOPIC_DEFAULTS, TopicRules
+from ottla.cli.common.options import cluster_settings
+from ottla.cli.common.output import SHUTDOWN_SECONDS, Refused, count_text, say, warn
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.errors import CommitOutcomeUnknown
 from ottla.client.partitioner import KEY_PLACEMENTS
 from ottla.client.producer.producer import Producer, ProducerSettings, wait_notice
-from ottla.clock import SystemClock
 from ottla.errors import (
     InvalidProducerEpoch,
     InvalidRecord,
@@ -29,9 +29,9 @@ from ottla.errors import (
 from ottla.inputs.doubts import Doubt, doubt, only_warning
 from ottla.inputs.times import format_time
 from ottla.model import TopicPartition
-from ottla.records.batch import HEADER_BYTES
-from ottla.records.record import Headers
 from ottla.system.timeouts import timeout_after
+
+__all__ = ["REJECTIONS", "InputRecord", "TopicSender"]
 
 AUTO_CREATE_TIMEOUT_MS: Final = 900
 STALL_SECONDS: Final = 5.0
@@ -40,56 +40,8 @@ DRAIN_SECONDS: Final = SHUTDOWN_SECONDS - STALL_SECONDS
 """It is also abandoned after this long, so that the command reports what is lost before it is forced to exit."""
 
 _ABORTED: Final = "the transaction was aborted and no record was committed"
-_MAX_BATCH_OVERHEAD_BYTES: Final = HEADER_BYTES + 32
-_MAX_HEADER_OVERHEAD_BYTES: Final = 10
-_TOPIC_DEFAULTS: Final = {
-    "max.message.bytes": "1048588",
-    "cleanup.policy": "delete",
-    "message.timestamp.before.max.ms": str(MAX_TIMESTAMP_MS),
-    "message.timestamp.after.max.ms": "3600000",
-    "message.timestamp.type": "CreateTime",
-    "retention.ms": "-1",  # an unknown limit draws no warning
-}
-
-
-@dataclass(slots=True)
-class InputRecord:
-    """A record to send. `where` locates it in the input, for error messages. `origin` is where it was read."""
-
-    where: str
-    key: bytes | None
-    value: bytes | None
-    headers: Headers = ()
-    partition: int | None = None
-    timestamp_ms: int | None = None
-    origin: TopicPartition | None = None
-
-
-class _TopicRules:
-    """Predicts which records a topic may reject. Kafka's defaults stand in for settings that cannot be read."""
-
-    def __init__(self, configs: dict[str, str]) -> None:
-        configs = _TOPIC_DEFAULTS | configs
-        self.max_bytes = int(configs["max.message.bytes"])
-        self._needs_key = "compact" in configs["cleanup.policy"]
-        self._before_ms = int(configs["message.timestamp.before.max.ms"])
-        self._after_ms = int(configs["message.timestamp.after.max.ms"])
-        self._clock = SystemClock()
-        has_expiry = "delete" in configs["cleanup.policy"] and configs["message.timestamp.type"] == "CreateTime"
-        self.retention_ms = int(configs["retention.ms"]) if has_expiry else -1
-
-    def has_expired(self, timestamp_ms: int) -> bool:
-        return self.retention_ms >= 0 and 0 <= timestamp_ms < self._clock.wall_ms() - self.retention_ms
-
-    def may_reject(self, record: InputRecord) -> bool:
-        size = _MAX_BATCH_OVERHEAD_BYTES + len(record.key or b"") + len(record.value or b"")
-        for name, value in record.headers:
-            size += _MAX_HEADER_OVERHEAD_BYTES + len(name.encode()) + len(value or b"")
-        if size > self.max_bytes or (self._needs_key and record.key is None):
-            return True
-        return record.timestamp_ms is not None and not (
-            -self._before_ms <= record.timestamp_ms - self._clock.wall_ms() <= self._after_ms
-        )
+REJECTIONS: Final = (MessageTooLarge, InvalidRecord, InvalidTimestamp)
+"""The errors with which a topic rejects a record for its content."""
 
 
 class TopicSender:
@@ -110,9 +62,16 @@ class TopicSender:
         self._settings = settings
         self._partition_count = 0
         self._is_quiet = is_quiet
-        self._rules = _TopicRules({})
+        self._rules = TopicRules({})
         self._has_reported_expiry = False
         self._sending: asyncio.Task[None] | None = None
+        self._accepted_count = 0
+        self._last_accepted: str | None = None
+
+    @property
+    def delivered_up_to(self) -> str | None:
+        """The place in the input up to which all records were delivered. None if there are none, or there are gaps."""
+        return self._last_accepted if self.producer.delivered_count == self._accepted_count else None
 
     async def __aenter__(self) -> Self:
         try:
@@ -148,13 +107,33 @@ class TopicSender:
         resource = ConfigResource.topic(self._topic)
         entries = None
         with suppress(KafkaError):  # producing does not require DescribeConfigs
-            entries = (await admin.describe_configs([resource], list(_TOPIC_DEFAULTS))).get(resource)
+            entries = (await admin.describe_configs([resource], list(TOPIC_DEFAULTS))).get(resource)
         if entries is None or isinstance(entries, KafkaError):
             return isinstance(entries, UnknownTopicOrPartition)
-        self._rules = _TopicRules({name: entry.value for name, entry in entries.items() if entry.value})
+        self._rules = TopicRules({name: entry.value for name, entry in entries.items() if entry.value})
         if "max.message.bytes" in entries and self._settings.compression_type == "none":
             self.max_record_bytes = min(self.max_record_bytes, self._rules.max_bytes)
         return False
+
+    async def check_all(self, chunks: AsyncIterator[Iterable[InputRecord]]) -> Refused | KafkaError | None:
+        """Return the first problem that sending these records is certain to meet. Nothing is sent."""
+        try:
+            async for records in chunks:
+                for record in records:
+                    self._check(record)
+        except (Refused, Doubt, KafkaError) as error:
+            return _as_problem(error)
+        return None
+
+    def _check(self, record: InputRecord) -> None:
+        self._report_doubts(record)
+        if record.partition is not None and record.partition >= self._partition_count:
+            raise UnknownTopicOrPartition(
+                f"{record.where}: topic {self._topic!r} has {count_text(self._partition_count, 'partition')}; "
+                f"partition {record.partition} does not exist"
+            )
+        if (error := self._rules.rejection(record, self._settings)) is not None:
+            raise error
 
     async def send_all(self, chunks: AsyncIterator[Iterable[InputRecord]]) -> Refused | KafkaError | None:
         """Deliver records up to the first failure, and return it. If cancelled, first deliver what has been read."""
@@ -204,20 +183,13 @@ class TopicSender:
                 await asyncio.shield(self._sending)
                 if self.producer.failed_count:
                     break  # flush raises the error
-        except MessageTooLarge as error:
-            return MessageTooLarge(
-                f"{str(error).rstrip('.')}; see the topic's max.message.bytes and -X max.request.size"
-            )
-        except Doubt as error:
-            return Refused(str(error))
-        except (Refused, KafkaError) as error:
-            return error
+        except (Refused, Doubt, KafkaError) as error:
+            return _as_problem(error)
         return None
 
     async def _send(self, records: Iterable[InputRecord]) -> None:
         for record in records:
-            if record.origin is not None and record.key is not None and record.partition is None:
-                self._check_placement(record.where, record.key, record.origin)
+            self._report_doubts(record)
             if self.plain_value_warning is not None:
                 self._warn_if_plain(record, self.plain_value_warning)
             if record.timestamp_ms is not None and not self._has_reported_expiry:
@@ -226,9 +198,6 @@ class TopicSender:
             is_risky = self._rules.may_reject(record)
             if is_risky:
                 await self.producer.flush()
-                if str(self._settings.acks) == "0":
-                    problem = "the topic may reject this record, which acks=0 does not report; use --acks all"
-                    doubt(f"{record.where}: {problem}", problem)
             try:
                 delivery = await self.producer.send(
                     self._topic,
@@ -241,8 +210,17 @@ class TopicSender:
                 if is_risky:
                     await self.producer.flush()
                     await delivery
-            except (MessageTooLarge, InvalidRecord, InvalidTimestamp, UnknownTopicOrPartition) as error:
+            except (*REJECTIONS, UnknownTopicOrPartition) as error:
                 raise type(error)(f"{record.where}: {error}") from None
+            self._accepted_count += 1
+            self._last_accepted = record.where
+
+    def _report_doubts(self, record: InputRecord) -> None:
+        if record.origin is not None and record.key is not None and record.partition is None:
+            self._check_placement(record.where, record.key, record.origin)
+        if str(self._settings.acks) == "0" and self._rules.may_reject(record):
+            problem = "the topic may reject this record, which acks=0 does not report; use --acks all"
+            doubt(f"{record.where}: {problem}", problem)
 
     def _warn_if_plain(self, record: InputRecord, warning: str) -> None:
         from ottla.search.decoding import may_name_schema
@@ -292,3 +270,9 @@ class TopicSender:
         (error,) = await asyncio.gather(finishing, return_exceptions=True)
         if error is not None:
             warn(f"some records that were read may not have been delivered: {error}")
+
+
+def _as_problem(error: Refused | Doubt | KafkaError) -> Refused | KafkaError:
+    if isinstance(error, MessageTooLarge):
+        return MessageTooLarge(f"{str(error).rstrip('.')}; see the topic's max.message.bytes and -X max.request.size")
+    return Refused(str(error)) if isinstance(error, Doubt) else error

@@ -7,8 +7,8 @@ from collections.abc import Container, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from ottla.cli.commands.produce.input_record import InputRecord
 from ottla.cli.commands.produce.json_input import DecodedRecord, fields_of, load_line
-from ottla.cli.commands.produce.sending import InputRecord
 from ottla.cli.common.output import Refused
 from ottla.inputs.doubts import Doubt
 from ottla.records.record import Headers

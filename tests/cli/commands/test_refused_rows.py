@@ -1,0 +1,154 @@
+"""A refused row leaves nothing sent, or an error that says how to send the rest."""
+
+import io
+import json
+import random
+import re
+import uuid
+from pathlib import Path
+
+import pytest
+
+from ottla.cli.commands.produce.sending import TopicSender
+from ottla.cli.common import input_lines
+from ottla.cli.main import main
+
+NOISE = random.Random(0).randbytes(300).hex()
+FUTURE = '{"value": "b", "timestamp_ms": 7000000000000}\n'
+GOOD = '{"value": "a"}\n'
+
+
+class Topic:
+    def __init__(self, ottla, setting):
+        self._ottla, self.name = ottla, uuid.uuid4().hex
+        ottla("topics", "create", self.name, "--force", *(["-c", setting] if setting else []))
+
+    def produce(self, words, stdin=""):
+        return self._ottla("produce", self.name, "-q", *words.split(), stdin=stdin.encode())
+
+    def values(self):
+        return self._ottla("consume", self.name, "--until", "end").out.splitlines()
+
+
+@pytest.fixture
+def new_topic(ottla, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    return lambda setting="": Topic(ottla, setting)
+
+
+def advice(result):
+    return re.search(r"--skip-records \d+", result.err)[0]
+
+
+REFUSED = {
+    "footer": ("", "-i csv", "a,b\n1,2\nTotal\n"),
+    "open quote": ("", "-i csv", 'a,b\n1,2\n3,"4\n'),
+    "no separator": ("", "--key-separator :", "a:1\nb\n"),
+    "no key": ("cleanup.policy=compact", "-i csv --key-field a", "a,b\n1,2\n,4\n"),
+    "one byte too large": ("max.message.bytes=200", "", f"a\n{'b' * 131}\n"),
+    "large when compressed": ("max.message.bytes=200", "-X compression.type=gzip", f"a\n{NOISE}\n"),
+    "large request": ("", "-X max.request.size=620 -X batch.size=100", f"a\n{NOISE}\n"),
+    "future": ("", "-i json", GOOD + FUTURE),
+    "no partition": ("", "-i json --keep-partition", GOOD + '{"value": "b", "partition": 1}\n'),
+}
+
+
+@pytest.mark.parametrize("case", REFUSED)
+def test_only_a_command_that_is_not_strict_sends_the_rows_before_a_refused_one(new_topic, case):
+    setting, words, text = REFUSED[case]
+    topic, lines = new_topic(setting), text.count("\n")
+    Path("in").write_text(text)
+
+    checked = topic.produce(f"in {words} --json --strict")
+    assert (checked.code, f"in, line {lines}" in checked.err, topic.values()) == (1, True, [])
+
+    sent = topic.produce(f"in {words} --json")
+    assert (sent.code, advice(sent), len(topic.values())) == (1, "--skip-records 1", 1)
+    assert f"up to in, line {lines - 1}" in sent.err
+    for field in ("error", "failed"):
+        assert json.loads(checked.out)[field] == json.loads(sent.out)[field]
+
+
+@pytest.mark.parametrize(
+    ("setting", "words", "text"),
+    [
+        ("max.message.bytes=200", "", "b" * 130),
+        ("max.message.bytes=200", "-X compression.type=gzip", "b" * 1000),
+        ("message.timestamp.type=LogAppendTime", "-i json", FUTURE),
+    ],
+    ids=["at the limit", "compressed", "append time"],
+)
+def test_the_check_passes_what_the_topic_accepts(new_topic, setting, words, text):
+    topic = new_topic(setting)
+    Path("in").write_text(text)
+    assert (topic.produce(f"in {words} --strict"), len(topic.values())) == ((0, "", ""), 1)
+
+
+@pytest.fixture
+def unknown_settings(monkeypatch):
+    """As for a user who may not describe the topic's settings."""
+
+    async def load_nothing(sender, admin):
+        return False
+
+    monkeypatch.setattr(TopicSender, "_load_rules", load_nothing)
+
+
+def test_the_check_does_not_assume_a_limit_that_it_cannot_read(new_topic, unknown_settings):
+    Path("in").write_text(FUTURE)
+    assert new_topic(f"message.timestamp.after.max.ms={2**62}").produce("in -i json --strict").code == 0
+
+
+def test_no_count_to_skip_is_given_if_records_after_the_refused_one_were_sent(new_topic, unknown_settings):
+    done = new_topic("max.message.bytes=200").produce("-X batch.size=100", f"a\n{NOISE}\nb\n")
+    assert (done.code, "possibly with gaps" in done.err, "--skip-records" in done.err) == (1, True, False)
+
+
+@pytest.mark.parametrize("words", ["", "--transactional"])
+def test_a_likely_mistake_in_the_last_file_is_found_before_any_input_is_sent(new_topic, words):
+    topic = new_topic()
+    Path("first").write_text(GOOD)
+    Path("last").write_text(GOOD + '{"value": "b", "kye": 1}\n')
+    done = topic.produce(f"first - last -i json --strict {words}", GOOD)
+    assert (done.code, "nothing was sent" in done.err, topic.values()) == (1, True, [])
+
+
+def test_a_checked_file_gets_each_message_once(new_topic):
+    Path("in").write_text("_key,b\n1,2\n_key,b\n3,4\n")
+    done = new_topic().produce("in -i csv --strict")
+    assert (done.code, done.err.count("repeats the header"), done.err.count("warning")) == (0, 1, 1)
+
+
+@pytest.mark.parametrize("form", ["csv", "parquet"])
+def test_a_file_as_standard_input_is_sent_after_its_check(new_topic, monkeypatch, form):
+    topic = new_topic()
+    if form == "csv":
+        Path("in").write_text("a\nx\n")
+    else:
+        table = pytest.importorskip("pyarrow").table({"a": ["x"]})
+        pytest.importorskip("pyarrow.parquet").write_table(table, "in")
+    with open("in", "rb") as file:
+        monkeypatch.setattr("sys.stdin", io.TextIOWrapper(file))
+        with pytest.raises(SystemExit, match="0"):
+            main(["produce", topic.name, "-i", form, "--strict"])
+    assert topic.values() == ['{"a":"x"}']
+
+
+def test_following_the_advice_sends_each_row_once(new_topic, monkeypatch):
+    monkeypatch.setattr(input_lines, "CHUNK_BYTES", 7)
+    topic, command = new_topic(), "first - -i csv --skip-lines 1 --strict"
+    Path("first").write_text('Title\nn;note\n1;"two\nlines"\n\n2;\n')
+    piped = "Title\nn;note\n3;\n4\n5;\n6\n7;\n"
+    done = topic.produce(command, piped)
+    for short_row in "46":
+        piped = piped.replace(short_row, f"{short_row};")
+        done = topic.produce(f"{command} {advice(done)}", piped)
+    assert done == (0, "", "")
+    assert [json.loads(value)["n"] for value in topic.values()] == list("1234567")
+
+
+def test_skipping_more_records_than_the_input_has_is_an_error(new_topic):
+    topic = new_topic()
+    assert topic.produce("--skip-records 2", "a\nb\n") == (0, "", "")
+    done = topic.produce("--skip-records 3", "a\nb\n")
+    assert (done.code, "has only 2 records" in done.err, topic.values()) == (1, True, [])
