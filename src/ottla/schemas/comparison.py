@@ -21,6 +21,8 @@ class SchemaFinding(NamedTuple):
     rule: str
     message: str
     path: tuple[str | int, ...] = ()
+    excludes_all: bool = False
+    """Whether both types list their values, and have none in common."""
 
 
 class _TooComplex(Exception):

@@ -86,7 +86,8 @@ def _enum(allowed: dict[str, Any], writer: Node, types: frozenset[str]) -> Itera
         yield SchemaFinding("ENUM_ADDED", "only the reader is limited to listed values")
         return
     if missing := ", ".join(text for text in written if text not in allowed):
-        yield SchemaFinding("ENUM_ARRAY_NARROWED", f"the reader does not allow {shortened(missing)}")
+        message = f"the reader does not allow {shortened(missing)}"
+        yield SchemaFinding("ENUM_ARRAY_NARROWED", message, excludes_all=not any(text in allowed for text in written))
 
 
 def _range(reader: Node, writer: Node, inclusive: str, exclusive: str, sign: int) -> Iterator[SchemaFinding]:

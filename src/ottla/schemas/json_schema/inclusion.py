@@ -238,6 +238,12 @@ def _becomes_one_of(reader: Node, writer: Node) -> bool:
     return is_combined and "oneOf" in reader
 
 
-def _distance(findings: list[SchemaFinding]) -> tuple[bool, int]:
-    """Rank failed alternatives, so that the message is about the one that was probably meant."""
-    return any(each.rule in _TYPE_RULES and not each.path for each in findings), len(findings)
+def _distance(findings: list[SchemaFinding]) -> tuple[bool, int, int]:
+    """Rank failed alternatives, so that the message is about the one that was probably meant.
+
+    An alternative that allows none of the writer's values for a property has another tag. It is another kind of
+    object, however few its other differences are.
+    """
+    has_other_type = any(each.rule in _TYPE_RULES and not each.path for each in findings)
+    other_tags = sum(each.excludes_all and len(each.path) == 1 for each in findings)
+    return has_other_type, other_tags, len(findings)
