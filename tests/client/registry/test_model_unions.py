@@ -1,4 +1,4 @@
-"""Topics and fields with several kinds of event. A model is chosen by name or tag, and never for being the first."""
+"""Topics and fields with several kinds of event. A model is chosen by its tag, its name or its fields."""
 
 import asyncio
 import dataclasses
@@ -490,7 +490,7 @@ def test_a_dict_is_validated_with_the_union(topic):
             encode(wrong)
 
 
-def test_models_that_look_the_same_in_json_are_refused(topic, caplog):
+def test_models_that_look_the_same_in_json_are_refused_except_when_a_field_is_read(topic, caplog):
     with pytest.raises(InvalidValue, match=r"would not be read back.*topic_record"):
         topic.encoding(Paid | Refunded)(REFUNDED)
     topic.name += "-nested"
@@ -498,7 +498,8 @@ def test_models_that_look_the_same_in_json_are_refused(topic, caplog):
     data = topic.encoding(model)(model(event=REFUNDED))
     assert ["cannot tell a Cash from a Refunded" in message for message in caplog.messages] == [True]
     with pytest.raises(InvalidValue, match=r"Entry\.event: the value fits Cash and Refunded equally"):
-        topic.read(model, data)
+        topic.encoding(model)({"event": {"cents": 5}})
+    assert topic.read(model, data).event == Cash(cents=5)
 
 
 class ByText(BaseModel):
@@ -632,6 +633,22 @@ def test_naming_the_discriminator_keeps_the_schemas_id(topic, model_of, named):
 
 def test_a_subject_that_began_with_a_discriminator_keeps_its_spelling(topic):
     assert '"oneOf"' in topic.encoding(entry(Tagged)).schema.text
+
+
+@pytest.mark.parametrize("model_of", [lambda union: union, lambda union: entry(list[union] | None)])
+def test_a_refused_change_of_a_union_names_the_changed_fields_and_not_the_tag(topic, model_of):
+    topic.encoding(model_of(Charge | Repayment))
+    changed = create_model("Charge", __base__=Charge, currency=(str, ...), payer=(str, ...))
+    with pytest.raises(RegistryError, match=r"(?s)currency.*payer") as raised:
+        topic.encoding(model_of(Repayment | changed))
+    assert "ENUM_ARRAY_NARROWED" not in str(raised.value)
+
+
+def test_a_subclass_whose_tag_only_the_avro_schema_allows_is_written_with_one_warning(topic, caplog):
+    tip = create_model("Tip", __base__=Charge, kind=(Literal["tip"], "tip"))
+    encode = topic.with_avro(avro("Charge", KIND, CENTS), Charge)
+    assert [topic.read(tip, encode(tip(cents=5))) for _ in range(2)] == [tip(cents=5)] * 2
+    assert ["which Charge does not allow" in message for message in caplog.messages] == [True]
 
 
 def test_a_union_may_gain_a_model_but_not_lose_one(topic):

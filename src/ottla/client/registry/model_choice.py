@@ -1,171 +1,95 @@
-"""Validates a record with a model, and decides which model it is wherever a union allows several.
+"""Decides which model an object is, wherever a union allows several.
 
 Pydantic never sees the name of an Avro branch, and takes the first of the models that fit equally well. It would read
-a `Refunded` as a `Paid` with the same fields. So its result is compared with this rule:
+a `Refunded` as a `Paid` with the same fields. So the model is chosen by these rules, before Pydantic builds it:
 
 1. A discriminator decides, or any field that is a `Literal` in each model.
 2. Otherwise the name of the record's schema, branch or message decides. If the writer had no choice of type, the name
    rules out no model that says more about the record: a field's only type `Address` may hold a `FullAddress`.
-3. Otherwise one model must fit better than all others, or the record is refused. A `Literal` fits better than a `str`.
-   If a field's models ask different things of the record, their order may be meant. The first stays, with a warning.
+3. Otherwise the model that fits best is taken. A `Literal` fits better than a `str`. A tie is refused for a whole
+   record. In a field it goes to the first model with a warning, but a writer refuses it if the models ask the same.
 
-Where Pydantic chose another model, the right instance replaces that part of the record, which is validated again.
-Everywhere else the program's validators see the record as it is.
+To rank the models, Pydantic tries them on copies of the object. No result of a trial reaches the program.
 """
 
 from __future__ import annotations
 
 import json
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
-from pydantic import ValidationError
-from pydantic_core import PydanticSerializationError, SchemaValidator, from_json, to_json, to_jsonable_python
+from pydantic_core import PydanticCustomError, PydanticSerializationError, to_json, to_jsonable_python
 
-from ottla.client.registry.model_places import Model, Outline, Place, without_root
+from ottla.client.registry.model_inputs import EditedRecord
+from ottla.client.registry.model_places import Model, Place
 from ottla.inputs.doubts import Doubts
-from ottla.schemas.mismatch import Mismatch
-from ottla.schemas.model import InvalidValue
-from ottla.schemas.named import BranchRecord, branch_record, is_named
+from ottla.schemas.named import BranchRecord, is_named
 
-Path = tuple[str | int, ...]
+_REMEDY: Final = "give each model a Literal field that tells it apart"
 
 
-class ModelValidator:
-    """Makes instances of a model, or of a union of models. Its methods raise `InvalidValue`."""
+class Chooser:
+    """Applies the rules to objects that come from JSON, or to Python's values."""
 
-    def __init__(self, label: str, outline: Outline, validator: Any) -> None:
-        self._label = label
-        self._root = outline.root
-        self._validator = validator
-        self._doubts = Doubts()
-        self.has_unions = bool(self._root.unions)
-        self._trusts_pydantic = all(place.has_discriminator or place.requires_tags for place in self._root.unions)
-
-    def from_json(self, payload: bytes, title: str | None = None) -> Any:
-        """Read JSON whose schema has this title."""
-
-        def parsed() -> Any:
-            with suppress(ValueError):  # Pydantic has reported that
-                data = from_json(payload)
-                return branch_record(title, data) if title and isinstance(data, dict) else data
-            return None
-
-        try:
-            result = self._validator.validate_json(payload, by_alias=True, by_name=True)
-        except ValidationError as error:
-            # Only this fault is retried, because a second validation of JSON cannot be strict.
-            lacks_tag = any(each["type"] == "union_tag_not_found" for each in error.errors(include_input=False))
-            return self._rescued(parsed() if lacks_tag else None, error, is_json=True)
-        return result if self._trusts_pydantic else self._corrected(parsed(), result, is_json=True)
-
-    def from_python(self, data: Any, validate: Callable[..., Any] | None = None) -> Any:
-        """Read Python's values, with a model's own `validate` if given. A record with a name is a `BranchRecord`."""
-        try:
-            result = (validate or self._validator.validate_python)(data, by_alias=True, by_name=True)
-        except ValidationError as error:
-            return self._rescued(data, error, is_json=False)
-        return result if self._trusts_pydantic else self._corrected(data, result, is_json=False)
-
-    def _rescued(self, data: Any, error: ValidationError, *, is_json: bool) -> Any:
-        """A name also stands in for a discriminator that the record lacks."""
-        if self.has_unions:
-            with suppress(Exception):  # also that of a validator which expects a dict
-                if (result := self._corrected(data, None, is_json=is_json)) is not None:
-                    return result
-        raise _mismatch(error, ()).public(self._label) from error
-
-    def _corrected(self, data: Any, result: Any, *, is_json: bool) -> Any:
-        review = _Review(is_json, self._doubts)
-        try:
-            corrected = review.corrected(self._root, data, result, ())
-            return result if corrected is data else review.instance(self._validator, corrected, ())
-        except Mismatch as error:
-            raise error.public(self._label) from error.__cause__
-        except RecursionError:
-            raise InvalidValue(f"the {self._label} is nested too deeply") from None
-
-
-class _Review:
-    """Walks a record beside the result of its validation, which is None where there is none."""
-
-    def __init__(self, is_json: bool, doubts: Doubts) -> None:
-        self._is_json = is_json
+    def __init__(self, doubts: Doubts, *, is_json: bool, is_writing: bool) -> None:
+        self.is_json = is_json
+        self._is_writing = is_writing
         self._doubts = doubts
 
-    def corrected(self, place: Place, data: Any, result: Any, path: Path) -> Any:
-        """Return `data` itself if the result is right, and otherwise a copy that holds the right instances."""
-        if not place.unions:
-            return data
-        result = without_root(result)
-        if isinstance(data, list | tuple):
-            results = result if isinstance(result, list | tuple | deque) and len(result) == len(data) else None
-            items = self._children(
-                dict(enumerate(data)), path, lambda index: (place.item(index), results[index] if results else None)
-            )
-            return data if not items else type(data)(items.get(index, item) for index, item in enumerate(data))
-        if not isinstance(data, dict):
-            return data
-        model = self._choose(place, data, result, path)
-        if model is None:
-            entries = result if isinstance(result, dict) else {}
-            changes = self._children(data, path, lambda key: (place.entry(key), entries.get(key)))
-            return data | changes if changes else data
-        is_right = place.model_of(result) is model
-
-        def field(key: str) -> tuple[Place, Any]:
-            return model.places[key], getattr(result, model.fields[key].attribute, None) if is_right else None
-
-        changes = self._children({key: data[key] for key in model.keys_above_unions if key in data}, path, field)
-        if is_right or len(place.models) == 1:
-            return data | changes if changes else data
-        return self.instance(place.validator(model), data | changes, path, is_plain=not changes)
-
-    def _children(self, data: dict[Any, Any], path: Path, find: Callable[[Any], tuple[Place, Any]]) -> dict[Any, Any]:
-        """Return those of a collection's values that must be replaced."""
-        changes = {}
-        for key, item in data.items():
-            if isinstance(item, dict | list | tuple):
-                place, result = find(key)
-                if (corrected := self.corrected(place, item, result, (*path, key))) is not item:
-                    changes[key] = corrected
-        return changes
-
-    def _choose(self, place: Place, data: dict[str, Any], result: Any, path: Path) -> Model | None:
-        """Return the model of an object, or None to leave it to Pydantic."""
-        if len(place.models) < 2:
-            return place.models[0] if place.models and not isinstance(result, dict) else None
-        taken = place.model_of(result)
-        if place.has_discriminator and taken is not None:
-            return taken
+    def choose(self, place: Place, data: dict[str, Any], *, follows_fit: bool) -> Model | None:
+        """Return an object's model, or None to leave the choice to Pydantic. A tie may raise `PydanticCustomError`."""
+        if place.has_discriminator and place.discriminates(data):
+            return None
         models = place.models
         for tag in place.tags:
             if tag in data:
                 models = [model for model in models if model.allows_tag(tag, data[tag])]
-        if isinstance(data, BranchRecord):
-            models = _allowed_by_name(place, models, data)
+        if len(models) > 1 and isinstance(data, BranchRecord):
+            named = _allowed_by_name(place, models, data)
+            models = self._after_edit(place, models, named, data) if isinstance(data, EditedRecord) else named
         if len(models) < 2:
-            if (
-                place.is_guarded
-                and taken not in (None, *models)
-                and taken is not self._winner(place, place.models, data)
-            ):
-                return taken  # not Pydantic's choice, so it is the validator's
             return models[0] if models else None
-        if place.is_guarded or place.is_ordered or place.has_discriminator or isinstance(result, dict):
+        best = None if place.has_discriminator else self._by_fit(place, models, data)
+        return best if follows_fit else None  # a tie has been reported either way
+
+    def _after_edit(self, place: Place, models: list[Model], named: list[Model], data: EditedRecord) -> list[Model]:
+        """A validator that makes a record fit another model, such as its next version, outweighs the record's name."""
+        if data == data.original and not place.is_ordered:
+            return named
+        taken = self._winner(place, None, data)
+        if taken is not None and taken not in named and taken is not self._winner(place, models, data.original):
+            named = [taken]
+        elif data.is_traced:
+            return named
+        if len(tied := self._best_fits(place, models, data)) > 1:
+            self._doubts.report(
+                f"a validator has rebuilt a record, so {_listed(tied)} may be taken for each other; {_REMEDY}"
+            )
+        return named
+
+    def _by_fit(self, place: Place, models: list[Model], data: dict[str, Any]) -> Model | None:
+        is_programs_choice = place.is_guarded or place.is_ordered
+        if is_programs_choice and not any(model.has_unions for model in place.models):
+            return None  # with inner unions, a model that Pydantic only tries could report a tie
+        if place.has_inner_discriminator and (is_programs_choice or place.allows_dict):
+            return None  # a trial would not ask that discriminator
+        possible = [model for model in models if model.may_fit(data)]
+        if len(possible) == 1 and not place.allows_dict:
+            return possible[0]
+        taken = self._winner(place, None, data)
+        if taken is None or is_programs_choice or [model for model in models if model.has_exactly(data)] == [taken]:
             return taken
-        if [model for model in models if model.has_exactly(data)] == [taken]:
-            return taken  # it would win a tie
         best = self._best_fits(place, models, data)
         if len(best) > 1:
-            names = " and ".join(model.cls.__name__ for model in best)
-            remedy = 'give each model a Literal field that tells it apart, or set union_mode="left_to_right"'
-            if place.has_own_schemas or all(model.asks_the_same(best[0], data) for model in best[1:]):
-                raise Mismatch(f"the value fits {names} equally; {remedy}", path)
-            self._doubts.report(f"a value fits {names} equally, and is taken for the first; {remedy}")
+            self._report_tie(place, best, data)
         return best[0] if best else None
+
+    def _report_tie(self, place: Place, tied: list[Model], data: dict[str, Any]) -> None:
+        remedy = f'{_REMEDY}, or set union_mode="left_to_right"'
+        if place.has_own_schemas or (self._is_writing and all(each.asks_the_same(tied[0], data) for each in tied[1:])):
+            raise PydanticCustomError("union_tie", f"the value fits {_listed(tied)} equally; {remedy}")
+        self._doubts.report(f"a value fits {_listed(tied)} equally, and is taken for the first; {remedy}")
 
     def _best_fits(self, place: Place, models: Sequence[Model], data: dict[str, Any]) -> list[Model]:
         """Pydantic ranks models by the fields that they use and by their types. Only in a tie does the order count."""
@@ -181,27 +105,29 @@ class _Review:
 
     def _writes_back(self, place: Place, model: Model, data: dict[str, Any]) -> bool:
         """Return whether a model leaves the values as they are. A `float` takes a 5 too, but would have written 5.0."""
-        with suppress(Mismatch, PydanticSerializationError, ValueError):
-            instance = self.instance(place.validator(model), data, (), is_plain=True)
+        _, instance = self._trial(place, [model], data)
+        with suppress(PydanticSerializationError, ValueError):
             written, given = (to_jsonable_python(each, by_alias=True) for each in (instance, data))
             return json.dumps(written, sort_keys=True) == json.dumps(given, sort_keys=True)
         return False
 
-    def _winner(self, place: Place, order: Sequence[Model], data: dict[str, Any]) -> Model | None:
-        """Return the model that Pydantic takes from a union in this order."""
-        with suppress(Mismatch):
-            return place.model_of(self.instance(place.validator(*order), data, (), is_plain=True))
-        return None
+    def _winner(self, place: Place, order: Sequence[Model] | None, data: dict[str, Any]) -> Model | None:
+        """Return the model that Pydantic takes from a union in this order. The order None is the declared union."""
+        return self._trial(place, order, data)[0]
 
-    def instance(self, validator: SchemaValidator, data: Any, path: Path, *, is_plain: bool = False) -> Any:
-        """Validate data, which holds no instances if it `is_plain`."""
-        try:
-            if self._is_json and is_plain:
-                return validator.validate_json(to_json(data), by_alias=True, by_name=True)
-            strict = False if self._is_json else None  # in JSON, even a strict model takes text for a date
-            return validator.validate_python(data, strict=strict, by_alias=True, by_name=True)
-        except ValidationError as error:
-            raise _mismatch(error, path) from error
+    def _trial(self, place: Place, order: Sequence[Model] | None, data: dict[str, Any]) -> tuple[Model | None, Any]:
+        validator = place.trial(None if order is None else tuple(order), self.is_json)
+        model = instance = None
+        with suppress(PydanticSerializationError, ValueError):
+            if self.is_json:
+                model, instance = validator.validate_json(to_json(data), by_alias=True, by_name=True)
+            else:
+                model, instance = validator.validate_python(data, by_alias=True, by_name=True)
+        return model, instance
+
+
+def _listed(models: Sequence[Model]) -> str:
+    return " and ".join(model.cls.__name__ for model in models)
 
 
 def _allowed_by_name(place: Place, models: list[Model], record: BranchRecord) -> list[Model]:
@@ -210,10 +136,3 @@ def _allowed_by_name(place: Place, models: list[Model], record: BranchRecord) ->
     if record.is_chosen or place.has_own_schemas:
         return named
     return [model for model in models if model in named or all(model.says_more(other, record) for other in named)]
-
-
-def _mismatch(error: ValidationError, path: Path) -> Mismatch:
-    """Describe the first fault. Pydantic's own message quotes the input, which may be large or secret."""
-    first = error.errors(include_url=False, include_context=False, include_input=False)[0]
-    others = f" (and {error.error_count() - 1} more)" if error.error_count() > 1 else ""
-    return Mismatch(first["msg"] + others, (*path, *first["loc"]))

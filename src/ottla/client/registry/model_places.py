@@ -5,14 +5,17 @@ The core schema has generics, forward references and aliases resolved, which ann
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 from pydantic import RootModel
 from pydantic_core import SchemaValidator, core_schema
+
+from ottla.client.registry.model_inputs import copied
 
 Part = Mapping[str, Any]
 """A core schema, or one of those in it."""
@@ -35,6 +38,7 @@ class ModelField(NamedTuple):
     attribute: str
     keys: tuple[str, ...]
     schema: Part
+    needs_key: bool
 
 
 class Place:
@@ -44,6 +48,8 @@ class Place:
         models: The models and dataclasses that may stand here.
         has_discriminator: Whether a declared discriminator chooses among them.
         is_guarded: Whether one of the program's validators runs first, and so may choose among them.
+        has_inner_discriminator: Whether one chooses among some of them, as in `Tagged | dict`.
+        allows_dict: Whether an object may also become something other than one of the models.
         is_ordered: Whether the program has asked for the first that fits.
         has_own_schemas: Whether each of the models may have a schema of its own, as at the root of a union.
     """
@@ -60,10 +66,12 @@ class Place:
             self._options += self._flattened(schema, schema, is_guarded, ())
         classes = {option.part["cls"]: option for option in self._of_type("model", "dataclass")}
         self.models = [Model(outline, option) for option in classes.values()]
-        self._by_class = {model.cls: model for model in self.models}
+        self.by_class: dict[object, Model] = {model.cls: model for model in self.models}
         self.has_discriminator = {each["type"] for each in self._union_parts} == {"tagged-union"}
         self.is_ordered = any(each.get("mode") == "left_to_right" for each in self._union_parts)
-        self._validators: dict[tuple[Model, ...], SchemaValidator] = {}
+        self.has_inner_discriminator = any(each["type"] == "tagged-union" for each in self._union_parts[1:])
+        self.allows_dict = bool(self._of_type("dict", "typed-dict", "any", "function-plain"))
+        self._trials: dict[tuple[tuple[Model, ...] | None, bool], SchemaValidator] = {}
 
     def _flattened(self, part: Part, choice: Part, is_guarded: bool, above: tuple[int, ...]) -> Iterator[_Option]:
         if id(part) in above:  # an alias that contains itself
@@ -72,9 +80,8 @@ class Place:
         if kind in ("union", "tagged-union"):
             self._union_parts.append(part)
             self.is_guarded |= is_guarded
-            for each in part["choices"].values() if kind == "tagged-union" else part["choices"]:
-                inner = each[0] if isinstance(each, tuple) else each  # with a label
-                yield from self._flattened(inner, inner, is_guarded, above)
+            for member in choices_of(part):
+                yield from self._flattened(member, member, is_guarded, above)
         elif kind == "definition-ref":
             yield from self._flattened(self._outline.definitions[part["schema_ref"]], choice, is_guarded, above)
         elif kind == "chain":
@@ -85,7 +92,7 @@ class Place:
             yield _Option(part, choice, is_guarded)
         elif (inner := part.get(_INNER_KEYS.get(kind, "schema"))) is not None:
             choice = choice if kind.startswith("function-") else inner
-            yield from self._flattened(inner, choice, is_guarded or _runs_first(part), above)
+            yield from self._flattened(inner, choice, is_guarded or runs_first(part), above)
         else:
             yield _Option(part, choice, is_guarded)
 
@@ -122,18 +129,56 @@ class Place:
     def model_of(self, instance: object) -> Model | None:
         """Return the model of an instance's class, or of its nearest base class."""
         for cls in type(instance).__mro__:
-            if cls in self._by_class:
-                return self._by_class[cls]
+            if cls in self.by_class:
+                return self.by_class[cls]
         return None
 
-    def validator(self, *models: Model) -> SchemaValidator:
-        """Return the validator for a union of some of the models, in this order."""
-        if models not in self._validators:
-            choices: list[Any] = [model.schema for model in models]
+    def discriminates(self, data: dict[str, Any]) -> bool:
+        """Return whether the declared discriminator, and any that is nested in it, finds its tag in an object."""
+        union = self._union_parts[0]
+        find = union["discriminator"]  # a function, a field's name, or a path for its name and one for its alias
+        if callable(find):
+            tags = [find(data)]
+        else:
+            keys = [find] if isinstance(find, str) else [path[0] for path in find]
+            tags = [data[key] for key in keys if key in data]
+        for tag, choice in union["choices"].items():
+            if tag in tags:
+                inner = self._outline.place([(choice, False)])
+                return not inner.has_discriminator or inner.discriminates(data)
+        return False
+
+    def trial(self, order: tuple[Model, ...] | None, is_json: bool) -> SchemaValidator:
+        """Return a validator for a union of these models, or for the declared union.
+
+        It returns the model that it took, or None for another type, and the result. It leaves its input unchanged.
+        """
+        if (order, is_json) not in self._trials:
+            declared = [(self.by_class.get(option.part.get("cls")), option.choice) for option in self._options]
+            choices: list[Any] = []
+            for model, schema in declared if order is None else [(model, model.schema) for model in order]:
+                choice: Any = core_schema.no_info_after_validator_function(partial(_pair, model), dict(schema))
+                on_copy = core_schema.no_info_before_validator_function(partial(copied, with_instances=True), choice)
+                choices.append(on_copy if self._outline.runs_code and not is_json else choice)
+            is_ordered = self.is_ordered and order is None
+            union = core_schema.union_schema(choices, mode="left_to_right" if is_ordered else "smart")
             definitions: list[Any] = list(self._outline.definitions.values())
-            schema = core_schema.definitions_schema(core_schema.union_schema(choices), definitions)
-            self._validators[models] = SchemaValidator(schema)
-        return self._validators[models]
+            self._trials[order, is_json] = SchemaValidator(core_schema.definitions_schema(union, definitions))
+        return self._trials[order, is_json]
+
+    def instances(self, value: Any) -> Iterator[tuple[Model, Any]]:
+        """Yield the instances of models in a validated value, each with the model that is declared for it."""
+        value = without_root(value)
+        if (model := self.model_of(value)) is not None:
+            yield model, value
+            for attribute, key in {field.attribute: key for key, field in model.fields.items()}.items():
+                yield from model.places[key].instances(getattr(value, attribute, None))
+        elif isinstance(value, dict):
+            for key, item in value.items():
+                yield from self.entry(key).instances(item)
+        elif isinstance(value, list | tuple | set | frozenset | deque):
+            for index, item in enumerate(value):
+                yield from self.item(index).instances(item)
 
     def item(self, index: int) -> Place:
         """Return the place of a collection's item."""
@@ -167,13 +212,16 @@ class Place:
     @cached_property
     def unions(self) -> list[Place]:
         """The places that allow several models, from this one down."""
+        return [place for place in self.with_inner_places() if len(place.models) > 1]
+
+    def with_inner_places(self) -> list[Place]:
         seen, pending = {self: None}, [self]
         while pending:
             for place in pending.pop()._inner_places():
                 if place not in seen:
                     seen[place] = None
                     pending.append(place)
-        return [place for place in seen if len(place.models) > 1]
+        return list(seen)
 
     def _inner_places(self) -> Iterator[Place]:
         yield from self._items
@@ -197,8 +245,9 @@ class Model:
         self.names = names_of(self.cls)
         self._config = {name: value for name, value in part.get("config", {}).items() if name != "title"}
         self._has_initializer = bool(part.get("post_init") or part.get("custom_init"))
+        self._has_custom_init = bool(part.get("custom_init"))
         while "schema" in part:
-            self._is_guarded |= _runs_first(part)
+            self._is_guarded |= runs_first(part)
             part = part["schema"]
         self.fields = {key: field for field in _fields(part) for key in field.keys}
         self._attributes = {field.attribute for field in self.fields.values()}
@@ -209,10 +258,14 @@ class Model:
         """The place of each field, under each of its keys."""
         return {key: self._outline.place([(field.schema, self._is_guarded)]) for key, field in self.fields.items()}
 
+    def place(self, field: Part) -> Place:
+        """Return the place of a field of the core schema."""
+        return self._outline.place([(field["schema"], self._is_guarded)])
+
     @cached_property
-    def keys_above_unions(self) -> list[str]:
-        """The keys of the fields that are a union of models, or contain one."""
-        return [key for key, place in self.places.items() if place.unions]
+    def has_unions(self) -> bool:
+        """Whether a field is a union of models, or contains one."""
+        return any(place.unions for place in self.places.values())
 
     @cached_property
     def literals(self) -> dict[str, list[Any]]:
@@ -225,6 +278,12 @@ class Model:
 
     def allows_tag(self, key: str, value: object) -> bool:
         return _stored(value) in self.literals[key]
+
+    def may_fit(self, data: dict[str, Any]) -> bool:
+        """Return False if an object lacks a required field, and none of the program's code could add it."""
+        if self._is_guarded or self._has_custom_init:
+            return True
+        return not any(field.needs_key and data.keys().isdisjoint(field.keys) for field in self.fields.values())
 
     def says_more(self, other: Model, keys: Iterable[str]) -> bool:
         """Return whether one of these keys is a field that the other model lacks, or a `Literal` that differs there."""
@@ -253,15 +312,30 @@ class Model:
 
 
 class Outline:
-    """All places of one core schema. They are made on demand and shared, because a model may contain itself."""
+    """All places of one core schema. They are made on demand and shared, because a model may contain itself.
+
+    Attributes:
+        config: The configuration of the model, if the schema is that of one model.
+        may_edit_input: Whether some of the program's code gets the input before Pydantic has validated it.
+        runs_code: Whether a validation runs any of the program's code.
+        is_tagged: Whether each union has a discriminator or requires tags, so that Pydantic's choice is right.
+    """
 
     def __init__(self, schema: Part) -> None:
-        holders = [part for part in parts_of(schema) if part["type"] == "definitions"]
+        self.schema = schema
+        parts = list(parts_of(schema))
+        validators = [part for part in parts if isinstance(part.get("function"), dict)]  # as opposed to serializers
+        kinds = {part["type"] for part in validators if is_custom(part["function"]["function"])}
+        self.may_edit_input = bool(kinds - {"function-after"}) or any(part.get("custom_init") for part in parts)
+        self.runs_code = self.may_edit_input or bool(kinds) or any(part.get("post_init") for part in parts)
+        holders = [part for part in parts if part["type"] == "definitions"]
         self.definitions: dict[str, Part] = {each["ref"]: each for part in holders for each in part["definitions"]}
         self._places: dict[tuple[tuple[int, bool], ...], Place] = {}
         self.root = self.place([(schema, False)])
         self.nowhere = self.place([])
         """The place of a value about which the schema says nothing."""
+        self.config: Any = self.root.models[0]._config if len(self.root.models) == 1 else None
+        self.is_tagged = all(place.has_discriminator or place.requires_tags for place in self.root.unions)
 
     def place(self, schemas: Sequence[tuple[Part, bool]]) -> Place:
         """Return the place that allows all of these schemas. Each comes with whether a validator runs before it."""
@@ -300,12 +374,22 @@ def parts_of(schema: object) -> Iterator[Part]:
                 yield from parts_of(item)
 
 
+def choices_of(union: Part) -> list[Part]:
+    """Return the members of a union, without their tags or labels."""
+    choices = union["choices"].values() if union["type"] == "tagged-union" else union["choices"]
+    return [each[0] if isinstance(each, tuple) else each for each in choices]
+
+
+def _pair(model: Model | None, result: Any) -> tuple[Model | None, Any]:
+    return model, result
+
+
 def is_custom(function: object) -> bool:
     """Return whether a validator or serializer is the program's. Pydantic uses functions for its own types too."""
     return function is not None and not (getattr(function, "__module__", None) or "").startswith("pydantic.")
 
 
-def _runs_first(part: Part) -> bool:
+def runs_first(part: Part) -> bool:
     return part["type"] in _EARLY_VALIDATORS and is_custom(part["function"]["function"])
 
 
@@ -322,7 +406,10 @@ def _fields(part: Part) -> Iterator[ModelField]:
         alias = field.get("validation_alias")  # a name, a path, or a list of paths
         paths = [[alias]] if isinstance(alias, str) else [alias, *alias] if alias else []
         aliases = [path[0] for path in paths if isinstance(path, list) and len(path) == 1 and isinstance(path[0], str)]
-        yield ModelField(name, (field.get("serialization_alias") or name, name, *aliases), field["schema"])
+        needs_key = (
+            field["schema"]["type"] != "default" and not isinstance(alias, list) and field.get("init") is not False
+        )
+        yield ModelField(name, (field.get("serialization_alias") or name, name, *aliases), field["schema"], needs_key)
 
 
 def _stored(value: object) -> object:

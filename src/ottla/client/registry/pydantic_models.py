@@ -13,7 +13,8 @@ import math
 import operator
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import reduce
+from functools import cached_property, reduce
+from inspect import getattr_static
 from itertools import combinations
 from typing import Any, Final
 
@@ -22,15 +23,16 @@ from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
 from pydantic_core import PydanticSerializationError, core_schema, to_json
 
 from ottla.client.registry.model import Schema
-from ottla.client.registry.model_choice import ModelValidator
 from ottla.client.registry.model_places import Outline, is_custom, parts_of
 from ottla.client.registry.model_records import RecordMaker
 from ottla.client.registry.model_types import models_of
+from ottla.client.registry.model_validation import BUILDING, ModelValidator
 from ottla.inputs.doubts import Doubts, doubt
 from ottla.schemas.json_text import shortened
 from ottla.schemas.mismatch import Mismatch
-from ottla.schemas.model import InvalidValue, ParsedSchema, SchemaType
+from ottla.schemas.model import InvalidValue, ParsedSchema, SchemaType, Source
 from ottla.schemas.named import BranchRecord, is_named
+from ottla.schemas.parsing import parse
 
 OLDEST_PYDANTIC: Final = (2, 11)
 """The first release that can be asked to read a field by its name as well as by its alias."""
@@ -96,29 +98,63 @@ class ModelWriter:
 
     def __init__(self, annotation: Any) -> None:
         models = models_of(annotation)
-        self._label, self._outline, self._validator = _analysed(annotation)
+        self._label, self._outline, self._validator = _analysed(annotation, is_writing=True)
         self._members = {model: _MemberWriter(model, self._outline) for model in models}
         self.schemas = [Schema(text, SchemaType.JSON) for text in dict.fromkeys(_schema_texts(models))]
         self.may_break_schema = any(member.may_break_schema for member in self._members.values())
-        self._validate = models[0].model_validate if annotation is models[0] else None  # it may be overridden
+        is_overridden = getattr_static(models[0], "model_validate") is not getattr_static(BaseModel, "model_validate")
+        self._validate = models[0].model_validate if annotation is models[0] and is_overridden else None
+        inner_places = self._outline.root.with_inner_places()[1:]
+        self._inner_tagged = {model.cls for place in inner_places for model in place.models if model.literals}
+        self._doubts = Doubts()
         self._reads_back = len(models) > 1 and not self._outline.root.is_tagged
 
-    def as_json(self, value: Any, title: str | None = None) -> bytes:
-        """Return the payload for one of `schemas`, or for a schema with this title."""
+    def as_json(self, value: Any) -> bytes:
+        """Return the payload for one of `schemas`."""
         member = self._members.get(type(value))
         if member is None:
             member, value = self.member_of(value)
         payload = member.as_json(value)
+        if (self._inner_tagged or type(value) is not member.model) and (problem := self._foreign_tag(value)):
+            try:  # a custom serializer or `SerializeAsAny` may make the tag valid
+                self._own_schema.encode(json.loads(payload))
+            except InvalidValue as error:
+                raise InvalidValue(problem, path=error.path) from error
         if self._reads_back:
-            self._check_readable(member, payload, title)
+            self._check_readable(member, payload, None)
         return payload
 
     def with_schema(self, kind: SchemaType, schema: ParsedSchema, message: str | None, value: Any) -> bytes:
         """Return the payload for any schema, which checks it."""
         member, instance = self.member_of(value)
         if kind is SchemaType.JSON:
-            return schema.encode(json.loads(self.as_json(instance, getattr(schema, "title", None))))
-        return schema.encode(member.as_record(instance), message=message)
+            text = member.as_json(instance)
+            if self._reads_back:
+                self._check_readable(member, text, getattr(schema, "title", None))
+            return schema.encode(json.loads(text))
+        payload = schema.encode(member.as_record(instance), message=message)
+        if problem := self._foreign_tag(instance):
+            self._doubts.report(problem)  # the schema allows the tag, so a reader with another model may take it
+        return payload
+
+    @cached_property
+    def _own_schema(self) -> ParsedSchema:
+        return parse(Source(SchemaType.JSON, self.schemas[-1].text), registered=True)
+
+    def _foreign_tag(self, value: BaseModel) -> str | None:
+        """Describe an instance of a subclass whose tag the declared model would not read, if the value has one."""
+        if type(value) in self._members and not any(map(type.__subclasses__, self._inner_tagged)):
+            return None
+        for model, instance in self._outline.root.instances(value):
+            for key in () if type(instance) is model.cls else model.literals:
+                tag = getattr(instance, model.fields[key].attribute, None)
+                if tag is not None and not model.allows_tag(key, tag):
+                    own, declared = type(instance).__name__, model.cls.__name__
+                    return (
+                        f"a {own} has the {key} {shortened(repr(tag))}, which {declared} does not allow; "
+                        f"declare {declared} | {own} in place of {declared}"
+                    )
+        return None
 
     def member_of(self, value: Any) -> tuple[_MemberWriter, BaseModel]:
         """Accept an instance, a dict, or an instance of a subclass whose fields would all be written."""
@@ -129,6 +165,10 @@ class ModelWriter:
                 f"a {type(value).__name__} has fields that the schema of {model.__name__} lacks: "
                 f"{', '.join(sorted(added))}; convert it, or give the serializer that model"
             )
+        if model is not None:  # validating an instance would run its `after` validators again
+            if self._outline.root.has_discriminator and (problem := self._foreign_tag(value)):
+                raise InvalidValue(problem)
+            return self._members[model], value
         instance = self._validator.from_python(value, self._validate)
         if (model := self._model_of(instance)) is None:
             raise InvalidValue(f"a validator has returned a {type(instance).__name__}; expected a {self._label}")
@@ -156,7 +196,7 @@ class ModelWriter:
                     if _field_types(first) == _field_types(second):
                         doubt(
                             f"in a {self._label}, JSON cannot tell a {first.__name__} from a {second.__name__}, so "
-                            "`into` may refuse both; give each model a Literal field that tells it apart"
+                            "`into` may confuse them; give each model a Literal field that tells it apart"
                         )
 
 
@@ -200,7 +240,7 @@ class ModelReader:
     """Makes instances of a model, or of a union of models, from records. Its methods raise `InvalidValue`."""
 
     def __init__(self, annotation: Any) -> None:
-        self._label, outline, self._validator = _analysed(annotation)
+        self._label, outline, self._validator = _analysed(annotation, is_writing=False)
         root = outline.root
         self._names = {name for model in root.models for name in model.names}
         has_tags = any(model.literals for model in root.models)
@@ -235,7 +275,7 @@ class ModelReader:
             )
 
 
-def _analysed(annotation: Any) -> tuple[str, Outline, ModelValidator]:
+def _analysed(annotation: Any, *, is_writing: bool) -> tuple[str, Outline, ModelValidator]:
     """Return the name, the outline and the validator of a model or union."""
     models = models_of(annotation)
     for model in models:
@@ -248,7 +288,7 @@ def _analysed(annotation: Any) -> tuple[str, Outline, ModelValidator]:
     adapter: TypeAdapter[Any] = TypeAdapter(annotation)
     outline = Outline(adapter.core_schema)
     outline.root.has_own_schemas = len(models) > 1
-    return label, outline, ModelValidator(label, outline, adapter.validator)
+    return label, outline, ModelValidator(label, outline, adapter.validator, is_writing=is_writing)
 
 
 def _schema_texts(models: Sequence[type[BaseModel]]) -> Iterator[str]:
@@ -272,7 +312,8 @@ def _field_types(model: Any) -> dict[str, object]:
 def _make_ready(model: type[BaseModel]) -> None:
     if tuple(map(int, VERSION.split(".")[:2])) < OLDEST_PYDANTIC:
         raise ImportError(f"Pydantic is at version {VERSION}; models in a registry need 2.11 or later")
-    model.model_rebuild()  # does nothing unless the model has forward references or `defer_build`
+    with BUILDING:
+        model.model_rebuild()  # does nothing unless the model has forward references or `defer_build`
 
 
 def _may_break_schema(part: Mapping[str, Any]) -> bool:

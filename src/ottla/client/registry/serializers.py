@@ -100,9 +100,10 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
     registered or found. Records that were sent before are not affected.
 
     With a Pydantic model, `send` validates a dict. In an instance it refuses a field of the wrong type (also a default,
-    as in `note: str = None`), a float that is NaN or infinite, and a subclass that adds fields. Beyond that it trusts
-    Pydantic, so a constraint is not checked again after an assignment, unless the model has `validate_assignment`. A
-    `SecretStr` is written as asterisks, and a field of a nested model's subclass is left out.
+    as in `note: str = None`), a float that is NaN or infinite, and a subclass that adds fields or has a tag
+    that the schema lacks. Beyond that it trusts Pydantic, so a constraint is not checked again after an assignment,
+    unless the model has `validate_assignment`. A `SecretStr` is written as asterisks, and a field of a nested model's
+    subclass is left out.
 
     A custom serializer needs a return annotation, or the schema allows any value in its place. A model with a `Json`
     field, or with a computed field and `extra="forbid"` or `"allow"`, is written without its computed fields. Other

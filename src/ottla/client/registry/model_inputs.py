@@ -1,0 +1,155 @@
+"""Protects a record from the validators that run before its models are chosen.
+
+Such a validator may change its input, so each model that is tried gets a copy. It may also replace a `BranchRecord`
+with a plain dict, as in `{**event, "cents": 0}`. The new dict is then given the name of the record that it came from.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, defaultdict, deque
+from collections.abc import Callable, Collection, Iterator
+from copy import copy
+from dataclasses import is_dataclass
+from typing import Any, Final
+
+from pydantic import BaseModel
+
+from ottla.schemas.named import BranchRecord
+
+
+class EditedRecord(BranchRecord):
+    """A named record that has passed one of the program's validators.
+
+    Attributes:
+        original: The record as it was read.
+        is_traced: Whether it is known to come from `original`, and does not merely have the same position.
+    """
+
+    original: dict[str, Any]
+    is_traced = True
+
+
+class _Key(str):
+    """A field's name that knows its record. A copy of the record, such as `dict(event)`, has the same key objects."""
+
+    record: BranchRecord
+
+
+_DICTS: Final = (dict, BranchRecord, EditedRecord)
+_SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
+
+
+def edited(fields: dict[str, Any], source: BranchRecord, *, is_traced: bool = True) -> EditedRecord:
+    record = EditedRecord(fields)
+    record.original = source
+    vars(record).update(vars(source))
+    record.is_traced &= is_traced
+    return record
+
+
+def copied(value: Any, *, with_instances: bool = False, with_marks: bool = False) -> Any:
+    """Copy nested dicts, lists and tuples, and make lists of iterators.
+
+    `with_marks` makes a `_Key` of each field name of a `BranchRecord`.
+    """
+
+    def visit(item: Any) -> Any:
+        kind = type(item)
+        if kind in _SCALARS:
+            return item
+        if kind is dict:
+            return {key: visit(each) for key, each in item.items()}
+        if kind in (list, tuple):
+            return kind(map(visit, item))
+        if kind in _DICTS:
+            record = kind({_marked(key, item) if with_marks else key: visit(each) for key, each in item.items()})
+            vars(record).update(vars(item))
+            return record
+        if kind in (OrderedDict, defaultdict):
+            return item | visit(dict(item))
+        if isinstance(item, Iterator):
+            return visit(list(item))
+        if with_instances and (isinstance(item, BaseModel) or is_dataclass(kind)):
+            item = copy(item)
+            attributes = getattr(item, "__dict__", {})
+            attributes.update(visit(attributes))
+        return item
+
+    return visit(value)
+
+
+def _marked(name: object, record: BranchRecord) -> Any:
+    if type(name) is not str:
+        return name
+    key = _Key(name)
+    key.record = record
+    return key
+
+
+def keeping_names(validator: Callable[..., Any], *, is_wrap: bool) -> Callable[..., Any]:
+    """Return a `before` or `wrap` validator whose output still has the names of its input's records."""
+
+    def validate(data: Any, *arguments: Any) -> Any:
+        if not _has_names(data):
+            return validator(data, *arguments)
+        marked = copied(data, with_marks=True)
+        if not is_wrap:
+            return _renamed(validator(marked, *arguments), data)
+        handler, *info = arguments
+        return validator(marked, lambda value, *more, **named: handler(_renamed(value, data), *more, **named), *info)
+
+    return validate
+
+
+def _renamed(value: Any, source: Any, is_traced: bool = True) -> Any:
+    """Give names to the dicts in a validator's output. `source` is the corresponding part of its input."""
+    if type(value) in (list, tuple):
+        sources, are_traced = _paired(value, source)
+        pairs = zip(value, sources, strict=True)
+        return type(value)(_renamed(item, each, is_traced and are_traced) for item, each in pairs)
+    if type(value) not in _DICTS:
+        return value
+    if marks := [key.record for key in value if type(key) is _Key]:
+        source, is_traced = max(marks, key=lambda record: record.is_chosen), True
+    elif isinstance(value, BranchRecord):
+        source, is_traced = value, True
+    known = source if isinstance(source, dict) else {}
+    added = {key: item for key, item in value.items() if key not in known and _children(item)}
+    removed = [item for key, item in known.items() if key not in value and _children(item)]
+    sources, are_traced = _paired(added.values(), removed)
+    by_key = known | dict(zip(added, sources, strict=True))
+    fields = {}
+    for key, item in value.items():
+        name = str(key) if type(key) is _Key else key
+        fields[name] = _renamed(item, by_key.get(key), is_traced and (are_traced or key in known))
+    return edited(fields, source, is_traced=is_traced) if isinstance(source, BranchRecord) else fields
+
+
+def _paired(items: Collection[Any], source: Any) -> tuple[list[Any], bool]:
+    """Find the source of each item by its values, or else by its position. Also return whether that is certain."""
+    if all(isinstance(item, BranchRecord) for item in items) or not _has_names(source):
+        return [None] * len(items), True
+    sources = list(_children(source))
+    if len(sources) == 1:
+        return sources * len(items), True
+    by_values: defaultdict[object, deque[Any]] = defaultdict(deque)
+    for each in sources:
+        by_values[_values(each)].append(each)
+    try:
+        return [by_values[_values(item)].popleft() for item in items], True
+    except IndexError:
+        return sources if len(sources) == len(items) else [BranchRecord()] * len(items), False
+
+
+def _values(value: Any) -> object:
+    return tuple(map(_values, _children(value))) or repr(value)
+
+
+def _has_names(value: Any) -> bool:
+    return isinstance(value, BranchRecord) or any(map(_has_names, _children(value)))
+
+
+def _children(value: Any) -> Collection[Any]:
+    if isinstance(value, dict):
+        return value.values()
+    return value if isinstance(value, list | tuple) else ()

@@ -1,0 +1,302 @@
+"""Builds a record's instance in one pass of Pydantic, with the models that `Chooser` names.
+
+The model's core schema is copied, and each union of models in the copy gets a callable discriminator. A result is
+never corrected afterwards, because a second validation would run a validator again, and turn -350 into +350.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from contextvars import ContextVar
+from copy import copy as shallow_copy
+from functools import cache
+from types import SimpleNamespace
+from typing import Any, Final
+
+from pydantic import ValidationError
+from pydantic_core import PydanticCustomError, SchemaValidator, core_schema, from_json
+
+from ottla.client.registry.model_choice import Chooser
+from ottla.client.registry.model_inputs import copied, edited, keeping_names
+from ottla.client.registry.model_places import Model, Outline, Part, Place, choices_of, runs_first
+from ottla.inputs.doubts import Doubts
+from ottla.schemas.mismatch import Mismatch
+from ottla.schemas.model import InvalidValue
+from ottla.schemas.named import branch_record
+
+BUILDING: Final = threading.RLock()
+"""Held while a model is marked as incomplete, and by code that would rebuild such a model."""
+
+_TAG: Final = "ottla choice "
+"""Begins the tags of the added discriminators, which Pydantic also puts in the path of an error."""
+_UNDECIDED, _TIE = f"{_TAG}undecided", f"{_TAG}tie"
+_WRAPPED: Final = ("schema", "json_schema", "python_schema", "lax_schema", "strict_schema", "arguments_schema")
+_DOCUMENT: Final[ContextVar[tuple[str | None, bytes]]] = ContextVar("title and payload of the JSON being read")
+
+
+class ModelValidator:
+    """Makes instances of a model, or of a union of models. Its methods raise `InvalidValue`."""
+
+    def __init__(self, label: str, outline: Outline, validator: Any, *, is_writing: bool) -> None:
+        self._label = label
+        self._root = outline.root
+        self._plain = validator
+        self._is_writing = is_writing
+        self.has_unions = bool(self._root.unions)
+        self._tries_plain = not self.has_unions or (outline.is_tagged and not outline.may_edit_input)
+        self._outline = outline
+        self._doubts = Doubts()
+        self._copies: dict[bool, SchemaValidator] = {}
+
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"_copies": {}}  # they hold closures, which cannot be pickled
+
+    def _choosing(self, *, is_json: bool) -> SchemaValidator:
+        if is_json not in self._copies:
+            chooser = Chooser(self._doubts, is_json=is_json, is_writing=self._is_writing)
+            self._copies[is_json] = _Copy(self._outline, chooser).validator()
+        return self._copies[is_json]
+
+    def from_json(self, payload: bytes, title: str | None = None) -> Any:
+        """Read JSON whose schema has this title."""
+        if self._tries_plain:
+            try:
+                return self._plain.validate_json(payload, by_alias=True, by_name=True)
+            except ValidationError as error:
+                self._raise_unless_tag_is_missing(error)
+        token = _DOCUMENT.set((title, payload))
+        try:
+            return self._validated(self._choosing(is_json=True).validate_json, payload)
+        finally:
+            _DOCUMENT.reset(token)
+
+    def from_python(self, data: Any, validate: Callable[..., Any] | None = None) -> Any:
+        """Read Python's values, with a model's own `validate` if given. A record with a name is a `BranchRecord`."""
+        if self._is_writing and not self._tries_plain:
+            data = copied(data)  # a trial would use up an iterator
+        if self._tries_plain or (validate is not None and self._pydantic_agrees(data)):
+            try:
+                return (validate or self._plain.validate_python)(data, by_alias=True, by_name=True)
+            except ValidationError as error:
+                self._raise_unless_tag_is_missing(error)
+        return self._validated(self._choosing(is_json=False).validate_python, data)
+
+    def _pydantic_agrees(self, data: Any) -> bool:
+        """Return whether Pydantic alone chooses the right models. A model's own `validate` cannot be told them."""
+        try:
+            plain = self._plain.validate_python(copied(data, with_instances=True), by_alias=True, by_name=True)
+        except Exception:  # the data may be in a form that only `validate` takes
+            return True
+        chosen = self.from_python(copied(data, with_instances=True))
+        first, second = ([model for model, _ in self._root.instances(each)] for each in (plain, chosen))
+        return first == second
+
+    def _raise_unless_tag_is_missing(self, error: ValidationError) -> None:
+        """A record's name may stand in for the tag that a discriminator did not find."""
+        if not any(each["type"].startswith("union_tag") for each in error.errors(include_input=False)):
+            raise _mismatch(error).public(self._label) from error
+
+    def _validated(self, validate: Callable[..., Any], data: Any) -> Any:
+        try:
+            return validate(data, by_alias=True, by_name=True)
+        except ValidationError as error:
+            raise _mismatch(error).public(self._label) from error
+        except RecursionError:
+            raise InvalidValue(f"the {self._label} is nested too deeply") from None
+
+
+class _Copy:
+    """Copies the parts of a core schema that lead to a union of models.
+
+    The argument `tag` is the choice that has been made at a place, or None above the place's discriminator.
+    """
+
+    def __init__(self, outline: Outline, chooser: Chooser, *, is_for_init: bool = False) -> None:
+        self._outline = outline
+        self._chooser = chooser
+        self._is_for_init = is_for_init
+        self._is_fallback = False
+        self._definitions: dict[str, Any] = dict(outline.definitions)
+        self._classes: set[Any] = set()
+
+    def validator(self) -> SchemaValidator:
+        root = self._part(self._outline.schema, self._outline.root)
+        schema = core_schema.definitions_schema(root, list(self._definitions.values()))
+        # For a complete class, Pydantic would ignore the copy and reuse the class's validator. 2.11 has no other way
+        # to prevent that. Instances of the class can still be made meanwhile.
+        with BUILDING:
+            complete = [cls for cls in self._classes if vars(cls).get("__pydantic_complete__")]
+            try:
+                for cls in complete:
+                    cls.__pydantic_complete__ = False
+                return SchemaValidator(schema, self._outline.config)
+            finally:
+                for cls in complete:
+                    cls.__pydantic_complete__ = True
+
+    def _part(self, part: Part, place: Place, tag: str | None = None) -> Any:
+        kind = part["type"]
+        if kind == "definitions":
+            return self._part(part["schema"], place, tag)
+        if not place.unions or kind == "json":
+            return part
+        if kind == "definition-ref":
+            return self._definition(self._outline.definitions[part["schema_ref"]], place, tag)
+        model = place.by_class.get(part.get("cls")) if kind in ("model", "dataclass") else None
+        is_union = kind in ("union", "tagged-union")
+        if tag is None and len(place.models) > 1 and (model or is_union):
+            return self._discriminated(part, place)
+        if model is not None:
+            return self._shared(f"{id(part)} {id(model)}", lambda: self._model(part, model, place))
+        return self._union(part, place, tag) if is_union else self._container(part, place, tag)
+
+    def _definition(self, part: Part, place: Place, tag: str | None) -> Any:
+        inner = part
+        while inner["type"].startswith("function-") and "schema" in inner:
+            inner = inner["schema"]
+        if inner.get("cls") in place.by_class:  # a model is shared anyway, and Pydantic limits nested references
+            return self._part(part, place, tag)
+        return self._shared(f"{id(part)} {id(place)} {tag}", lambda: self._part(part, place, tag))
+
+    def _shared(self, name: str, make: Callable[[], Part]) -> Part:
+        """Copy a part only once, because it may contain itself."""
+        name += " fallback" * self._is_fallback
+        if name not in self._definitions:
+            self._definitions[name] = None
+            self._definitions[name] = {**make(), "ref": name}
+        return core_schema.definition_reference_schema(name)
+
+    def _discriminated(self, part: Part, place: Place) -> Any:
+        if self._outline.is_tagged and not place.has_discriminator:
+            return self._part(part, place, _UNDECIDED)
+        chooser = self._chooser
+        has_title = chooser.is_json and place is self._outline.root
+        tags = {None: _UNDECIDED} | {model: _tag(model) for model in place.models}
+        follows_fit = not self._is_fallback or len(self._tags_in(part)) == len(place.models)
+
+        def choose(data: Any) -> Model | None:
+            return chooser.choose(place, _titled(data, place) if has_title else data, follows_fit=follows_fit)
+
+        def discriminator(data: Any) -> str:
+            try:
+                return tags[choose(data)] if isinstance(data, dict) else _UNDECIDED
+            except PydanticCustomError:
+                return _TIE  # raised again by a validator, the error gets its path
+
+        choices = {tag: self._part(part, place, tag) for tag in (_UNDECIDED, *self._tags_in(part))}
+        choices[_TIE] = core_schema.no_info_plain_validator_function(choose)
+        message = "Input should be of the same model as the other items"  # of `list[A] | list[B]`
+        return core_schema.tagged_union_schema(
+            choices, discriminator, custom_error_type="other_model", custom_error_message=message
+        )
+
+    def _tags_in(self, part: Part) -> list[str]:
+        return [_tag(model) for model in self._outline.place([(part, False)]).models]
+
+    def _union(self, part: Part, place: Place, tag: str | None) -> Any:
+        if tag not in (None, _UNDECIDED):
+            chosen = {id(each): self._part(each, place, tag) for each in choices_of(part) if tag in self._tags_in(each)}
+            return core_schema.union_schema(list(chosen.values()), mode=part.get("mode"))
+        if part["type"] == "tagged-union":
+            return {**part, "choices": {key: self._part(each, place, tag) for key, each in part["choices"].items()}}
+        union = {**part, "choices": [self._alternative(each, place, tag) for each in choices_of(part)]}
+        if self._is_fallback or sum(map(self._is_collection_of_models, choices_of(part))) < 2:
+            return union
+        # If the items of `list[A] | list[B]` fit different models best, Pydantic chooses for the whole list.
+        fallback = shallow_copy(self)
+        fallback._is_fallback = True
+        attempts: list[Any] = [(union, _UNDECIDED), (fallback._union(part, place, tag), _UNDECIDED)]
+        return core_schema.union_schema(attempts, mode="left_to_right")
+
+    def _is_collection_of_models(self, part: Part) -> bool:
+        own, *inner = self._outline.place([(part, False)]).with_inner_places()
+        return not own.models and any(place.models for place in inner)
+
+    def _alternative(self, part: Part, place: Place, tag: str | None) -> tuple[Part, str]:
+        """Return a choice that Pydantic will try, with the label that it has in an error's path."""
+        copy = self._part(part, place, tag)
+        shares_input = place.is_guarded or self._is_for_init or not self._chooser.is_json
+        if shares_input and self._outline.may_edit_input:
+            copy = core_schema.no_info_before_validator_function(copied, copy)
+        models = self._outline.place([(part, False)]).models
+        return copy, models[0].cls.__name__ if len(models) == 1 else part["type"]
+
+    def _container(self, part: Part, place: Place, tag: str | None) -> Part:
+        copy = self._with_names(part)
+        for key, inner in part.items():
+            if key in _WRAPPED and isinstance(inner, dict):
+                copy[key] = self._part(inner, place, tag)
+            elif key == "steps":
+                copy[key] = [self._part(step, place, tag if tag in self._tags_in(step) else None) for step in inner]
+            elif key == "values_schema":
+                copy[key] = self._part(inner, place.entry(None))
+            elif key == "items_schema" and isinstance(inner, dict):
+                copy[key] = self._part(inner, place.item(-1))
+            elif key == "items_schema":
+                copy[key] = [self._part(item, place.item(index)) for index, item in enumerate(inner)]
+            elif key == "fields" and isinstance(inner, dict):  # of a typed dict
+                copy[key] = {name: self._field(field, place.entry(name)) for name, field in inner.items()}
+            elif key in ("fields", "arguments_schema"):  # of a named tuple
+                copy[key] = [self._field(field, place.item(index)) for index, field in enumerate(inner)]
+        if part.get("root_model"):
+            self._classes.add(part["cls"])
+        return copy
+
+    def _model(self, part: Part, model: Model, place: Place) -> Part:
+        if not model.has_unions:
+            return part
+        if part.get("custom_init") and not (self._is_for_init and place is self._outline.root):
+            return core_schema.no_info_wrap_validator_function(self._initializer(model.cls), dict(part))
+        self._classes.add(model.cls)
+        return self._fields(part, model)
+
+    def _fields(self, part: Part, model: Model) -> Part:
+        if "schema" in part:
+            return self._with_names(part) | {"schema": self._fields(part["schema"], model)}
+        fields = part["fields"]
+        if isinstance(fields, dict):
+            return {**part, "fields": {name: self._field(each, model.place(each)) for name, each in fields.items()}}
+        return {**part, "fields": [self._field(each, model.place(each)) for each in fields]}
+
+    def _field(self, field: Part, place: Place) -> Part:
+        return {**field, "schema": self._part(field["schema"], place)}
+
+    def _with_names(self, part: Part) -> dict[str, Any]:
+        if self._chooser.is_json or not runs_first(part):
+            return dict(part)
+        function = keeping_names(part["function"]["function"], is_wrap=part["type"] == "function-wrap")
+        return {**part, "function": part["function"] | {"function": function}}
+
+    def _initializer(self, cls: Any) -> Callable[..., Any]:
+        """Call a model's own `__init__`. Its `super().__init__` must find a copy, instead of the class's validator."""
+        own = cache(lambda: _Copy(Outline(cls.__pydantic_core_schema__), self._chooser, is_for_init=True).validator())
+
+        def initialize(data: dict[str, Any], validate: Callable[..., Any]) -> Any:
+            instance = cls.__new__(cls)
+            vars(instance)["__pydantic_validator__"] = SimpleNamespace(validate_python=validate)
+            instance.__init__(**data)  # replaces the instance's attributes
+            return instance
+
+        build = keeping_names(initialize, is_wrap=True)
+        return lambda data, handler: build(data, own().validate_python) if isinstance(data, dict) else handler(data)
+
+
+def _tag(model: Model) -> str:
+    return f"{_TAG}{id(model.cls)}"
+
+
+def _titled(data: dict[str, Any], root: Place) -> dict[str, Any]:
+    title, payload = _DOCUMENT.get()
+    original = from_json(payload) if root.is_guarded else data
+    if not title or not isinstance(original, dict):
+        return data
+    record = branch_record(title, original)
+    return edited(data, record) if root.is_guarded else record
+
+
+def _mismatch(error: ValidationError) -> Mismatch:
+    """Describe the first fault. Pydantic's own message quotes the input, which may be large or secret."""
+    first = error.errors(include_url=False, include_context=False, include_input=False)[0]
+    others = f" (and {error.error_count() - 1} more)" if error.error_count() > 1 else ""
+    return Mismatch(first["msg"] + others, tuple(step for step in first["loc"] if not str(step).startswith(_TAG)))
