@@ -20,9 +20,11 @@ from ottla.search.decoding import may_name_schema
 from ottla.tables.columns import ReadAs, converted, leaves_of, replaced
 from ottla.tables.decoding import Format, PartDecoder
 from ottla.tables.errors import TableError, Unfit
+from ottla.tables.json_values import parse
 from ottla.tables.names import CHECK_COLUMNS, RAW_COLUMNS, RESERVED
 from ottla.tables.printing import json_texts
 from ottla.tables.strings import DAY_FIRST, MONTH_FIRST, Reading
+from ottla.tables.unfit_rows import error_explains_row
 
 SELF_DESCRIBING: Final[tuple[Format, ...]] = ("json", "text", "connect")
 _CHECK_BYTES: Final = 8
@@ -66,6 +68,8 @@ def verdicts_on(rows: pa.RecordBatch, part: str, *, has_fields: bool) -> dict[in
         if group:
             records = [Record(0, 0, stored[at], stored[at], _as_headers(headers[at])) for at in group]
             found = _by_decoding(records, decoded.take(group), part, has_error=has_error)
+            if has_error and pa.types.is_struct(decoded.type):
+                found = _by_fields(records, decoded.take(group), part, [str(errors[at]) for at in group], found)
             verdicts.update(zip(group, found, strict=True))
     return verdicts
 
@@ -111,6 +115,35 @@ def _by_decoding(records: list[Record], decoded: pa.Array, part: str, *, has_err
     for at in open_rows:
         verdicts[at] = Verdict.UNKNOWN if _needs_schema(records[at], kind, part) else Verdict.EDITED
     return verdicts
+
+
+def _by_fields(
+    records: list[Record], decoded: pa.Array, part: str, errors: list[str], by_decoding: list[Verdict]
+) -> list[Verdict]:
+    """Correct the verdicts on rows with an `_error`, which one reading of the whole row can get wrong in both ways.
+
+    It misses a row with both a given type and an inferred one. And it takes a masked value for one that did not fit.
+    """
+    kind, verdicts = replaced(decoded.type, _USUAL_TYPES), list(by_decoding)
+    envelopes = PartDecoder("", part, "connect", None)
+    for at in set(range(len(records))) - _blank_rows(decoded):
+        with suppress(ValueError, RecursionError, TableError, pa.ArrowException):  # not JSON, so the verdict stands
+            row = parse(json_texts(decoded.take([at]))[0].encode())
+            if any(error_explains_row(errors[at], part, one, row, kind) for one in _as_json(records[at], envelopes)):
+                verdicts[at] = Verdict.UNCHANGED
+            elif verdicts[at] is Verdict.UNCHANGED:
+                verdicts[at] = Verdict.UNKNOWN
+    return verdicts
+
+
+def _as_json(record: Record, envelopes: PartDecoder) -> Iterator[Any]:
+    """Yield the parsed bytes and, if they are an envelope of Kafka Connect, its decoded payload."""
+    yield parse(record.value or b"")
+    envelopes.learn([record])
+    envelopes.settle()
+    payloads, problems = envelopes.decode([record], ReadAs(envelopes.type), stops_early=True)
+    if not problems:
+        yield parse(json_texts(payloads)[0].encode())
 
 
 def _blank_rows(decoded: pa.Array) -> set[int]:
