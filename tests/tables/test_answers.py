@@ -103,6 +103,13 @@ NUMERALS = Topic([f'{{"id": 1, "x": "{text}", "name": "ann"}}' for text in ("9.4
         "select max(y) from (select case when id = 1 then x end y from t)",
         "select (select x from t order by x limit 1)::double",
         "summarize t",
+        "from (pivot (from t) on id, name || 'é' using max(x)) limit 1",
+        "select max(y) from (select * rename (x as y) from t)",
+        "select name from t union all select x from t order by 1",
+        "select max(x) over () from t",
+        "select max(x.trim()) from t",
+        "select max(t.x) from t, (select x::double as x from t) u",
+        "with recursive u(y) as (select x from t union select y from u) select max(y) from u",
     ],
 )
 def test_a_query_that_uses_a_field_as_text_is_answered_with_one_warning(ask, warned, text):
@@ -142,6 +149,9 @@ def test_selecting_or_grouping_by_it_draws_no_warning(ask, warned, topic, text):
         "select split_part(day, ' ', 3), day[1:3], count(day) from t where day like 'Jan%' group by all order by 1",
         "select x::double as x from t order by x",
         "select x::double x from t order by x",
+        "pivot t on name using sum(x::double) group by day",
+        "select name from t where exists (select x from t)",
+        pytest.param(f"select {' + '.join(['x::double'] * 400)} from t", id="deep"),
         "select max(y::double) from (select trim(x) as y from t group by trim(x))",
         "select x::double from t order by 1 desc",
         "select strptime(day, '%b %d %Y') as day from t order by all",
@@ -200,7 +210,36 @@ def test_the_warning_names_just_the_fields_that_would_change(ask, warned):
     ask(topic, """select max(after['n']), max(zip), count(deck), min("on"), max(mixed), date '2026-01-01' from t""")
     (warning,) = warned
     assert ("'after.n', 'deck', 'on' of 't' as text" in warning, "in 'mixed' of 't'" in warning) == (True, True)
-    ask(hidden(['"soon"'], '"1"', '{"x": %s}'), "select max(x) from t")
+
+
+def cells(*texts):
+    return Topic([json.dumps({"x": text}) for text in texts])
+
+
+@pytest.mark.parametrize("infer_types", [None, True])
+@pytest.mark.parametrize(
+    "topic",
+    [cells("W", "99", "200", ""), cells("W", "m/s2", "-1.5", "99", "2e2"), hidden(['"W"'], '"200"', '{"x": %s}')],
+    ids=["units", "two-rows", "outside-the-sample"],
+)
+def test_numbers_among_a_few_words_draw_the_warning(ask, warned, topic, infer_types):
+    ask(topic, "select max(x) from t", infer_types=infer_types)
+    assert ["'W'" in one and "add --on-error column --type x=double" in one for one in warned] == [True]
+    rows = ask(topic, "select max(x) from t", infer_types=infer_types, keeps_errors=True, types={"x": pa.float64()})
+    assert (rows, warned) == ([[200]], [])
+
+
+@pytest.mark.parametrize(
+    ("topic", "text"),
+    [
+        (cells("tea", "cake", "7"), "from t order by x"),
+        (cells("01234", "12345", "SW1"), "from t order by x"),
+        (cells("12", "13", "12a"), "select count(distinct x) from t join t u using (x) where x = '12'"),
+        (cells("W", "99", "200"), "select max(try_cast(x as double)) from t"),
+    ],
+)
+def test_words_and_codes_among_which_are_numbers_draw_no_warning(ask, warned, topic, text):
+    ask(topic, text)
     assert warned == []
 
 

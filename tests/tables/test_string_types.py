@@ -78,7 +78,8 @@ def test_generated_files_and_queries_agree_with_read_csv(ask, warned, tmp_path, 
             columns = [column.combine_chunks() for column in database.sql(query).to_arrow_table().columns]
             texts = zip(*map(json_texts, columns), strict=True)
             expected = [[json.loads(cell, parse_float=Decimal) for cell in row] for row in texts]
-            assert (ask(topic, query, infer_types=True), warned) == (expected, []), query
+            assert ask(topic, query, infer_types=True) == expected, query
+            assert all(f"the numbers in {late!r} of 't'" in one for one in warned), query
 
 
 def inferred(texts):

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import cache, reduce
 from operator import attrgetter
-from typing import Literal, TypeAlias
+from typing import Any, Literal, TypeAlias
 
 import pyarrow as pa
 
@@ -17,7 +17,7 @@ from ottla.search.wrappers import split_envelope
 from ottla.tables.columns import ReadAs, filled, mapped, merged, with_room
 from ottla.tables.connect import ConnectReader
 from ottla.tables.errors import TableError, Unfit
-from ottla.tables.json_values import JsonReader
+from ottla.tables.json_values import JsonReader, outlines_of
 from ottla.tables.readers import FormatReader, PlainReader
 from ottla.tables.registered import RegisteredReaders
 
@@ -132,6 +132,11 @@ class PartDecoder:
         for index, position in enumerate(positions):
             order[position] = index
         return pa.concat_arrays(arrays or [pa.nulls(0, target.type)]).take(pa.array(order, pa.int32())), problems
+
+    def json_documents(self, records: list[Record]) -> list[Any]:
+        """Parse those records that are JSON, to see their names."""
+        groups = [group for reader, group in self._grouped(records, {}).items() if isinstance(reader, JsonReader)]
+        return [document for _, payloads in groups for document in outlines_of(payloads)]
 
     def _read(
         self, reader: FormatReader, group: _Group, target: ReadAs, *, is_screened: bool

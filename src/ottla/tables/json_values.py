@@ -6,6 +6,7 @@ import base64
 import json
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from functools import lru_cache, partial
@@ -37,6 +38,17 @@ def parse(payload: bytes) -> Any:
     """Parse one value, with the digits of its numbers. A blank line is null. Raises `ValueError`."""
     text = payload.decode("utf-8-sig")
     return load_value(text) if text.strip(" \t\r\n") else None
+
+
+def outlines_of(payloads: list[bytes]) -> list[Any]:
+    """Parse values quickly, for a caller that needs no exact numbers. Those that Python refuses are left out."""
+    with suppress(ValueError, RecursionError):  # such as a blank line
+        return list(json.loads(b"[" + b",".join(payloads) + b"]"))
+    values = []
+    for payload in payloads:
+        with suppress(ValueError, RecursionError):
+            values.append(parse(payload))
+    return values
 
 
 def python_value(text: str | None) -> Any:

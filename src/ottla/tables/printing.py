@@ -34,7 +34,7 @@ class Spelling:
         """Return the spelling of a field or, for None, of the items of a list or a map."""
         return self
 
-    def omits_null(self, name: str) -> bool:
+    def omits_null(self, field: pa.Field) -> bool:
         """Return whether a field is left out where it is null."""
         return False
 
@@ -57,7 +57,7 @@ def json_texts(array: pa.Array, spelling: Spelling = _PLAIN) -> list[str]:
         branches = {code: texts_of(array.field(index)) for index, code in enumerate(kind.type_codes)}
         return [branches[code][row] for row, code in enumerate(array.type_codes.to_pylist())]
     if types.is_struct(kind):
-        columns = [_members(name, one, spelling) for name, one in zip(kind.names, array.flatten(), strict=True)]
+        columns = [_members(field, one, spelling) for field, one in zip(kind, array.flatten(), strict=True)]
         rows = zip(*columns, strict=True) if columns else [()] * len(array)
         texts = ["{" + ",".join(filter(None, row)) + "}" for row in rows]
     elif types.is_map(kind):
@@ -76,9 +76,9 @@ def json_texts(array: pa.Array, spelling: Spelling = _PLAIN) -> list[str]:
     return [text if is_valid else "null" for text, is_valid in zip(texts, array.is_valid().to_pylist(), strict=True)]
 
 
-def _members(name: str, array: pa.Array, spelling: Spelling) -> list[str]:
-    prefix, texts = _dumps(name) + ":", json_texts(array, spelling.inside(name))
-    if not (array.null_count and spelling.omits_null(name)):
+def _members(field: pa.Field, array: pa.Array, spelling: Spelling) -> list[str]:
+    prefix, texts = _dumps(field.name) + ":", json_texts(array, spelling.inside(field.name))
+    if not (array.null_count and spelling.omits_null(field)):
         return [prefix + text for text in texts]
     return [
         prefix + text if is_valid else "" for text, is_valid in zip(texts, array.is_valid().to_pylist(), strict=True)

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import closing
 from dataclasses import replace
-from typing import Final, Self, TypeVar
+from functools import cache
+from itertools import compress
+from typing import Any, Final, Self, TypeVar
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -20,6 +22,7 @@ from ottla.tables.errors import Path, RecordMismatch, TableError
 from ottla.tables.names import RECORD_COLUMNS, RESERVED
 from ottla.tables.ranges import RecordChunk, TopicSource, latest_of
 from ottla.tables.sampling import SAMPLE_OFFSETS, ScanOptions, decoders_for, learn
+from ottla.tables.sparse import AbsentNames
 from ottla.tables.string_types import StringInference
 from ottla.tables.strings import Reading
 
@@ -241,19 +244,42 @@ class TopicScan:
 
     # ---- the rows
 
-    def batches(self, schema: pa.Schema | None = None, raw: Collection[str] = ()) -> Iterator[pa.RecordBatch]:
+    def batches(
+        self, schema: pa.Schema | None = None, raw: Collection[str] = (), absent_names: AbsentNames | None = None
+    ) -> Iterator[pa.RecordBatch]:
         """Yield the rows. Raises `RecordMismatch`.
 
         Args:
             schema: The columns, if they differ from the scan's: with JSON for fields without values, or with `raw`.
             raw: Those of `_raw` and `_raw_key` that are filled in every row.
+            absent_names: Is shown the rows together with their records.
         """
         schema = self.schema if schema is None else schema
         with closing(self.source.read(self.ranges)) as chunks:
             for chunk in latest_of(chunks) if self.options.latest else chunks:
                 found = self._batch(chunk, raw)
                 columns = [self._converted(found[field.name], field) for field in schema]
-                yield pa.record_batch(columns, schema.names)
+                rows = pa.record_batch(columns, schema.names)
+                if absent_names is not None:
+                    self._find_absent_names(rows, chunk.records, absent_names)
+                yield rows
+
+    def _find_absent_names(self, rows: pa.RecordBatch, records: list[Record], absent_names: AbsentNames) -> None:
+        if self.options.keeps_errors:  # the nulls in such a row may be values that did not fit
+            fits = rows["_error"].is_null()
+            rows, records = rows.filter(fits), list(compress(records, fits.to_pylist()))
+
+        @cache
+        def documents_of(part: str) -> list[Any]:
+            return self.decoders[part].json_documents(records)
+
+        def stored_in(column: str) -> list[Any]:
+            if column == "_key":
+                return documents_of("key")
+            values = documents_of("value")
+            return [value.get(column) for value in values if value] if self.has_fields else values
+
+        absent_names.add(rows, stored_in)
 
     def _converted(self, column: pa.Array, field: pa.Field) -> pa.Array:
         target = ReadAs(field.type, inferred=self.options.inferred)

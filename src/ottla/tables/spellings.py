@@ -19,6 +19,7 @@ from ottla.tables.avro_types import decimal_scale, is_variable_decimal, time_typ
 from ottla.tables.columns import JSON
 from ottla.tables.errors import Unfit
 from ottla.tables.printing import Spelling, json_texts, seconds_text
+from ottla.tables.sparse import stands_for_absence
 
 
 def spelling_for(kind: SchemaType, schema: Any, *, is_export: bool) -> Spelling:
@@ -44,6 +45,10 @@ class _Avro(Spelling):
             return _Avro(getattr(self._node, "items", None) or getattr(self._node, "values", None), self._encoder)
         fields = getattr(self._node, "fields", ())
         return _Avro(next((one.type for one in fields if one.name == name), None), self._encoder)
+
+    def omits_null(self, field: pa.Field) -> bool:
+        """A record has all its fields, so only a map can lack a name."""
+        return stands_for_absence(field) and getattr(self._node, "type", None) == "map"
 
     def texts(self, array: pa.Array) -> list[str] | None:
         node, kind = self._node, array.type
@@ -107,7 +112,7 @@ class _Protobuf(Spelling):
     def __init__(self, is_export: bool) -> None:
         self._is_export = is_export
 
-    def omits_null(self, name: str) -> bool:
+    def omits_null(self, field: pa.Field) -> bool:
         """An unset `google.protobuf.Value` is null in an export. Printing that null would set the field."""
         return self._is_export
 
@@ -130,7 +135,9 @@ class _JsonSchema(Spelling):
     def inside(self, name: str | None) -> Spelling:
         return _JsonSchema(self._nodes_of(name))
 
-    def omits_null(self, name: str) -> bool:
-        kinds = [kind for kind in map(json_kinds, self._nodes_of(name)) if kind]
-        is_required = any(name in part.get("required", ()) for part in self._parts)
+    def omits_null(self, field: pa.Field) -> bool:
+        kinds = [kind for kind in map(json_kinds, self._nodes_of(field.name)) if kind]
+        is_required = any(field.name in part.get("required", ()) for part in self._parts)
+        if stands_for_absence(field) and not is_required:
+            return True
         return not any(Kind.NULL in kind for kind in kinds) if kinds else not is_required

@@ -21,10 +21,13 @@ from pyarrow import types
 from ottla.inputs.doubts import doubt, only_warning
 from ottla.tables.columns import JSON, NO_FIELDS, mixed_in, replaced
 from ottla.tables.errors import Path, TableError
+from ottla.tables.query_uses import uses_in
 from ottla.tables.scan import TopicScan
-from ottla.tables.statements import check_is_query, mentions, tokens_of
+from ottla.tables.sparse import AbsentNames, options_for
+from ottla.tables.statements import check_is_query, mentions, parse_tree, tokens_of
 from ottla.tables.text_advice import TextAdvice, listed
-from ottla.tables.used_names import Treatment, UsedNames
+from ottla.tables.treatments import Treatment
+from ottla.tables.used_names import UsedNames
 
 BATCH_ROWS: Final = 10_000
 RESULT_BYTES: Final = 8 * 1024 * 1024
@@ -114,10 +117,11 @@ class _Attempt:
 
     def _bind(self, database: Any, topics: Iterable[str]) -> Any:
         """Return the query as a relation. Each table that DuckDB does not find is opened as a topic."""
-        used = UsedNames(self._text)
+        uses = uses_in(parse_tree(database, self._text))
 
         def register(name: str) -> None:
-            self._streams[name] = _Stream(self._scan_of(name), used, self._errors)
+            scan = self._scan_of(name)
+            self._streams[name] = _Stream(scan, UsedNames(uses, name, pa.struct(scan.schema)), self._errors)
             database.register(name, self._streams[name])
 
         for name in set(topics):
@@ -164,6 +168,12 @@ class _Attempt:
         if problems := [problem for stream in self._streams.values() for problem in stream.used_as_text()]:
             with only_warning():  # the answer may well be right
                 doubt(f"{'; '.join(problems)} (--no-infer-types ends this warning)")
+        if sparse := {path for stream in self._streams.values() for path in stream.absent_names.sparse_objects}:
+            with only_warning():
+                doubt(
+                    "the query converts objects with differing names to JSON, where each gets the names of all others "
+                    f"as nulls; to keep only its own, add {options_for(sparse)}"
+                )
 
     def _translated(self, error: Exception) -> TableError:
         problem = " ".join(str(error).partition("\n\nLINE ")[0].split())
@@ -195,6 +205,7 @@ class _Stream:
         renamed: The fields that have another name in SQL.
         json_paths: The fields of JSON that the query uses, unless the user has set their type.
         strings: The same for strings.
+        absent_names: What is absent from the objects that the query converts to JSON.
     """
 
     def __init__(self, scan: TopicScan, used: UsedNames, errors: list[Exception]) -> None:
@@ -210,6 +221,7 @@ class _Stream:
             path for path in self.json_paths if used.takes_member_of(path) and Treatment.VALUE in used.of(path)
         }
         self._mixed: set[Path] = set()
+        self.absent_names = AbsentNames(filter(used.converts_to_json, scan.possible_maps()))
         self.was_read = False
 
     def __arrow_c_schema__(self) -> object:
@@ -221,7 +233,7 @@ class _Stream:
     def _batches(self) -> Iterator[pa.RecordBatch]:
         try:
             self.was_read = True
-            for batch in self.scan.batches(pa.schema(self._columns)):
+            for batch in self.scan.batches(pa.schema(self._columns), absent_names=self.absent_names):
                 if self.scan.options.infer_types is not False:
                     self._mixed |= mixed_in(batch, self._uncast_json) | self._compared_members
                     self._advice.add(batch)

@@ -10,14 +10,19 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from ottla.tables.columns import values_at
 from ottla.tables.errors import Path
 from ottla.tables.notation import Notation
 from ottla.tables.notation_search import NotationSearch
 from ottla.tables.scan import TopicScan
 from ottla.tables.string_types import StringInference, distinct_values
-from ottla.tables.used_names import Treatment, UsedNames
+from ottla.tables.strings import MISSING_OR_NAN, nulled
+from ottla.tables.treatments import Treatment
+from ottla.tables.used_names import UsedNames
 
-_NUMERAL: Final = r"^[+-]?\d+([.,]\d+)?$"
+_NUMERAL: Final = r"^[+-]?(\d*[.,]?\d+([eE][+-]?\d+)?|\d{1,3}((,\d{3})+(\.\d+)?|(\.\d{3})+,\d+))$"
+"""With either decimal mark, such as `+3`, `9,9`, `1e-3` or `1,234.50`."""
+_SHOWN_CHARACTERS: Final = 30
 _KEPT_AS_TEXT: Final = r"^(\+|-?0\d)"
 _NO_CODE: Final = r"[-.,]"
 """A minus sign or a fraction, which postal codes and telephone numbers lack."""
@@ -42,10 +47,10 @@ class TextAdvice:
             inference.add(batch)
         for path, search in self._searches.items():
             numerals = self._numerals[path]
-            if numerals.are_all or not search.is_over:
-                values = distinct_values(batch, path)
-                search.add(values)
-                numerals.add(values)
+            if not search.is_over:
+                search.add(distinct_values(batch, path))
+            if numerals.first_other is None or Treatment.ORDER in self._used.of(path):
+                numerals.add(nulled(values_at(batch[path[0]], path[1:]), MISSING_OR_NAN).drop_null())
 
     def problems(self) -> Iterator[str]:
         """Name the fields that hold other values than text, with the remedy."""
@@ -56,7 +61,7 @@ class TextAdvice:
                 f"the query uses {listed(changed)} of {topic!r} as text; add --infer-types to read strings "
                 "as numbers, booleans and times, and empty ones as null"
             )
-        by_notations, quantities = defaultdict(list), []
+        by_notations, quantities, mostly_numbers = defaultdict(list), [], []
         for path, search in self._searches.items():
             if self._inferences[path].reading.type != pa.string():
                 continue
@@ -64,17 +69,28 @@ class TextAdvice:
                 by_notations[tuple(found)].append(path)
             elif self._numerals[path].are_quantities:
                 quantities.append(path)
+            elif self._numerals[path].are_most and Treatment.ORDER in self._used.of(path):
+                mostly_numbers.append(path)
         for notations, paths in by_notations.items():
             yield self._advice(paths, notations)
         if quantities:
-            options = " ".join(f"--type {shlex.quote('.'.join(path) + '=double')}" for path in quantities)
-            has_comma = any(self._numerals[path].has_comma for path in quantities)
-            if has_comma and not self._scan.options.notation.decimal_mark:
-                options += " and --decimal-mark"
             yield (
                 f"the query uses the numbers in {listed(quantities)} of {topic!r} as text, because some have a plus "
-                f"sign or a leading zero; add {options}"
+                f"sign or a leading zero; add {self._options_for_doubles(quantities)}"
             )
+        if mostly_numbers:
+            example = self._numerals[mostly_numbers[0]].first_other
+            yield (
+                f"the query uses the numbers in {listed(mostly_numbers)} of {topic!r} as text, because of other "
+                f"values such as {example!r}; to read those as null, add --on-error column "
+                f"{self._options_for_doubles(mostly_numbers)}"
+            )
+
+    def _options_for_doubles(self, paths: list[Path]) -> str:
+        options = " ".join(f"--type {shlex.quote('.'.join(path) + '=double')}" for path in paths)
+        has_comma = any(self._numerals[path].has_comma for path in paths)
+        needs_mark = has_comma and not self._scan.options.notation.decimal_mark
+        return f"{options} and --decimal-mark" if needs_mark else options
 
     def _is_changed_by_inference(self, path: Path) -> bool:
         inference, treatment = self._inferences[path], self._used.of(path)
@@ -91,22 +107,38 @@ class TextAdvice:
 
 
 class _Numerals:
-    """Whether a field holds numbers such as `+3.2` or `007.50`, which inference leaves as text."""
+    """Whether a field holds numbers that inference leaves as text.
+
+    Attributes:
+        first_other: The beginning of the first value that is no number.
+    """
 
     def __init__(self) -> None:
-        self.are_all = True
+        self.first_other: str | None = None
         self.has_comma = self._is_kept_as_text = self._is_no_code = False
+        self._numbers = self._others = 0
 
     def add(self, values: pa.Array) -> None:
-        self.are_all = self.are_all and pc.match_substring_regex(values, _NUMERAL).false_count == 0
-        if self.are_all:
-            self._is_kept_as_text |= pc.match_substring_regex(values, _KEPT_AS_TEXT).true_count > 0
-            self.has_comma |= pc.match_substring(values, ",").true_count > 0
-            self._is_no_code |= pc.match_substring_regex(values, _NO_CODE).true_count > 0
+        is_number = pc.match_substring_regex(values, _NUMERAL)
+        self._numbers += is_number.true_count
+        self._others += is_number.false_count
+        if self.first_other is None and is_number.false_count:
+            self.first_other = values.filter(pc.invert(is_number))[0].as_py()[:_SHOWN_CHARACTERS]
+        numbers = pc.unique(values.filter(is_number))
+        self._is_kept_as_text |= pc.match_substring_regex(numbers, _KEPT_AS_TEXT).true_count > 0
+        self.has_comma |= pc.match_substring(numbers, ",").true_count > 0
+        self._is_no_code |= pc.match_substring_regex(numbers, _NO_CODE).true_count > 0
 
     @property
     def are_quantities(self) -> bool:
-        return self.are_all and self._is_kept_as_text and self._is_no_code
+        """Whether all values are numbers, and some are written like `+3.2` or `007.50`."""
+        return not self._others and self._is_kept_as_text and self._is_no_code
+
+    @property
+    def are_most(self) -> bool:
+        """Whether most values are numbers but not all, as below a row of units."""
+        may_be_codes = self._is_kept_as_text and not self._is_no_code
+        return 0 < self._others < self._numbers and not may_be_codes
 
 
 def _has_date(notation: Notation) -> bool:

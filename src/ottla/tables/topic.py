@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import logging
 import os
@@ -28,6 +29,7 @@ from ottla.tables.ranges import Bound, TopicSource
 from ottla.tables.raw_bytes import SELF_DESCRIBING, checks_of
 from ottla.tables.sampling import ScanOptions
 from ottla.tables.scan import TopicScan
+from ottla.tables.sparse import AbsentNames
 
 METADATA_KEY: Final = "ottla"
 """The entry of a Parquet file's metadata that holds the topic and the offsets."""
@@ -135,12 +137,16 @@ class TopicTable:
             [*schema, *(pa.field(CHECK_COLUMNS[part], pa.binary()) for part in checked)],
             {METADATA_KEY: json.dumps(about)},
         )
+        absent_names = AbsentNames(path for path in scan.possible_maps() if path[0] != "_key")  # keys keep their bytes
         rows = 0
         with replacing(path) as file, parquet.ParquetWriter(file, file_schema, compression="zstd") as writer:
-            for batch in scan.batches(schema, raw):
+            for batch in scan.batches(schema, raw, absent_names):
                 checks = [checks_of(batch, part, has_fields=scan.has_fields) for part in checked]
                 writer.write_batch(pa.record_batch([*self._announced(batch).columns, *checks], file_schema.names))
                 rows += len(batch)
+            if absent_names.sparse_objects:  # known only now, so replace the schema that Arrow puts in the footer
+                marked = absent_names.marked(file_schema)
+                writer.add_key_value_metadata({"ARROW:schema": base64.b64encode(marked.serialize())})
         return rows
 
     def _raw_columns(self) -> list[str]:

@@ -199,6 +199,117 @@ def test_an_edited_row_with_an_error_does_not_send_its_stored_bytes(ottla, ottla
     assert "row 1 has an _error and was edited" in result.err
 
 
+UNHASHED = ["_raw_check", "_raw_key_check"]
+STOCK = {"item": "milk", "qty": "two", "note": "", "cost": "1.50", "at": "9:30", "size": "big", "tags": [{"n": "1"}]}
+STOCK |= {"made": "25.12.2026", "sold": "12/26/2026"}
+
+
+def export_without_hashes(ottla, ottla_broker, row, *options):
+    """Write a file as 0.8.0 did, with given and inferred types and one row that does not fit."""
+    ottla_broker.produce("t", json.dumps(row))
+    types = ("--type", "qty=bigint", "--type", "size=double", *options)
+    assert ottla("export", "t", "t.parquet", "--infer-types", *types, "--on-error", "column").code == 0
+    parquet.write_table(parquet.read_table("t.parquet").drop_columns(UNHASHED), "t.parquet")
+
+
+@pytest.mark.parametrize("is_envelope", [False, True])
+def test_an_unedited_row_with_an_error_needs_no_hash_to_be_sent_as_it_was(ottla, ottla_broker, is_envelope):
+    fields = [{"field": name, "type": "string"} for name in STOCK if name != "tags"]
+    payload = {name: value for name, value in STOCK.items() if name != "tags"}
+    row = {"schema": {"type": "struct", "fields": fields}, "payload": payload} if is_envelope else STOCK
+    export_without_hashes(ottla, ottla_broker, row)
+    assert copied(ottla, ottla_broker, "--strict") == ((0, "", ""), [(None, json.dumps(row).encode())])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "cells", "without"),
+    [
+        ("item", ["x"], []),
+        ("item", [""], []),
+        ("item", pa.nulls(1, pa.string()), []),
+        ("item", pa.nulls(1, pa.float64()), []),
+        ("cost", [None], []),
+        ("cost", pa.nulls(1, pa.float64()), []),
+        ("qty", [2], []),
+        ("tags", [[]], []),
+        ("tags", [[{"n": 0}]], []),
+        ("item", ["milk"], ["cost"]),
+        ("item", ["milk"], ["qty"]),
+    ],
+)
+def test_a_masked_row_with_an_error_needs_no_hash_to_keep_its_original_back(ottla, ottla_broker, name, cells, without):
+    export_without_hashes(ottla, ottla_broker, STOCK)
+    edit(name, cells, without=without)
+    result, ((_, value),) = copied(ottla, ottla_broker)
+    assert (b"two" in value, "was edited" in result.err) == (False, True)
+
+
+def test_a_decimal_with_too_many_digits_before_the_named_misfit_is_no_edit(ottla, ottla_broker):
+    row = {"price": "1.255", **STOCK}
+    export_without_hashes(ottla, ottla_broker, row, "--type", "price=decimal(9,2)")
+    assert copied(ottla, ottla_broker, "--strict") == ((0, "", ""), [(None, json.dumps(row).encode())])
+
+
+def test_a_null_that_may_be_a_mask_or_a_second_misfit_is_reported(ottla, ottla_broker):
+    export_without_hashes(ottla, ottla_broker, {"item": "milk", "qty": "two", "size": "1"})
+    edit("size", pa.nulls(1, pa.float64()))
+    result, _ = copied(ottla, ottla_broker, "--strict")
+    assert (result.code, "remove the column _raw" in result.err) == (0, True)
+
+
+def export_sparse(ottla, ottla_broker, shape, *options, objects=('{"a":1}', '{"b":2}', "{}", "null")):
+    values = [(shape % one).encode() for one in objects]
+    for value in values:
+        ottla_broker.produce("t", value)
+    assert ottla("export", "t", "t.parquet", "-q", *options) == (0, "", "")
+    return [(None, value) for value in values]
+
+
+@pytest.mark.parametrize(
+    ("shape", "options"),
+    [
+        ('{"m":%s,"full":{"a":null}}', ()),
+        ('{"o":{"m":%s,"note":null}}', ("--infer-types",)),
+        ('{"lines":[{"m":[%s]},{"n":1},null]}', ()),
+        ("[%s]", ()),
+        ('{"m":{"k":%s}}', ("--type", "m=map")),
+        ('{"m":%s}', ("--on-error", "column", "--type", "m.b=date")),
+    ],
+)
+def test_a_sparse_object_is_loaded_with_only_its_own_names(ottla, ottla_broker, shape, options):
+    records = export_sparse(ottla, ottla_broker, shape, *options)
+    assert copied(ottla, ottla_broker, "--strict") == ((0, "", ""), records)
+
+
+def test_a_sparse_object_stays_a_struct_and_keeps_its_mark_through_an_edit(ottla, ottla_broker):
+    export_sparse(ottla, ottla_broker, '{"id":1,"m":%s}')
+    assert parquet.read_table("t.parquet").schema == read_topic(ottla_broker.address, "t").schema
+    assert polars.read_parquet("t.parquet")["m"][0] == {"a": 1, "b": None}
+    edit("id", [0] * 4)
+    assert copied(ottla, ottla_broker)[1][0] == (None, b'{"id":0,"m":{"a":1}}')
+
+
+def test_a_name_that_is_both_null_and_absent_keeps_its_nulls_with_a_warning(ottla, ottla_broker):
+    export_sparse(ottla, ottla_broker, '{"m":%s}', objects=['{"a":null}', '{"b":2}'])
+    result, records = copied(ottla, ottla_broker, "--strict", "--key-field", "m.b")
+    assert records == [(None, b'{"m":{"a":null}}'), (b"2", b'{"m":{"a":null,"b":2}}')]
+    assert (result.code, result.err.count("--type m=map")) == (0, 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["AVRO", "JSON"])
+def test_a_sparse_object_is_encoded_with_only_its_own_names(ottla, ottla_broker, kind):
+    export_sparse(ottla, ottla_broker, '{"m":%s}', objects=['{"a":1}', '{"b":2}'])
+    avro = avro_record("Cart", m={"type": "map", "values": "long"})
+    nullable = {"type": "object", "properties": {"m": {"properties": {"b": {"type": ["integer", "null"]}}}}}
+    schema = Schema(json.dumps(avro if kind == "AVRO" else nullable), kind)
+    with sync.RegistryClient(ottla_broker.registry_url) as registry:
+        expected = frame(registry.register("s", schema), registry.parse(schema).encode({"m": {"a": 1}}))
+    result, records = copied(ottla, ottla_broker, "--subject", "s", "--registry", ottla_broker.registry_url)
+    assert (result.code, records[0]) == (0, (None, expected))
+
+
 def test_an_export_that_has_lost_its_metadata_does_not_send_edited_values_as_a_field(ottla, ottla_broker):
     ottla_broker.produce("t", '"ann"')
     ottla("export", "t", "t.parquet")

@@ -21,8 +21,9 @@ from ottla.inputs.times import IMPLAUSIBLE
 from ottla.schemas.wire import KEY_HEADER, VALUE_HEADER
 from ottla.tables.errors import Unfit
 from ottla.tables.names import CHECK_COLUMNS, RAW_COLUMNS, RECORD_COLUMNS, RESERVED
-from ottla.tables.printing import json_texts
+from ottla.tables.printing import Spelling, json_texts
 from ottla.tables.raw_bytes import Verdict, verdicts_on
+from ottla.tables.sparse import WithoutAbsentNames, ambiguous_fields, options_for
 from ottla.tables.topic import METADATA_KEY
 
 BATCH_ROWS: Final = 1000
@@ -72,6 +73,18 @@ class ParquetInput:
             raise Refused(f"{self._common.where}: {problems[0]}")
         if not self._is_export:
             warn_of_record_columns(self._common.where, self._fields, self._dropped)
+        if self._conversion.value_encoder is None:
+            self._warn_of_added_nulls(schema)
+
+    def _warn_of_added_nulls(self, schema: pa.Schema) -> None:
+        paths = [path for path in ambiguous_fields(pa.struct(schema)) if path[0] not in self._dropped]
+        if paths:
+            with only_warning():  # most readers treat a null like an absent name
+                doubt(
+                    f"{self._common.where}: {'.'.join(paths[0])!r} was null in some records and absent from others, "
+                    "and is sent as null in both; to keep the difference, export again with "
+                    f"{options_for({path[:-1] for path in paths})}"
+                )
 
     def _without_stale_bytes(self, batch: pa.RecordBatch, first: int) -> pa.RecordBatch:
         """Remove the stored bytes of keys and values whose columns have been edited since the export.
@@ -110,7 +123,7 @@ class ParquetInput:
         conversion, source = self._conversion, self._common.where
         kept = [name for name in self._fields if name not in self._dropped]
         try:
-            values = self._parts(self._value(batch, kept), conversion.value_encoder, is_json=self._was_json)
+            values = self._parts(self._value(batch, kept), conversion.value_encoder, is_value=True)
             wholes = (
                 self._parts(self._value(batch, self._fields), conversion.key_encoder) if conversion.key_fields else None
             )
@@ -167,16 +180,16 @@ class ParquetInput:
         rows: list[dict[str, Any]] = pa.table(own | {"_timestamp": own["_timestamp"].cast(pa.int64())}).to_pylist()
         return rows
 
-    def _parts(self, array: pa.Array, encoder: SchemaEncoder | None, *, is_json: bool = False) -> list[bytes | None]:
+    def _parts(self, array: pa.Array, encoder: SchemaEncoder | None, *, is_value: bool = False) -> list[bytes | None]:
         """Return keys or values as JSON. Without a schema, text and bytes stay as they are."""
         if encoder is not None:
             from ottla.tables.spellings import spelling_for  # needs the `schemas` extra
 
             texts = json_texts(array, spelling_for(*encoder.schema, is_export=self._is_export))
-        elif array.type in (pa.string(), pa.large_string(), pa.binary()) and not is_json:
+        elif array.type in (pa.string(), pa.large_string(), pa.binary()) and not (is_value and self._was_json):
             return list(array.cast(pa.binary()).to_pylist())
         else:
-            texts = json_texts(array)
+            texts = json_texts(array, WithoutAbsentNames() if is_value else Spelling())  # --key-field needs its field
         return [None if text == "null" else text.encode() for text in texts]
 
 

@@ -1,0 +1,234 @@
+"""Walk DuckDB's parse tree, and follow each field through aliases and subqueries to what the query does with it."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any, Final
+
+from ottla.tables.scopes import (
+    COMPUTED,
+    ITEM,
+    NESTED,
+    Column,
+    Origins,
+    Reference,
+    Scope,
+    all_of,
+    at_position,
+    inside,
+    named,
+    renamed,
+    united,
+)
+from ottla.tables.statements import Node
+from ottla.tables.treatments import ORDERED, Effect, Treatment, effect_of_function, effect_of_operator, literal_of
+
+_MEMBER_FUNCTIONS: Final = ("struct_extract", "list_extract", "array_extract", "map_extract_value")
+_STRING_EXTRACTIONS: Final = ("->>", "json_extract_string", "json_extract_path_text")
+
+
+def uses_in(tree: Node | None) -> Mapping[Reference, Treatment]:
+    """Return the uses of each field. `select max(y) from (select x as y from t)` orders `("t", "x")`."""
+    walk = _Walk()
+    if tree is not None:
+        with suppress(RecursionError):  # DuckDB allows deeper expressions than Python, and only warnings are at stake
+            walk.query(tree, Scope())
+    return walk.uses
+
+
+class _Walk:
+    """Each method notes the uses in one kind of node, and returns what the node passes on."""
+
+    def __init__(self) -> None:
+        self.uses: dict[Reference, Treatment] = defaultdict(lambda: Treatment.NONE)
+
+    def _note(self, origins: Origins, treatment: Treatment) -> None:
+        for origin in origins:
+            self.uses[origin] |= treatment
+
+    # ---- queries
+
+    def query(self, node: Node, outer: Scope) -> list[Column]:
+        scope = replace(outer, columns=(), fallbacks=[*outer.fallbacks, *outer.columns], overrides={})
+        for entry in node.get("cte_map", {}).get("map", ()):
+            definition = entry["value"]
+            columns = renamed(self.query(definition.get("query_node", {}), scope), definition.get("aliases", ()))
+            scope = replace(scope, common_tables={**scope.common_tables, entry["key"].lower(): columns})
+        if "select_list" in node:
+            results, scope = self._select(node, scope)
+        else:
+            results = self._union(node, scope)
+            scope = replace(scope, columns=results)
+        scope = replace(scope, overrides={one.name: named(results, one.name) for one in results if one.name})
+        for modifier in node.get("modifiers", ()):
+            for clause, treatment in (("orders", ORDERED), ("distinct_on_targets", Treatment.VALUE)):
+                for expression in _expressions_in(modifier.get(clause)):
+                    self._note(self._sort_key(expression, results, scope), treatment)
+        return results
+
+    def _select(self, node: Node, scope: Scope) -> tuple[list[Column], Scope]:
+        scope = self._from(node["from_table"], scope)
+        results = []
+        for item in node["select_list"]:
+            columns = self._result(item, scope)
+            results += columns
+            if "alias" in item:
+                scope = replace(scope, fallbacks=[*scope.fallbacks, *columns])
+        self._origins_in(node.get("group_expressions"), scope)
+        conditions = [node.get(clause) for clause in ("where_clause", "having", "qualify")]
+        self._note(self._origins_in(conditions, scope), Treatment.VALUE)
+        return results, scope
+
+    def _union(self, node: Node, scope: Scope) -> list[Column]:
+        """Also for EXCEPT, INTERSECT and a recursive WITH. The first part names the columns."""
+        results: list[Column] = []
+        for part in node.get("children") or [node[side] for side in ("left", "right") if side in node]:
+            columns = self.query(part, scope)
+            has_positions = len(columns) == len(results) and all(one.name is not None for one in results + columns)
+            if has_positions and node.get("setop_type") != "UNION_BY_NAME":
+                pairs = zip(results, columns, strict=True)
+                results = [Column(first.name, first.origins | other.origins) for first, other in pairs]
+            else:
+                results += [one for one in columns if one not in results]
+        return results
+
+    def _sort_key(self, node: Node, results: Sequence[Column], scope: Scope) -> Origins:
+        if node["class"] == "STAR":  # ORDER BY ALL
+            return all_of(results)
+        number = literal_of(node, "INTEGER") or ""
+        return at_position(results, int(number)) if number.isdecimal() else self._expression(node, scope)
+
+    def _result(self, node: Node, scope: Scope) -> list[Column]:
+        if node["class"] == "STAR":
+            return self._star(node, scope)
+        name = node.get("alias") or node.get("column_names", [""])[-1]
+        column = Column(name.lower(), self._expression(node, scope))
+        if node.get("function_name") == "unnest" and "alias" not in node:  # a struct becomes a column for each field
+            return [Column("unnest", column.origins), Column(None, column.origins)]
+        return [column]
+
+    def _star(self, node: Node, scope: Scope) -> list[Column]:
+        columns = scope.columns
+        if owner := node.get("relation_name", "").lower():
+            columns = scope.tables.get(owner) or [Column(None, scope.find([owner]))]
+        new = {one["key"].lower(): self._expression(one["value"], scope) for one in node.get("replace_list", ())}
+        for one in node.get("rename_list", ()):
+            new[one["value"].lower()] = named(columns, one["key"]["column"].lower())
+        excluded = {name.lower() for name in node.get("exclude_list", ())} | new.keys()
+        kept = [one._replace(excluded=one.excluded | excluded) for one in columns if one.name not in excluded]
+        return kept + [Column(name, origins) for name, origins in new.items()]
+
+    # ---- tables
+
+    def _from(self, node: Node, scope: Scope) -> Scope:
+        """Return the scope with the tables of a FROM clause."""
+        if node["type"] == "JOIN":
+            scope = self._from(node["right"], self._from(node["left"], scope))
+            self._note(self._origins_in(node.get("condition"), scope), Treatment.VALUE)
+            for name in node.get("using_columns", ()):
+                self._note(named(scope.columns, name.lower()), Treatment.VALUE)
+            return scope
+        columns = renamed(self._table(node, scope), node.get("column_name_alias", ()))
+        alias = (node.get("alias") or node.get("table_name", "")).lower()
+        distinct = [one for one in columns if one not in scope.columns]
+        return replace(scope, tables={**scope.tables, alias: columns}, columns=[*scope.columns, *distinct])
+
+    def _table(self, node: Node, scope: Scope) -> Sequence[Column]:
+        match node:
+            case {"type": "BASE_TABLE", "table_name": name}:
+                return scope.common_tables.get(name.lower(), [Column(None, frozenset({(name.lower(),)}))])
+            case {"subquery": {"node": query}}:
+                return self.query(query, scope)
+            case {"type": "TABLE_FUNCTION", "function": function}:
+                return self._result(function, scope)
+            case {"type": "SHOW_REF", "query": query}:
+                columns = self.query(query, scope)
+                if node.get("show_type") == "SUMMARY":
+                    self._note(all_of(columns), ORDERED | Treatment.NULL)
+                return []
+            case {"type": "PIVOT", "source": source}:
+                scope = self._from(source, scope)
+                self._origins_in(node.get("aggregates"), scope)
+                values = self._origins_in(node.get("pivots"), scope)
+                return [*scope.columns, *(Column(name.lower(), values) for name in node.get("unpivot_names", ()))]
+        self._note(self._origins_in(node, scope), Treatment.VALUE)
+        return []
+
+    # ---- expressions
+
+    def _origins_in(self, part: Any, scope: Scope) -> Origins:
+        return united([self._expression(node, scope) for node in _expressions_in(part)])
+
+    def _expression(self, node: Node, scope: Scope) -> Origins:
+        match node:
+            case {"class": "COLUMN_REF", "column_names": names}:
+                return scope.find(names)
+            case {"class": "STAR"}:
+                return all_of(self._star(node, scope))
+            case {"type": "ARRAY_EXTRACT" | "STRUCT_EXTRACT", "children": [owner, key]}:
+                return self._member(owner, key, scope)
+            case {"type": "ARRAY_SLICE", "children": operands}:  # it parses a string, but passes a list's items on
+                origins = self._origins_in(operands, scope)
+                self._note(origins, Treatment.TEXT)
+                return inside(origins, NESTED)
+            case {"subquery": {"node": query}, "child": operand}:  # as in `x in (select ...)`
+                compared = all_of(self.query(query, scope)) | self._expression(operand, scope)
+                self._note(compared, Treatment.VALUE if node.get("comparison_type") == "COMPARE_EQUAL" else ORDERED)
+                return COMPUTED
+            case {"subquery": {"node": query}}:
+                results = all_of(self.query(query, scope))
+                return results if node.get("subquery_type") == "SCALAR" else COMPUTED
+            case {"function_name": name}:
+                return self._call(name.lower(), node, scope)
+        return self._apply(effect_of_operator(node), self._origins_in(list(node.values()), scope))
+
+    def _apply(self, effect: Effect, operands: Origins) -> Origins:
+        self._note(operands, effect.treatment)
+        return operands if effect.passes_on else COMPUTED
+
+    def _member(self, owner: Node, key: Node, scope: Scope) -> Origins:
+        self._expression(key, scope)
+        return inside(self._expression(owner, scope), literal_of(key, "STRING") or ITEM)
+
+    def _call(self, name: str, node: Node, scope: Scope) -> Origins:
+        self._note(self._origins_in([node.get(key) for key in ("order_bys", "orders", "arg_orders")], scope), ORDERED)
+        conditions = [node.get(key) for key in ("filter", "filter_expr", "partitions")]
+        self._note(self._origins_in(conditions, scope), Treatment.VALUE)
+        arguments = _arguments_of(node)
+        match arguments:
+            case [owner, key] if name in _MEMBER_FUNCTIONS:
+                return self._member(owner, key, scope)
+            case [owner, key] if name in _STRING_EXTRACTIONS:
+                # These give NULL for both a null and an absent name, so only the extracted member counts as JSON.
+                origins = self._expression(owner, scope)
+                steps = (literal_of(key, "STRING") or "").removeprefix("$").split(".")
+                self._note(inside(origins, *filter(None, steps)), Treatment.JSON)
+                return self._apply(Effect(Treatment.CAST), origins)
+            case [owner, {"syntax_type": "LAMBDA_KEYWORD", "lhs": parameters, "expr": body}, *_]:
+                origins = self._expression(owner, scope)
+                first = (_arguments_of(parameters) or [parameters])[0]
+                bound = {one.lower(): inside(origins, ITEM) for one in first.get("column_names", ())}
+                results = self._expression(body, replace(scope, overrides={**scope.overrides, **bound}))
+                return origins if name.endswith("filter") else results
+        effect = effect_of_function(name, is_distinct=node.get("distinct", False))
+        results = self._apply(effect, self._origins_in(arguments, scope))
+        return inside(results, ITEM) if name == "unnest" else results
+
+
+def _arguments_of(call: Node) -> list[Node]:
+    """The parser takes the `x` of `x.trim()` for a schema, but it is the first argument."""
+    arguments = list(_expressions_in([call.get("arguments"), call.get("children")]))
+    owner = call.get("qualified_name", {}).get("path", [])[:-1]
+    return [{"class": "COLUMN_REF", "column_names": owner}, *arguments] if owner else arguments
+
+
+def _expressions_in(part: Any) -> Iterator[Node]:
+    """Yield the outermost expressions in any part of the tree."""
+    if isinstance(part, dict) and "class" in part:
+        yield part
+    elif isinstance(part, dict | list):
+        for child in part.values() if isinstance(part, dict) else part:
+            yield from _expressions_in(child)
