@@ -25,14 +25,14 @@ def test_other_names_for_the_ends_are_accepted(ottla):
 @pytest.mark.parametrize(
     ("line", "hint"),
     [
-        ("topic list", "did you mean 'topics'?"),
-        ("consumer-groups", "did you mean 'groups'?"),
+        ("topcs list", "did you mean 'topics'?"),
+        ("tail t", "did you mean 'consume'?"),
         ("topics --bootstrap-server host:1 --create --topic t", "did you mean 'create'?"),
         ("groups --reset-offsets", "did you mean 'reset'?"),
         ("-C -t t", "did you mean 'consume'?"),
         ("groups reset g --to-earliest", "use --to WHERE"),
         ("topics create t --dry-run", "use --validate-only"),
-        ("topics ls", "did you mean 'list'?"),
+        ("groups reset-offsets g", "did you mean 'reset'?"),
         ("topics desribe t", "did you mean 'describe'?"),
         ("topics list --bootstrap-server host:1", "use --bootstrap HOST:PORT"),
         ("--bootstrap-server host:1 topics list", "use --bootstrap HOST:PORT"),

@@ -1,4 +1,4 @@
-"""What users of other Kafka tools type, and how it is spelled here."""
+"""What users of other Kafka tools type, and how it is spelled here. `aliases.py` has the names that just run."""
 
 from __future__ import annotations
 
@@ -8,9 +8,8 @@ from typing import Final
 
 SPELLINGS: Final = {
     # Commands
-    "consume": ("consumer", "console-consumer", "tail", "read", "-C"),
-    "produce": ("producer", "console-producer", "send", "write", "-P"),
-    "groups": ("consumer-groups", "consumer-group"),
+    "consume": ("console-consumer", "tail", "-C"),
+    "produce": ("console-producer", "-P"),
     "cluster": ("broker", "brokers", "-L"),
     "reset": ("reset-offsets",),
     "forget": ("delete-offsets",),
@@ -35,7 +34,7 @@ SPELLINGS: Final = {
     "-X KEY=VALUE": ("--consumer-property", "--producer-property", "--command-property"),
     "--config FILE": ("--consumer.config", "--producer.config"),
 }
-"""Each of our spellings, and those that it replaces. They are named in an error, since only one is to be learnt."""
+"""Each of our spellings, and those of other tools. The error for one of theirs names ours."""
 
 OTHER_WAYS: Final = {
     ("export", "a FILE name that ends with .csv or .parquet"): ("--csv", "--parquet", "--format"),

@@ -53,9 +53,10 @@ def _run(words: list[str]) -> int:
 
         sys.stdout.write(version_line() + "\n")
         return 0
+    from ottla.cli.aliases import resolve_aliases
     from ottla.cli.registry import run_command
 
-    return run_command(words)
+    return run_command(resolve_aliases(words))
 
 
 if __name__ == "__main__":
