@@ -14,6 +14,7 @@ from ottla.cli.registry import run_command
 from ottla.client.config.properties import ClientProperties
 from ottla.testing.cluster import broker_in_thread
 from tests.support.pages import OTTLA
+from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -81,6 +82,18 @@ def test_a_signal_is_forwarded_and_the_broker_outlives_the_command(tmp_path, num
         process.stdout.readline()
         process.send_signal(number)
     assert (process.returncode, list(tmp_path.iterdir())) == (number, [])
+
+
+@pytest.mark.parametrize("kill", [os.killpg, os.kill])
+def test_a_killed_run_deletes_its_own_files_but_no_given_log_directory(tmp_path, kill):
+    command = [*OTTLA, "run", "-o", f"metadata.log.dir={tmp_path}/kept", "--", "sh", "-c", "echo ready; exec cat"]
+    environment = os.environ | {"TMPDIR": str(tmp_path)}
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(command, env=environment, start_new_session=True, **pipes) as process:
+        assert process.stdout.readline() == b"ready\n"
+        assert list(tmp_path.glob("ottla-*"))
+        kill(process.pid, signal.SIGKILL)
+        wait_until(lambda: os.listdir(tmp_path) == ["kept"], "the temporary files are deleted")
 
 
 def test_ctrl_c_reaches_the_command_once():

@@ -11,7 +11,6 @@ import sys
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any, Final, Self
 
 import click
@@ -27,6 +26,7 @@ from ottla.schemas.extra import MissingExtra
 from ottla.system.system import IS_WINDOWS
 from ottla.testing.client_config import client_config, registry_config
 from ottla.testing.options import MAX_BROKERS, Location, Options
+from ottla.testing.sweeper import swept_directory
 
 ADDRESS_VARIABLES: Final = ("OTTLA_BOOTSTRAP", "KAFKA_BOOTSTRAP_SERVERS")
 REGISTRY_VARIABLES: Final = ("OTTLA_REGISTRY", "SCHEMA_REGISTRY_URL")
@@ -78,19 +78,18 @@ def run(
     for name in variables:
         if not name or "=" in name:
             raise click.BadParameter(f"{name!r} is not a variable name", param_hint="--env")
-    with _Child() as child, ExitStack() as stack:
+    with _Child() as child, swept_directory("ottla-run-") as directory, ExitStack() as stack:
         _log_warnings(stack)
         try:
             options = Options(os.urandom(16).hex() if secure else None, brokers, kafka_version)
-            broker = stack.enter_context(closing(BrokerService(options)))
+            broker = stack.enter_context(closing(BrokerService(options, scratch_in=directory)))
             location = broker.start(with_declared_topics(parse_overrides(overrides), topics))
             exported = _registry_variables(broker.registry_url(), location) if registry else {}
         except (ValueError, KafkaError, MissingExtra) as error:
             raise click.UsageError(str(error)) from None
         except StartError as error:
             raise click.ClickException(str(error)) from None
-        directory = Path(stack.enter_context(TemporaryDirectory(prefix="ottla-run-")))
-        code = child.run(command, _environment(location, variables, directory) | exported)
+        code = child.run(command, _environment(location, variables, Path(directory)) | exported)
     raise click.exceptions.Exit(code)
 
 

@@ -44,11 +44,15 @@ class BrokerService:
     `EmbeddedBroker` and `FaultInjector` document the methods, and have checked the types of their arguments.
     """
 
-    def __init__(self, options: Options, read_test_time: ReadTime | None = None) -> None:
-        """`read_test_time` is None for `ottla run`, which has no test to follow or to read the request log."""
+    def __init__(self, options: Options, read_test_time: ReadTime | None = None, scratch_in: str | None = None) -> None:
+        """`read_test_time` is None for `ottla run`, which has no test to follow or to read the request log.
+
+        `scratch_in` is the directory for temporary files, if not the system's.
+        """
         self._options = options
         self._host = BrokerHost(options, read_test_time)
         self._owns_data = True
+        self._scratch_in = scratch_in
         self._scratch: TemporaryDirectory[str] | None = None
         self._login: Login | None = None
         self._properties: dict[str, str] = {}
@@ -66,7 +70,7 @@ class BrokerService:
             if surroundings is not None:
                 surroundings.adopt()
             if self._scratch is None:
-                self._scratch = TemporaryDirectory(prefix="ottla-test-")
+                self._scratch = TemporaryDirectory(prefix="ottla-test-", dir=self._scratch_in)
                 try:
                     self._configure(settings, Path(self._scratch.name))
                     self._host.start(self._properties)
