@@ -1,0 +1,33 @@
+const assert = require("node:assert/strict");
+const { test } = require("node:test");
+const { Kafka, logLevel } = require("kafkajs");
+const { startBroker } = require("./broker.js");
+
+// Your application.
+async function pay(address) {
+  const producer = new Kafka({ brokers: address.split(","), logLevel: logLevel.NOTHING }).producer();
+  await producer.connect();
+  try {
+    await producer.send({ topic: "receipts", messages: [{ value: "paid" }] });
+  } finally {
+    await producer.disconnect();
+  }
+}
+
+test("a receipt is retried, stored and expired", async (t) => {
+  const broker = await startBroker();
+  t.after(broker.close);
+  const receipts = async () => (await broker.call("records", { topic: "receipts" })).map((record) => record.value);
+  await assert.rejects(receipts, /UnknownTopicOrPartition/);
+
+  await broker.call("create_topic", { name: "receipts" });
+  await broker.call("faults.error", { api: "Produce", error: "NOT_ENOUGH_REPLICAS", times: 2 });
+  await pay(await broker.call("address"));
+  assert.deepEqual(await broker.call("faults"), [{ hits: 2, is_active: false }]);
+
+  await broker.call("restart", { crash: true });
+  assert.deepEqual(await receipts(), ["paid"]);
+
+  await broker.call("advance", { seconds: 8 * 86400 });
+  assert.deepEqual(await receipts(), []);
+});
