@@ -6,6 +6,7 @@ TIME_LIMITS = (
     "console.pages.selection.SUBJECT_SECONDS",
     "console.queries.lag.TIME_LAG_SECONDS",
     "console.queries.outcomes.MAX_SECONDS",
+    "console.queries.unread.MAX_SECONDS",
     "search.sampling.MAX_SECONDS",
 )
 

@@ -9,9 +9,9 @@ from contextlib import suppress
 
 import pytest
 
-from ottla.client import TopicPartition, sync
+from ottla.client import GroupSettings, TopicPartition, sync
 from ottla.errors import UnknownTopicOrPartition
-from tests.console.support import submit, text_of, visiting
+from tests.console.support import rows, submit, text_of, visiting
 from tests.support.polling import wait_until
 from tests.support.process import OTTLA
 from tests.support.web import request, serve_with_http
@@ -47,6 +47,33 @@ def test_a_topic_is_emptied_once_its_name_is_typed(broker):
     assert beginnings(broker) == [2, 1, 0]
 
 
+def test_the_form_counts_the_records_and_names_the_groups_that_have_not_read_them(broker):
+    broker.produce("other", "v")
+    with sync.Admin(broker.address) as admin:
+        for group, offsets in {"done": [2, 1], "<behind>": [0, 1, 0], "one-commit": [2]}.items():
+            admin.groups.commit(group, {TopicPartition("t", number): offset for number, offset in enumerate(offsets)})
+        admin.groups.commit("elsewhere", {TopicPartition("other", 0): 0})
+    settings = GroupSettings(group_id="no-commit", enable_auto_commit=False)
+    with sync.Consumer(broker.address, group=settings, auto_offset_reset="earliest") as consumer:
+        consumer.subscribe("t")
+        next(iter(consumer))
+        page = visit(broker, lambda client: client.get("/topics/t/empty"))
+    assert "This deletes 3 records" in page.text
+    assert rows(page) == [["no-commit", "3"], ["<behind>", "2"], ["one-commit", "1"]]
+
+
+@pytest.mark.parametrize(
+    ("api", "text"), [("ListGroups", "Not all groups could be checked"), ("OffsetFetch", "g unknown")]
+)
+def test_a_topic_can_be_emptied_although_its_groups_cannot_be_checked(broker, api, text):
+    with sync.Admin(broker.address) as admin:
+        admin.groups.commit("g", {TopicPartition("t", 0): 0})
+    broker.faults.error(api, "GROUP_AUTHORIZATION_FAILED")
+    assert text in text_of(visit(broker, lambda client: client.get("/topics/t/empty")).text)
+    visit(broker, lambda client: submit(client, "/topics/t/empty", confirm="t"))
+    assert beginnings(broker) == [2, 1, 0]
+
+
 @pytest.mark.parametrize(("name", "reason"), [("prices", "cleanup.policy=compact"), ("_schemas", "internal topic")])
 def test_a_topic_that_cannot_be_emptied_offers_no_form(broker, name, reason):
     with sync.Admin(broker.address) as admin:
@@ -55,13 +82,28 @@ def test_a_topic_that_cannot_be_emptied_offers_no_form(broker, name, reason):
     assert (page.status_code, reason in page.text, 'name="confirm"' in page.text) == (400, True, False)
 
 
+def test_the_stored_bytes_are_copied_in_every_view(broker):
+    key, message_pack = '{"id":7,"name":"\\u00fc"}', b"\x81\xa2id\x07"
+    broker.produce("t", message_pack, key=key, partition=2, headers={"a": "[1,\r\n2]", "b": b"\0\1", "c": None})
+    for view in ("auto", "text", "hex"):
+        page = visit(broker, lambda client, view=view: client.get(f"/topics/t/records/2/0?view={view}")).text
+        buttons = re.findall(r'data-copy="([^"\r]*)"[^>]*>Copy ([^<]*)', page)  # a browser drops a literal CR
+        assert {label: html.unescape(text) for text, label in buttons[:-1]} == {
+            "key": key,
+            "value as hex": message_pack.hex(),
+            "decoded value": '{"id": 7}',
+            "header": "[1,\r\n2]",
+            "header as hex": "0001",
+        }
+
+
 def test_a_record_is_offered_for_copying_unless_that_would_be_incomplete(broker):
     value = '"><script>\r\n'
     with sync.Producer(broker.address) as producer:
         producer.send("t", value.encode(), key=b"k", partition=2)
         producer.send("t", b"x" * 300_000, key=b"k", partition=2)
     small, large = (visit(broker, lambda client, n=n: client.get(f"/topics/t/records/2/{n}")).text for n in (0, 1))
-    copied = json.loads(html.unescape(re.search(r'data-copy="([^"]*)"', small)[1]))
+    copied = json.loads(html.unescape(re.findall(r'data-copy="([^"]*)"', small)[-1]))
     assert (copied["key"], copied["value"], copied["offset"]) == ("k", value, 0)
     assert re.findall(r">Copy (\w+)", small) == ["key", "value", "record"]
     assert re.findall(r">Copy (\w+)", large) == ["key"]

@@ -56,6 +56,29 @@ def moment(timestamp_ms: int | None) -> str:
     return format_time(timestamp_ms).replace("T", " ").removesuffix("Z")
 
 
+def iso_moment(timestamp_ms: int) -> str | None:
+    """Return a timestamp in ISO 8601, or None if it is missing or beyond the calendar."""
+    text = format_time(timestamp_ms)
+    return text if timestamp_ms >= 0 and text.endswith("Z") else None
+
+
+class ClipboardText(NamedTuple):
+    text: str
+    is_hex: bool
+
+
+def clipboard_text(data: bytes | None) -> ClipboardText | None:
+    """Return exactly these bytes as text, or in hex if they are binary. Return None if there are none, or too many.
+
+    What the page displays would not do: a key with other spaces or escapes is another key, in another partition.
+    """
+    if not data or len(data) > TEXT_BYTES:
+        return None
+    if (text := as_text(data, TEXT_BYTES)) is not None:
+        return ClipboardText(text, is_hex=False)
+    return ClipboardText(data.hex(), is_hex=True) if len(data) <= HEX_BYTES else None
+
+
 class ShownContent(NamedTuple):
     """The first `shown` of `size` bytes as text. `view` is "null", "json", "text" or "hex".
 

@@ -46,7 +46,7 @@ class InvalidFields(Rejected):
 class Form(NamedTuple):
     """An action on `subject`. `back` is where Cancel leads, and a `warning` marks the action as destructive.
 
-    A `note` is shown like a warning, but only informs.
+    A `note` is shown like a warning, but only informs. A `template` of its own may show further `details`.
     """
 
     title: str
@@ -55,6 +55,8 @@ class Form(NamedTuple):
     subject: str = ""
     warning: str = ""
     note: str = ""
+    template: str = "form.html"
+    details: Mapping[str, object] = {}
 
 
 async def run_form(visit: Visit, form: Form, submit: Callable[[], Awaitable[Response]]) -> Response:
@@ -64,7 +66,7 @@ async def run_form(visit: Visit, form: Form, submit: Callable[[], Awaitable[Resp
     checkbox to continue. A script posts only the fields, so it continues, and the next page shows the doubt.
     """
     if not visit.is_post:
-        return visit.render("form.html", form=form, problem=None, errors={})
+        return visit.render(form.template, form=form, problem=None, errors={})
     try:
         for field in form.fields:
             if field.is_required and not visit.text(field.name):
@@ -78,7 +80,7 @@ async def run_form(visit: Visit, form: Form, submit: Callable[[], Awaitable[Resp
         problem, errors = explain(error), error.errors if isinstance(error, InvalidFields) else {}
         if isinstance(error, Doubt) or isinstance(error.__cause__, Doubt):
             form = form._replace(fields=[*form.fields, _ANYWAY])
-        return visit.render("form.html", problem.status, form=form, problem=problem, errors=errors)
+        return visit.render(form.template, problem.status, form=form, problem=problem, errors=errors)
 
 
 def _stopping_at_doubts(visit: Visit) -> AbstractContextManager[None]:

@@ -63,6 +63,8 @@ _TEMPLATES.filters.update(
     size=formats.size,
     duration=formats.duration,
     moment=formats.moment,
+    iso_moment=formats.iso_moment,
+    clipboard_text=formats.clipboard_text,
     schema_format=schema_format,
 )
 

@@ -7,6 +7,7 @@ import pytest
 from playwright.sync_api import expect
 
 from ottla.client import ProducerSettings
+from ottla.client.admin.configs import ConfigResource
 from ottla.client.sync import Producer
 from tests.interop.console.actions import HTML, column, submit
 from tests.support.process import launched
@@ -95,7 +96,8 @@ def test_the_live_tail_follows_open_transactions(page, console, producer, topic)
 
 @pytest.mark.parametrize("has_clipboard_api", [True, False])
 def test_a_value_and_a_whole_record_are_copied(page, console, producer, topic, has_clipboard_api):
-    producer.send(topic, HTML.encode(), key=b"order-1")
+    key, header = '{"id":7,"name":"\\u00fc"}', "\n a\r\nb\r"
+    producer.send(topic, HTML.encode(), key=key.encode(), headers=[("h", header.encode())])
     page.context.grant_permissions(["clipboard-read", "clipboard-write"])
     page.add_init_script("window.clipboard = navigator.clipboard")
     if not has_clipboard_api:  # as over plain HTTP
@@ -109,4 +111,26 @@ def test_a_value_and_a_whole_record_are_copied(page, console, producer, topic, h
         return page.evaluate("clipboard.readText()")
 
     assert copied("Copy value") == HTML
-    assert json.loads(copied("Copy record as JSON"))["key"] == "order-1"
+    assert json.loads(copied("Copy record as JSON"))["key"] == key
+    assert (copied("Copy key"), copied("Copy header")) == (key, header)
+
+
+def test_local_time_is_remembered_and_can_be_pasted_as_a_position(browser, console, admin, producer, topic):
+    admin.alter_configs({ConfigResource.topic(topic): {"retention.ms": "-1"}})
+    utc = ["2026-07-01 00:00:00.000", "2026-01-01 00:00:00.000"]
+    local = ["2026-06-30 21:30:00.000-02:30", "2025-12-31 20:30:00.000-03:30"]
+    for timestamp_ms in (1_767_225_600_000, 1_782_864_000_000):
+        producer.send(topic, b"v", timestamp_ms=timestamp_ms)
+    with browser.new_context(timezone_id="America/St_Johns") as context:
+        page = context.new_page()
+        page.goto(f"{console.url}/topics/{topic}")
+        expect(column(page, 3)).to_have_text(utc)
+        page.get_by_role("button", name="Local time").click()
+        expect(column(page, 3)).to_have_text(local)
+        submit(page, "Apply", {"Start from": "time", "Position": local[0]})
+        expect(column(page, 3)).to_have_text(local[:1])
+        page.goto(f"{console.url}/topics/{topic}/tail")
+        producer.send(topic, b"v", timestamp_ms=1_782_864_000_000)
+        expect(column(page, 3)).to_have_text(local[:1])
+        page.get_by_role("button", name="Local time", pressed=True).click()
+        expect(column(page, 3)).to_have_text(utc[:1])

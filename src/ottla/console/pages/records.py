@@ -13,6 +13,7 @@ from starlette.responses import Response
 
 from ottla.client.network.metadata import TopicInfo
 from ottla.console.cursors import CursorExpired
+from ottla.console.dead_letters import failure_of
 from ottla.console.formats import TEXT_BYTES, VIEWS, content
 from ottla.console.pages import selection
 from ottla.console.pages.topics import render_topic
@@ -174,6 +175,7 @@ async def show(visit: Visit) -> Response:
         partition=partition.partition,
         record=record,
         outcome=next(iter(outcomes.values()), None),
+        failure=failure_of(record),
         line=_line_to_copy(partition, record),
         view=view,
         views=VIEWS,
@@ -181,7 +183,9 @@ async def show(visit: Visit) -> Response:
         messages={name: await _message_of(visit, name, part, record.headers) for name, part in parts.items()},
         needs_registry=[name for name, part in parts.items() if _needs_registry(name, part, record.headers)],
         contents={name: content(part.stored if view in RAW_VIEWS else part.data, view) for name, part in parts.items()},
-        headers=[(name, content(value, view), as_integer(value)) for name, value in record.headers[:MAX_HEADERS]],
+        headers=[
+            (name, value, content(value, view), as_integer(value)) for name, value in record.headers[:MAX_HEADERS]
+        ],
     )
 
 

@@ -34,6 +34,7 @@ from ottla.console.forms import Form, FormField, parse_pairs, run_form
 from ottla.console.problems import Rejected
 from ottla.console.queries.lag import list_groups
 from ottla.console.queries.partitions import all_topics, describe_partitions
+from ottla.console.queries.unread import find_unread
 from ottla.console.tables import paginate, search
 from ottla.console.visit import Visit, parse_integer, url
 from ottla.errors import KafkaError, UnsupportedVersion
@@ -218,7 +219,9 @@ async def empty(visit: Visit) -> Response:
         return visit.redirect(back, f"Emptied topic {topic.name}.")
 
     warning = "All of its records are deleted permanently. Its settings stay, and new records continue its offsets."
-    return await run_form(visit, Form("Empty topic", back, [_CONFIRM], topic.name, warning), submit)
+    details = {"unread": await find_unread(visit.admin, topic)}
+    form = Form("Empty topic", back, [_CONFIRM], topic.name, warning, template="empty_topic.html", details=details)
+    return await run_form(visit, form, submit)
 
 
 async def delete(visit: Visit) -> Response:

@@ -10,6 +10,7 @@ from ottla.client.admin.admin import Admin
 from ottla.client.admin.sizes import partitions_of
 from ottla.client.network.metadata import TopicInfo
 from ottla.clock import Clock
+from ottla.console.charts import Sample
 from ottla.console.queries.lag import GroupRow, list_groups
 from ottla.console.queries.partitions import Offsets, all_topics, offsets_at
 from ottla.errors import UnsupportedVersion
@@ -17,10 +18,12 @@ from ottla.model import LATEST_TIMESTAMP
 
 HISTORY_MS: Final = 15 * 60_000
 MIN_INTERVAL_MS: Final = 900
+MAX_PAUSE_MS: Final = 15_000
+"""A visible overview waits at most 10 s between requests. After a longer pause, the charts show a gap."""
 
 
 class Activity:
-    """One session's samples. `rates` has the latest records per second by topic, or None before a second sample."""
+    """One session's samples. `rates` has the latest records per second by topic, or None after a pause."""
 
     def __init__(self, admin: Admin, clock: Clock) -> None:
         self._admin = admin
@@ -32,13 +35,14 @@ class Activity:
         self.groups: list[GroupRow] = []
         self.lists_groups = True
         self.rates: dict[str, float] | None = None
-        self.throughput: deque[tuple[int, float]] = deque()
-        self.lag: deque[tuple[int, float]] = deque()
+        self.throughput: deque[Sample] = deque()
+        self.lag: deque[Sample] = deque()
 
     async def sample(self) -> None:
         """Take a sample, unless another browser tab just did. Raises `KafkaError`."""
         async with self._lock:
-            if 0 <= self._clock.wall_ms() - self._sampled_ms < MIN_INTERVAL_MS:
+            pause_ms = self._clock.wall_ms() - self._sampled_ms  # without this sample's duration, which is no gap
+            if 0 <= pause_ms < MIN_INTERVAL_MS:
                 return
             topics = [topic for topic in await all_topics(self._admin) if not topic.is_internal]
             try:
@@ -47,18 +51,24 @@ class Activity:
                 groups, self.lists_groups = [], False
             ends = await offsets_at(self._admin, partitions_of(topics), LATEST_TIMESTAMP)
             self.topics, self.groups = topics, groups
-            self._record(ends, self._clock.wall_ms())
+            self._record(ends, self._clock.wall_ms(), pause_ms)
 
-    def _record(self, ends: Offsets, now_ms: int) -> None:
+    def _record(self, ends: Offsets, now_ms: int, pause_ms: int) -> None:
         elapsed_ms = now_ms - self._sampled_ms
         self.rates = None
-        if 0 < elapsed_ms < HISTORY_MS:
+        if elapsed_ms <= 0:  # the clock was set back
+            self.throughput.clear()
+            self.lag.clear()
+        elif pause_ms > MAX_PAUSE_MS:
+            self.throughput.append((now_ms, None))
+            self.lag.append((now_ms, None))
+        else:
             written: Counter[str] = Counter()
             for partition, end in ends.items():
                 written[partition.topic] += max(0, end - self._ends.get(partition, end))
             self.rates = {topic: count * 1000 / elapsed_ms for topic, count in written.items()}
             rate = sum(self.rates.values())
-            if not self.throughput:
+            if not self.throughput or self.throughput[-1][1] is None:
                 self.throughput.append((self._sampled_ms, rate))
             self.throughput.append((now_ms, rate))
         self.lag.append((now_ms, sum(group.lag or 0 for group in self.groups)))

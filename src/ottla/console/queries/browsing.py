@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from ottla.client.network.cluster import Cluster
+from ottla.console.dead_letters import Failure, failure_of
 from ottla.console.formats import PREVIEW_BYTES, ShownContent, preview_cell, preview_part
 from ottla.console.queries.outcomes import Write
 from ottla.errors import RequestTimedOut
@@ -63,6 +64,7 @@ class RecordRow(NamedTuple):
     """A record in a table. `size` is that of the stored key and value; `write` is set in a transaction.
 
     `cells` are the chosen columns, and `is_raw` means that there is a value that names no schema.
+    `failure` is set for a dead letter.
     """
 
     timestamp_ms: int
@@ -74,6 +76,7 @@ class RecordRow(NamedTuple):
     write: Write | None
     cells: Sequence[ShownContent]
     is_raw: bool
+    failure: Failure | None
 
 
 def row_of(run: RecordRun, record: Record, fields: Fields, columns: Sequence[FieldPath]) -> RecordRow:
@@ -88,6 +91,7 @@ def row_of(run: RecordRun, record: Record, fields: Fields, columns: Sequence[Fie
         write_of(run, record),
         [_cell(column, fields) for column in columns],
         lacks_schema(record),
+        failure_of(record),
     )
 
 

@@ -1,6 +1,7 @@
 // Enhancements for the server-rendered pages. This code never builds HTML from data.
 import { startLiveUpdates } from "./live.js";
 import { copyText, highlightJson, startSearch, toggleDetails } from "./records.js";
+import { showTimes, toggleLocalTime } from "./times.js";
 
 const root = document.documentElement;
 
@@ -59,7 +60,9 @@ addEventListener("submit", handleSubmit);
 addEventListener("change", ({ target }) => target.matches("[data-submit]") && target.form.requestSubmit());
 addEventListener("pageshow", () => root.classList.remove("loading"));
 document.querySelector("#theme")?.addEventListener("click", toggleTheme);
+document.querySelector("#local-time")?.addEventListener("click", toggleLocalTime);
 document.querySelector("#unencrypted")?.toggleAttribute("hidden", isSecureContext);
+showTimes(document);
 highlightJson(document);
 startLiveUpdates();
 startSearch();

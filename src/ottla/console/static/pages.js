@@ -1,4 +1,5 @@
 // Loads the console's own pages, from which scripts adopt parts.
+import { showTimes } from "./times.js";
 
 export const find = (selector) => document.querySelector(selector);
 export const formatNumber = (number) => number.toLocaleString("en");
@@ -13,5 +14,6 @@ export async function load(url, signal) {
   const problem = page.querySelector("[data-title]");
   if (!response.ok) throw new Error(problem?.dataset.title ?? response.statusText, { cause: problem?.textContent });
   for (const link of page.querySelectorAll("a[href]")) link.href = new URL(link.getAttribute("href"), response.url);
+  showTimes(page);
   return page;
 }

@@ -27,11 +27,9 @@ async function writeClipboard(text) {
   if (!isCopied) throw new Error("The browser refused to copy");
 }
 
-// Copies the button's own text, or else what its section shows.
 export async function copyText(button) {
   const label = (button.dataset.label ??= button.textContent);
-  const text = button.dataset.copy || button.closest("section").querySelector("pre code").textContent;
-  button.textContent = await writeClipboard(text).then(() => "Copied", () => "Not copied");
+  button.textContent = await writeClipboard(button.dataset.copy).then(() => "Copied", () => "Not copied");
   setTimeout(() => (button.textContent = label), 2000);
 }
 

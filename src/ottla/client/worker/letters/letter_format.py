@@ -55,10 +55,17 @@ def letter_headers(record: ConsumerRecord, topic: str, group_id: str | None, rea
     return (*own, *added)
 
 
+def origin_of(letter: ConsumerRecord | Record) -> tuple[str, int, int] | None:
+    """Return the topic, partition and offset of the record that failed, if the letter names them."""
+    found = _ORIGIN_FORM.fullmatch(header_text(letter, ORIGIN) or "")
+    return (found[1], int(found[2]), int(found[3])) if found else None
+
+
 def as_original(letter: ConsumerRecord) -> ConsumerRecord:
     """Give a letter the topic, partition, offset and timestamp of the record that failed, as far as it names them."""
-    if origin := _ORIGIN_FORM.fullmatch(header_text(letter, ORIGIN) or ""):
-        letter = letter._replace(topic=origin[1], partition=int(origin[2]), offset=int(origin[3]))
+    if origin := origin_of(letter):
+        topic, partition, offset = origin
+        letter = letter._replace(topic=topic, partition=partition, offset=offset)
     if timestamp := _TIMESTAMP_FORM.fullmatch(header_text(letter, TIMESTAMP) or ""):
         letter = letter._replace(timestamp_ms=int(timestamp[0]))
     return letter
