@@ -19,7 +19,7 @@ from ottla.client.admin.controller import only
 from ottla.client.group.offsets import OffsetAndMetadata
 from ottla.config.erasure_mark import GROUP_PREFIX, MAX_LAG, MIN_LAG, NAMES, NOTHING_SAVED, OWN_SAVED, is_temporary
 from ottla.config.topic_settings import EAGER_COMPACTION
-from ottla.errors import GroupAuthorizationFailed, InvalidConfig
+from ottla.errors import GroupAuthorizationFailed, GroupIdNotFound, InvalidConfig
 from ottla.model import TopicPartition
 
 
@@ -76,7 +76,8 @@ class TemporarySettings:
         # Kafka describes a change a little later than it makes it, so a value that looks restored is restored too.
         names = [name for name in NAMES if current.get(name) in (NOTHING_SAVED[name], OWN_SAVED[name], own.get(name))]
         await self._alter({name: own.get(name) for name in names})
-        if own and (await self._admin.groups.delete([self._group]))[self._group]:
+        error = (await self._admin.groups.delete([self._group]))[self._group] if own else None
+        if error is not None and not isinstance(error, GroupIdNotFound):  # a concurrent run may have deleted it
             say(f"group {self._group!r} is no longer needed, but could not be deleted")
 
     async def _alter(self, changes: Mapping[str, str | None]) -> None:
