@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from ottla.cli.serve import serve_parser
-from ottla.cli.serve_config import adopt_addresses, read_config
+from ottla.cli.serve_config import adopt_web_settings, read_config
 from ottla.config.values import ConfigError
 from tests.cli.harness import Ottla
 from tests.support.process import OTTLA, serving
@@ -25,7 +25,7 @@ def configure(settings, *words):
     Path("server.properties").write_text(settings)
     options = serve_parser().parse_args([*SERVICE, *words])
     config = read_config(options)
-    adopt_addresses(options, config)
+    adopt_web_settings(options, config)
     return config, options
 
 

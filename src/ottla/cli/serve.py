@@ -24,7 +24,7 @@ from ottla.cli.common.escaping import escape
 from ottla.cli.common.log_format import JsonLogLines, StandardErrorLog, with_priority
 from ottla.cli.common.queued_output import QueuedOutput
 from ottla.cli.common.signals import StopSignals
-from ottla.cli.serve_config import adopt_addresses, parse_read_only, read_config
+from ottla.cli.serve_config import adopt_web_settings, parse_read_only, read_config
 from ottla.cli.supervisor import Systemd, open_health_socket
 from ottla.cli.watchdog import LoopWatchdog, WatchedExecutor
 from ottla.config.broker_config import BrokerConfig, ConfigError
@@ -74,7 +74,7 @@ def main(arguments: Sequence[str]) -> int:
         if options.log_format == "json":
             handler.setFormatter(JsonLogLines())
         config = read_config(options)
-        adopt_addresses(options, config)
+        adopt_web_settings(options, config)
         if options.check:
             return _check(config, options)
     except OSError as error:
@@ -159,7 +159,8 @@ def serve_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--http", metavar="HOST:PORT", help="serve /metrics, /healthz, /readyz and the web console (ottla.http.address)"
     )
-    parser.add_argument("--console", choices=("on", "read-only", "off"), default="on", help="the mode of the console")
+    parser.add_argument("--http-tls", action="store_true", help="serve them over HTTPS, with the broker's key store")
+    parser.add_argument("--console", choices=("on", "read-only", "off"), help="the mode of the console; on by default")
     parser.add_argument(
         "--console-allow-anonymous", action="store_true", help="serve the console off loopback even without a login"
     )

@@ -31,6 +31,10 @@ def check_settings(config: BrokerConfig, options: argparse.Namespace) -> None:
         _check_cluster(config)
     if options.http is not None:
         parse_address("--http", options.http)
+        if options.http_tls:
+            from ottla.cli.serve_port import load_port_tls
+
+            load_port_tls(config, "http")
     if options.registry is not None:
         from ottla.cli.serve_registry import read_registry_options
 

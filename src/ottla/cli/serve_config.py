@@ -22,6 +22,18 @@ Warn = Callable[[str], None]
 
 _ZOOKEEPER_VARIABLES: Final = ("KAFKA_ZOOKEEPER_CONNECT", "KAFKA_CFG_ZOOKEEPER_CONNECT")
 _STORAGE_PREFIXES: Final = ("log.", "metadata.log.dir", "offsets.retention.", "ottla.cluster.", "config.providers")
+_FLAG_SETTINGS: Final = {
+    "--data": "log.dirs",
+    "--read-only": "log.dirs",
+    "--http": "ottla.http.address",
+    "--http-tls": "ottla.http.tls",
+    "--console": "ottla.console.mode",
+    "--console-allow-anonymous": "ottla.console.allow.anonymous",
+    "--registry": "ottla.registry.address",
+    "--registry-tls": "ottla.registry.tls",
+    "--registry-allow-anonymous": "ottla.registry.allow.anonymous",
+    "--registry-client-config": "ottla.registry.client.config",
+}
 
 
 def read_config(options: argparse.Namespace) -> BrokerConfig:
@@ -64,11 +76,22 @@ def read_storage_config(options: argparse.Namespace) -> BrokerConfig:
     return _with_state_directory(needed, options, _ignore)
 
 
-def adopt_addresses(options: argparse.Namespace, config: BrokerConfig) -> None:
-    """Give `--http` and `--registry` the values of their settings. Raises `ConfigError`."""
+def adopt_web_settings(options: argparse.Namespace, config: BrokerConfig) -> None:
+    """Give the flags of the console and the registry the values of their settings. Raises `ConfigError`."""
     http, registry = config.text("ottla.http.address"), config.text("ottla.registry.address")
     options.http = _choose_address("ottla.http.address", http, options.http)
     options.registry = _choose_address("ottla.registry.address", registry, options.registry)
+    options.http_tls = config.boolean("ottla.http.tls")
+    options.console = config.text("ottla.console.mode")
+    options.console_allow_anonymous = config.boolean("ottla.console.allow.anonymous")
+    options.console_allow_host = [*config.items("ottla.console.allow.hosts"), *options.console_allow_host]
+    options.registry_tls = config.boolean("ottla.registry.tls")
+    options.registry_allow_anonymous = config.boolean("ottla.registry.allow.anonymous")
+    options.registry_allow_host = [*config.items("ottla.registry.allow.hosts"), *options.registry_allow_host]
+    options.registry_client_config = config.text("ottla.registry.client.config") or None
+    if options.console != "off":
+        config.warnings += _clear_text_warnings(config, "console", options.http, "ottla.http.tls")
+    config.warnings += _clear_text_warnings(config, "registry", options.registry, "ottla.registry.tls")
 
 
 def parse_read_only(directories: str) -> str:
@@ -85,6 +108,17 @@ def _choose_address(setting: str, address: str | None, flag_value: str | None) -
 
     parse_address(setting, address)
     return address
+
+
+def _clear_text_warnings(config: BrokerConfig, service: str, address: str | None, tls_setting: str) -> Iterator[str]:
+    """Warn if other hosts log in to a service without TLS, unless the operator has turned TLS off on purpose."""
+    has_logins = any(listener.uses_sasl for listener in config.listeners)
+    if address is None or not has_logins or config.explicit(tls_setting) is not None:
+        return
+    from ottla.web.listening import clear_text_warning, is_loopback_address
+
+    if not is_loopback_address(address):
+        yield clear_text_warning(service, address, f"set {tls_setting}=true, or to false if a proxy adds TLS")
 
 
 def _ignore(warning: str) -> None:
@@ -153,14 +187,10 @@ def _main_sources(options: argparse.Namespace, warn: Warn) -> Iterator[SettingsS
         yield SettingsSource(container.SECRETS, container.secret_properties(os.environ))
     if options.properties is not None:
         yield _file_source(options.properties, warn)
-    if options.data is not None:
-        yield SettingsSource("--data", {"log.dirs": options.data})
-    if options.read_only is not None:
-        yield SettingsSource("--read-only", {"log.dirs": options.read_only})
-    if options.http is not None:
-        yield SettingsSource("--http", {"ottla.http.address": options.http})
-    if options.registry is not None:
-        yield SettingsSource("--registry", {"ottla.registry.address": options.registry})
+    for flag, setting in _FLAG_SETTINGS.items():
+        value = getattr(options, flag.removeprefix("--").replace("-", "_"))
+        if value not in (None, False):
+            yield SettingsSource(flag, {setting: "true" if value is True else value})
 
 
 def _file_source(path: str, warn: Warn) -> SettingsSource:

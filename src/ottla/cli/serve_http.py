@@ -7,10 +7,10 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING
 
-from ottla.cli.serve_port import ChildPort
+from ottla.cli.serve_port import ChildPort, load_port_tls
 from ottla.server import Server
 from ottla.web.link import Calls, ConsoleTarget
-from ottla.web.listening import is_loopback, url_of
+from ottla.web.listening import is_loopback
 
 if TYPE_CHECKING:
     from ottla.cli.serve_registry import RegistryPort
@@ -21,7 +21,8 @@ class HttpPort(ChildPort):
 
     def __init__(self, server: Server, options: argparse.Namespace, registry: RegistryPort | None) -> None:
         log = logging.getLogger("ottla.console")
-        super().__init__(server, "--http", options.http, "ottla.console.embedded.worker", log)
+        tls = load_port_tls(server.config, "http") if options.http_tls else None
+        super().__init__(server, "--http", options.http, "ottla.console.embedded.worker", log, tls)
         self._options = options
         self._registry = registry
 
@@ -38,10 +39,10 @@ class HttpPort(ChildPort):
         target = self._choose_target()
         self._target.set_result(target)
         if isinstance(target, ConsoleTarget):
-            return [f"ottla console on {url_of(self._socket)}"]
+            return [f"ottla console on {self.url}"]
         if self._options.console != "off":
             self._log.warning(target)
-        return [f"ottla metrics on {url_of(self._socket)}/metrics"]
+        return [f"ottla metrics on {self.url}/metrics"]
 
     def _choose_target(self) -> ConsoleTarget | str:
         """Return the console's configuration, or why there is no console."""

@@ -39,7 +39,7 @@ class OwnListeners:
         if not (is_local or allows_anonymous):
             return (
                 f"The {service} is disabled: {flag} is not a loopback address and no listener offers a login. "
-                f"Add a SASL listener, or pass --{service}-allow-anonymous."
+                f"Add a SASL listener, or pass --{service}-allow-anonymous (ottla.{service}.allow.anonymous)."
             )
         return [self._describe(usable[0], ())]
 

@@ -5,20 +5,42 @@ from __future__ import annotations
 import asyncio
 import logging
 from abc import ABC, abstractmethod
-from typing import Self
+from typing import TYPE_CHECKING, NamedTuple, Self
 
 from ottla.cli.serve_listeners import OwnListeners
+from ottla.config.broker_config import BrokerConfig
 from ottla.health.health import Health
 from ottla.server import Server, StartError
 from ottla.web.link import Calls
-from ottla.web.listening import CannotListen, listen
+from ottla.web.listening import CannotListen, listen, url_of
 from ottla.web.supervisor import supervise
+
+if TYPE_CHECKING:
+    from ottla.security.tls.server import ServerTls
+
+
+class PortTls(NamedTuple):
+    """A port's key store: as settings for the child process, and as the broker has loaded it."""
+
+    key_store: dict[str, str]
+    loaded: ServerTls
+
+
+def load_port_tls(config: BrokerConfig, port: str) -> PortTls:
+    """Load the key store of the port `http` or `registry`. Raises `ConfigError`."""
+    from ottla.web.tls import server_tls, tls_properties
+
+    key_store = tls_properties(config.for_listener(port).raw)
+    return PortTls(key_store, server_tls(f"ottla.{port}.tls or --{port}-tls", key_store))
 
 
 class ChildPort(ABC):
     """Runs the module `worker` while the context is active. Raises `ConfigError` or `StartError`."""
 
-    def __init__(self, server: Server, flag: str, address: str, worker: str, log: logging.Logger) -> None:
+    def __init__(
+        self, server: Server, flag: str, address: str, worker: str, log: logging.Logger, tls: PortTls | None
+    ) -> None:
+        self._tls = tls
         self._server = server
         self._listeners = OwnListeners(server)
         self._worker = worker
@@ -34,7 +56,10 @@ class ChildPort(ABC):
     async def __aenter__(self) -> Self:
         calls: Calls = {"target": lambda: asyncio.shield(self._target), "certificate": self._listeners.certificate}
         calls = {**calls, **self._calls()}
-        self._supervisor = asyncio.create_task(supervise(self._worker, self._socket, calls, self._log, self.health))
+        key_store = None if self._tls is None else self._tls.key_store
+        self._supervisor = asyncio.create_task(
+            supervise(self._worker, self._socket, calls, self._log, self.health, key_store)
+        )
         await asyncio.sleep(0)  # spawn the process before recovery occupies the loop
         return self
 
@@ -42,6 +67,10 @@ class ChildPort(ABC):
         self._supervisor.cancel()
         await asyncio.wait([self._supervisor])
         self._socket.close()
+
+    @property
+    def url(self) -> str:
+        return url_of(self._socket, uses_tls=self._tls is not None)
 
     @abstractmethod
     def _calls(self) -> Calls:

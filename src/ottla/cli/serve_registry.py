@@ -6,13 +6,13 @@ import argparse
 import logging
 from collections.abc import Awaitable, Callable
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.loop import run_steps
 from ottla.broker.runtime.time_slices import Steps
 from ottla.cli.serve_listeners import current_certificate
-from ottla.cli.serve_port import ChildPort
+from ottla.cli.serve_port import ChildPort, PortTls, load_port_tls
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.values import ConfigError
 from ottla.registry.storage.broker_topic import BrokerTopic
@@ -20,18 +20,14 @@ from ottla.registry.storage.linked_topic import serve_call
 from ottla.schemas.extra import MissingExtra, require_extra
 from ottla.server import Server
 from ottla.web.link import Calls, OwnRegistry
-from ottla.web.listening import is_loopback, url_of
-
-if TYPE_CHECKING:
-    from ottla.security.tls.server import ServerTls
+from ottla.web.listening import is_loopback
 
 
 class RegistryOptions(NamedTuple):
     """What the options `--registry-client-config` and `--registry-tls` have loaded."""
 
     client: dict[str, str] | None
-    key_store: dict[str, str] | None = None
-    tls: ServerTls | None = None
+    tls: PortTls | None
 
 
 def read_registry_options(config: BrokerConfig, options: argparse.Namespace) -> RegistryOptions:
@@ -41,12 +37,7 @@ def read_registry_options(config: BrokerConfig, options: argparse.Namespace) -> 
     except MissingExtra as error:
         raise ConfigError(f"--registry: {error}") from None
     client = _read_client_config(options.registry_client_config)
-    if not options.registry_tls:
-        return RegistryOptions(client)
-    from ottla.web.tls import server_tls, tls_properties
-
-    key_store = tls_properties(config.for_listener("registry").raw)
-    return RegistryOptions(client, key_store, server_tls("--registry-tls", key_store))
+    return RegistryOptions(client, load_port_tls(config, "registry") if options.registry_tls else None)
 
 
 class RegistryPort(ChildPort):
@@ -54,26 +45,19 @@ class RegistryPort(ChildPort):
 
     def __init__(self, server: Server, options: argparse.Namespace) -> None:
         self._options = options
-        self._client, self._key_store, self._tls = read_registry_options(server.config, options)
+        self._client, tls = read_registry_options(server.config, options)
         log = logging.getLogger("ottla.registry")
-        super().__init__(server, "--registry", options.registry, "ottla.registry.worker", log)
+        super().__init__(server, "--registry", options.registry, "ottla.registry.worker", log, tls)
 
     def _calls(self) -> Calls:
-        return {"topic": partial(serve_call, BrokerTopic(self._run)), "key_store": self._read_key_store}
-
-    async def _read_key_store(self) -> dict[str, str] | None:
-        return self._key_store
+        return {"topic": partial(serve_call, BrokerTopic(self._run))}
 
     def _run(self, steps: Callable[[Broker], Steps[Any]]) -> Awaitable[Any]:
         return run_steps(self._server.broker.time_slices, steps(self._server.broker))
 
-    @property
-    def url(self) -> str:
-        return url_of(self._socket, uses_tls=self._tls is not None)
-
     async def certificate(self) -> bytes:
         assert self._tls is not None
-        return await current_certificate(self._tls)
+        return await current_certificate(self._tls.loaded)
 
     def announce(self) -> list[str]:
         self._target.set_result(self.target)
@@ -97,7 +81,7 @@ class RegistryPort(ChildPort):
         if is_clustered and listeners[0].mechanisms and self._client is None:
             return (
                 "The registry is disabled: in a cluster with SASL it needs credentials of its own for the topic "
-                "_schemas. Pass them with --registry-client-config FILE."
+                "_schemas. Pass them with --registry-client-config FILE, or set ottla.registry.client.config."
             )
         return OwnRegistry(
             listeners,
@@ -117,5 +101,7 @@ def _read_client_config(path: str | None) -> dict[str, str] | None:
         properties = read_properties(path)
         ClientProperties(properties).cluster_settings()  # fail now, rather than in the child process
     except OSError as error:
-        raise ConfigError(f"--registry-client-config: cannot read {path}: {error.strerror}") from None
+        raise ConfigError(
+            f"ottla.registry.client.config or --registry-client-config: cannot read {path}: {error.strerror}"
+        ) from None
     return properties

@@ -867,12 +867,23 @@ OTTLA_SETTINGS: Final = table(
     Setting("ottla.cluster.store", STRING, None, None, HIGH, READ_ONLY,
             doc="Where a cluster keeps its objects: `database` for its database, `s3://BUCKET/PREFIX`, configured by "
                 "the AWS variables or `?endpoint=&region=`, or `file:///PATH` for a shared folder."),
+    Setting("ottla.console.allow.anonymous", BOOLEAN, False, None, LOW, READ_ONLY,
+            doc="Serve the console off loopback even without a login; also set by `--console-allow-anonymous`."),
+    Setting("ottla.console.allow.hosts", LIST, (), None, LOW, READ_ONLY,
+            doc="The DNS names of the console, besides `localhost`. `--console-allow-host` adds to them."),
+    Setting("ottla.console.mode", STRING, "on", one_of("on", "read-only", "off"), LOW, READ_ONLY,
+            doc="Whether `ottla.http.address` serves the console, and whether the console may change anything; also "
+                "set by `--console`."),
     Setting("ottla.flush.policy", STRING, "fsync", one_of("fsync", "os"), HIGH, READ_ONLY,
             doc="When records are acknowledged and become visible. `fsync`: once they are on disk, so they survive "
                 "power loss. `os`: once they are in the page cache, so they survive a broker crash, as in Kafka."),
     Setting("ottla.http.address", STRING, None, None, MEDIUM, READ_ONLY,
             doc="`HOST:PORT` on which `ottla serve` offers metrics, health checks and the web console; also set by "
                 "`--http`. If unset or empty, no port opens."),
+    Setting("ottla.http.tls", BOOLEAN, False, None, MEDIUM, READ_ONLY,
+            doc="Serve HTTPS on `ottla.http.address`, with the broker's key and certificate or those with the prefix "
+                "`listener.name.http.`; also set by `--http-tls`. Behind a TLS proxy, an explicit `false` turns off "
+                "the warning about passwords in clear text."),
     Setting("ottla.jaas.file", STRING, None, None, LOW, READ_ONLY,
             doc="Static JAAS file with a `KafkaServer` section. Also read from `-Djava.security.auth.login.config` "
                 "in `KAFKA_OPTS`."),
@@ -922,6 +933,17 @@ OTTLA_SETTINGS: Final = table(
     Setting("ottla.registry.address", STRING, None, None, MEDIUM, READ_ONLY,
             doc="`HOST:PORT` on which `ottla serve` offers the schema registry; also set by `--registry`. If unset "
                 "or empty, no port opens."),
+    Setting("ottla.registry.allow.anonymous", BOOLEAN, False, None, LOW, READ_ONLY,
+            doc="Serve the registry off loopback even without a login; also set by `--registry-allow-anonymous`."),
+    Setting("ottla.registry.allow.hosts", LIST, (), None, LOW, READ_ONLY,
+            doc="The DNS names of the registry, besides `localhost`. `--registry-allow-host` adds to them."),
+    Setting("ottla.registry.client.config", STRING, None, None, LOW, READ_ONLY,
+            doc="File with the registry's own client properties, which it needs in a cluster with SASL; also set by "
+                "`--registry-client-config`."),
+    Setting("ottla.registry.tls", BOOLEAN, False, None, MEDIUM, READ_ONLY,
+            doc="Serve HTTPS on `ottla.registry.address`, with the broker's key and certificate or those with the "
+                "prefix `listener.name.registry.`; also set by `--registry-tls`. Behind a TLS proxy, an explicit "
+                "`false` turns off the warning about passwords in clear text."),
     Setting("ottla.scram.initial.users", PASSWORD, None, None, MEDIUM, READ_ONLY,
             doc="SCRAM users to create at startup if there are none, such as "
                 "`SCRAM-SHA-512=[name=admin,password=secret]`."),

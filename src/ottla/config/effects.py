@@ -27,6 +27,8 @@ REFUSED: Final = {
 
 PLAINLY_EFFECTIVE: Final = frozenset({"listeners", "log.dirs", "ottla.flush.policy"})
 """Settings used without a configuration file. Listing them avoids importing all settings tables at startup."""
+_HTTPS: Final = "HTTPS"
+_FOR_CLIENT_CERTIFICATES: Final = ("ssl.client.auth", "ssl.principal.", "ssl.truststore.")
 _MECHANISMS: Final = "sasl.enabled.mechanisms"
 _FOR_ALL_MECHANISMS: Final = (_MECHANISMS, "sasl.server.max.receive.size")
 
@@ -58,7 +60,7 @@ def ignored_settings(properties: Mapping[str, str], listeners: Sequence[Listener
         return []
     from ottla.config.documentation import has_effect
 
-    views = [_ListenerView(properties, listener) for listener in listeners]
+    views = [_ListenerView(properties, listener) for listener in (*listeners, *_https_ports(properties))]
     return [
         key
         for key, text in properties.items()
@@ -69,6 +71,13 @@ def ignored_settings(properties: Mapping[str, str], listeners: Sequence[Listener
             or not any(key in view.keys_read(setting.name) for view in views)
         )
     ]
+
+
+def _https_ports(properties: Mapping[str, str]) -> Iterator[Listener]:
+    """Yield the ports of the console and the registry that have TLS. They read a key store as a listener does."""
+    for name in ("http", "registry"):
+        if properties.get(f"ottla.{name}.tls", "").strip().lower() == "true":
+            yield Listener(name, "", 0, _HTTPS)
 
 
 class _ListenerView:
@@ -96,6 +105,8 @@ class _ListenerView:
                 yield self._prefix + name
 
     def _needs(self, name: str) -> bool:
+        if self._listener.security_protocol == _HTTPS:
+            return name.startswith("ssl.") and not name.startswith(_FOR_CLIENT_CERTIFICATES)
         if name.startswith("ssl."):
             return self._listener.uses_tls and self._tls_needs(name)
         if name.startswith("sasl.oauthbearer."):

@@ -16,16 +16,12 @@ from ottla.web.http_server import serve_http
 from ottla.web.link import BrokerLink, OwnRegistry
 from ottla.web.logins import LoginListener
 from ottla.web.own_broker import login_listener
-from ottla.web.worker import run_worker
+from ottla.web.worker import fetch_tls_context, run_worker
 
 
 async def _serve(listener: socket.socket, link: BrokerLink) -> None:
     """Connections queue until the broker has started."""
-    context = None
-    if (key_store := await link.call("key_store", timeout=None)) is not None:
-        from ottla.web.tls import reloading_context, server_tls
-
-        context = reloading_context(server_tls("--registry-tls", key_store))
+    context = await fetch_tls_context(link)
     target: OwnRegistry | str = await link.call("target", timeout=None)
     if isinstance(target, str):
         await serve_http(error_response(ApiError(Code.FORBIDDEN, target)), listener, context)

@@ -13,7 +13,10 @@ class HostRules:
     """Accepts localhost, IP addresses and `allowed_hosts`. `service` is the command that runs the service alone."""
 
     def __init__(self, service: str, allowed_hosts: Sequence[str]) -> None:
-        self._flags = f"`ottla serve --{service}-allow-host` or `ottla {service} --allow-host`"
+        self._flags = (
+            f"`ottla serve --{service}-allow-host` or `ottla {service} --allow-host`, "
+            f"or add it to the broker's ottla.{service}.allow.hosts"
+        )
         self._names = {_host_name(f"//{name}") for name in allowed_hosts} - {""}
 
     def refusal(self, method: str, headers: Headers) -> str | None:

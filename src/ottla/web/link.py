@@ -6,6 +6,7 @@ import asyncio
 import itertools
 import logging
 import pickle
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
@@ -14,6 +15,7 @@ from ottla.system.timeouts import timeout_after
 
 LENGTH_BYTES: Final = 4
 TIMEOUT_SECONDS: Final = 10.0
+_GREETING_ID: Final = -1
 
 Calls = Mapping[str, Callable[..., Awaitable[object]]]
 
@@ -59,7 +61,9 @@ class BrokerLink:
         self._reader = reader
         self._writer = writer
         self._ids = itertools.count()
-        self._pending: dict[int, asyncio.Future[object]] = {}
+        self.greeting: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        """The value of `send_greeting`."""
+        self._pending: dict[int, asyncio.Future[object]] = {_GREETING_ID: self.greeting}
 
     def notify(self, name: str, *arguments: object) -> int:
         """Start a call without waiting for it, and return its id."""
@@ -110,10 +114,20 @@ async def serve_calls(
         on_close()
 
 
+def send_greeting(link: socket.socket, greeting: object) -> None:
+    """Give a new child a value at once. A call for the value would wait while a recovery occupies the broker."""
+    with suppress(OSError):  # the child has exited, which the link reports
+        link.sendall(b"".join(_frame((_GREETING_ID, greeting))))
+
+
+def _frame(message: object) -> tuple[bytes, bytes]:
+    data = pickle.dumps(message)
+    return len(data).to_bytes(LENGTH_BYTES), data
+
+
 def _send(writer: asyncio.StreamWriter, message: object) -> None:
     if not writer.is_closing():
-        data = pickle.dumps(message)
-        writer.writelines((len(data).to_bytes(LENGTH_BYTES), data))
+        writer.writelines(_frame(message))
 
 
 async def _messages(reader: asyncio.StreamReader) -> AsyncIterator[Any]:

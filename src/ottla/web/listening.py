@@ -40,6 +40,20 @@ def is_loopback(listener: socket.socket) -> bool:
     return ip_address(listener.getsockname()[0]).is_loopback
 
 
+def is_loopback_address(address: str) -> bool:
+    """Return whether HOST:PORT is certainly on loopback, without binding it or looking up a name."""
+    host = address.rpartition(":")[0].strip("[]")
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host.lower() == "localhost"
+
+
+def clear_text_warning(service: str, address: str, remedy: str) -> str:
+    """Return the warning for a port that takes logins from other hosts without TLS."""
+    return f"the {service} at {address} has no TLS, so other hosts send it Kafka passwords in clear text; {remedy}"
+
+
 def reachable_host(bound: str) -> str:
     """Return an address at which this machine reaches a socket that is bound to `bound`."""
     return {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}.get(bound, bound)

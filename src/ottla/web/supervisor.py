@@ -19,7 +19,7 @@ from typing import Final, NoReturn
 from ottla import launcher
 from ottla.health.health import Health, Problem, ProblemKind
 from ottla.system import child_watchdog
-from ottla.web.link import Calls, serve_calls
+from ottla.web.link import Calls, send_greeting, serve_calls
 
 if sys.platform == "win32":
     from ottla.system import win32
@@ -30,7 +30,12 @@ MAX_BUSY_SECONDS: Final = 300.0
 
 
 async def supervise(
-    module: str, listener: socket.socket, calls: Calls, log: logging.Logger, health: Health
+    module: str,
+    listener: socket.socket,
+    calls: Calls,
+    log: logging.Logger,
+    health: Health,
+    key_store: dict[str, str] | None = None,
 ) -> NoReturn:
     """Run `module` as an HTTP process and serve its calls until cancelled. Its failure is a problem in `health`."""
     port, resolve = listener.getsockname()[1], partial(health.resolve, ProblemKind.CHILD, module)
@@ -41,7 +46,9 @@ async def supervise(
     message = ""
     while True:
         try:
-            reason = await run_child(module, [listener], {**calls, "log": write_log}, on_heartbeat=resolve)
+            reason = await run_child(
+                module, [listener], {**calls, "log": write_log}, on_heartbeat=resolve, greeting=key_store
+            )
         except OSError as error:
             reason = f"cannot be started: {error}"
         previous, message = message, f"the HTTP process {reason}; restarting it for port {port}"
@@ -66,9 +73,11 @@ async def run_child(
     calls: Calls,
     on_close: Callable[[], None] = lambda: None,
     on_heartbeat: Callable[[], None] = lambda: None,
+    greeting: object = None,
 ) -> str:
     """Run `module` once with `sockets`, serve its calls and return why it ended. Raises `OSError`."""
     process, link = _start(launcher.program(module), sockets)
+    send_greeting(link, greeting)
     cpu_at_heartbeat = 0.0
 
     def cpu_seconds() -> float:

@@ -9,6 +9,7 @@ import socket
 import sys
 from collections.abc import Callable, Coroutine, Sequence
 from itertools import islice
+from ssl import SSLContext
 from typing import Any
 
 from ottla.system.child_watchdog import CHECK_SECONDS
@@ -28,6 +29,16 @@ def run_worker(serve: Serve, arguments: Sequence[str], socket_count: int = 1) ->
         sockets = [socket.socket(fileno=int(descriptor)) for descriptor in arguments]
     with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(new_selector())) as runner:
         runner.run(_run(serve, sockets[:-1], sockets[-1]))
+
+
+async def fetch_tls_context(link: BrokerLink) -> SSLContext | None:
+    """Return the TLS context for this process's port, or None if the port serves plain HTTP."""
+    key_store = await link.greeting
+    if key_store is None:
+        return None
+    from ottla.web.tls import reloading_context, server_tls
+
+    return reloading_context(server_tls("HTTPS", key_store))
 
 
 async def _run(serve: Serve, sockets: list[socket.socket], to_parent: socket.socket) -> None:

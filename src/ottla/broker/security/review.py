@@ -12,6 +12,7 @@ from typing import Final
 from ottla.acls import EVERYONE, Resource, parse_super_users
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.image import MetadataView
+from ottla.broker.metadata.scram_users import ScramMechanism
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.broker_settings import broker_setting, is_security_setting
 from ottla.config.effects import ignored_settings
@@ -32,6 +33,7 @@ def review_security(metadata: MetadataController) -> None:
         *configured_findings(settings),
         *_authorizer_findings(view, settings),
         *_user_findings(view, settings),
+        *_login_findings(view, settings),
     ):
         _log.warning("%s", finding)
     reported: set[str] = set()
@@ -82,6 +84,20 @@ def _user_findings(view: MetadataView, config: BrokerConfig) -> Iterator[str]:
         with suppress(OSError):
             if all(os.stat(one).st_mode & stat.S_IXOTH for one in (path, *path.parents)):
                 yield f"other users of this machine can read the stored credentials; run: chmod o-rwx {path}"
+
+
+def _login_findings(view: MetadataView, config: BrokerConfig) -> Iterator[str]:
+    """Name each listener that offers only SCRAM mechanisms for which no user has a password."""
+    codes = {record.mechanism for record in view.scram_users.records()}
+    stored = {mechanism.name.replace("_", "-") for mechanism in ScramMechanism if mechanism in codes}
+    if stored:
+        remedy = f"the users have passwords for {', '.join(sorted(stored))}, so add that to sasl.enabled.mechanisms"
+    else:
+        remedy = "create the first user with ottla.scram.initial.users, or with `ottla users set` on another listener"
+    for listener in config.listeners:
+        offered = config.for_listener(listener.name).items("sasl.enabled.mechanisms") if listener.uses_sasl else ()
+        if offered and all(name.startswith("SCRAM-") and name not in stored for name in offered):
+            yield f"nobody can log in at listener {listener.name}: no user has {' or '.join(offered)}; {remedy}"
 
 
 def _dynamic_findings(config: BrokerConfig) -> Iterator[str]:

@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import ssl
 from contextlib import aclosing, suppress
 from dataclasses import replace
+from pathlib import Path
 
 import click
 
 from ottla.cli.common.client_config import client_properties
+from ottla.cli.common.https import check_exposure, tls_cert_option, tls_context, tls_key_option
 from ottla.cli.common.options import bootstrap_option, examples
 from ottla.cli.common.output import DONE, Refused, run, warn
 from ottla.client.security.sasl import SaslPlain
 from ottla.console.settings import CLIENT_DEFAULTS, REGISTRY_DEFAULTS, ConsoleSettings, RegistryTarget
 from ottla.schemas.extra import MissingExtra, require_extra
-from ottla.web.listening import CannotListen, is_loopback, listen, url_of
+from ottla.web.listening import CannotListen, listen, url_of
 from ottla.web.logins import MECHANISMS
 
 
@@ -41,6 +44,8 @@ from ottla.web.logins import MECHANISMS
     help="A schema registry, for showing schemas and decoding records.",
 )
 @click.option("--registry-login", is_flag=True, help="Send each visitor's SASL credentials to the registry too.")
+@tls_cert_option
+@tls_key_option
 @bootstrap_option
 def console(
     address: str,
@@ -50,6 +55,8 @@ def console(
     hosts: tuple[str, ...],
     registry: str | None,
     registry_login: bool,
+    tls_cert: Path | None,
+    tls_key: Path | None,
     bootstrap: str,
 ) -> None:
     """Serve the web console for a cluster until interrupted.
@@ -62,14 +69,21 @@ def console(
     settings = replace(settings, is_read_only=read_only, allowed_hosts=hosts, registry=target)
 
     async def work() -> int:
+        context = tls_context(tls_cert, tls_key)
         try:
             listener = listen("--listen", address)
         except CannotListen as error:
             raise Refused(str(error)) from None
         with listener:
-            if not (settings.mechanisms or allow_anonymous or is_loopback(listener)):
-                raise click.UsageError(f"{address} is not a loopback address; pass --login or --allow-anonymous")
-            await _serve(settings, listener)
+            check_exposure(
+                "console",
+                address,
+                listener,
+                has_logins=bool(settings.mechanisms),
+                has_tls=context is not None,
+                allows_anonymous=allow_anonymous,
+            )
+            await _serve(settings, listener, context)
         return DONE
 
     run(work())
@@ -113,11 +127,11 @@ def _registry_target(*, has_logins: bool, passes_login: bool) -> RegistryTarget 
     return RegistryTarget(url, passes_login=passes_login, settings=properties.registry_settings(REGISTRY_DEFAULTS))
 
 
-async def _serve(settings: ConsoleSettings, listener: socket.socket) -> None:
+async def _serve(settings: ConsoleSettings, listener: socket.socket, context: ssl.SSLContext | None) -> None:
     from ottla.console.app import Console
     from ottla.web.http_server import serve_http
 
     async with aclosing(Console(settings)) as app:
-        print(f"ottla console on {url_of(listener)}", flush=True)
+        print(f"ottla console on {url_of(listener, uses_tls=context is not None)}", flush=True)
         with suppress(asyncio.CancelledError):  # a signal is the normal way to stop
-            await serve_http(app, listener)
+            await serve_http(app, listener, context)

@@ -13,16 +13,15 @@ from pathlib import Path
 import click
 
 from ottla.cli.common.client_config import client_properties
+from ottla.cli.common.https import check_exposure, tls_cert_option, tls_context, tls_key_option
 from ottla.cli.common.log_format import StandardErrorLog
 from ottla.cli.common.options import bootstrap_option, examples
 from ottla.cli.common.output import DONE, Refused, run
 from ottla.client.admin.admin import Admin
 from ottla.errors import KafkaError
 from ottla.schemas.extra import MissingExtra, require_extra
-from ottla.web.listening import CannotListen, is_loopback, listen, url_of
+from ottla.web.listening import CannotListen, listen, url_of
 from ottla.web.logins import MECHANISMS, LoginListener
-
-_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
 @click.command(epilog=examples("ottla registry", "ottla registry --listen 0.0.0.0:8081 --allow-anonymous"))
@@ -34,8 +33,8 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 )
 @click.option("--allow-anonymous", is_flag=True, help="Listen off loopback even without a login.")
 @click.option("--allow-host", "hosts", multiple=True, metavar="NAME", help="A DNS name of the registry.")
-@click.option("--tls-cert", type=_FILE, help="Serve HTTPS with this PEM certificate chain, which may include its key.")
-@click.option("--tls-key", type=_FILE, help="The certificate's private key, if it is in a file of its own.")
+@tls_cert_option
+@tls_key_option
 @bootstrap_option
 def registry(
     address: str,
@@ -59,15 +58,21 @@ def registry(
 
             admin = Admin(bootstrap, cluster=client_properties().cluster_settings(CLIENT_DEFAULTS))
             logins = _login_listeners(bootstrap, admin, login)
-            context = _tls_context(tls_cert, tls_key)
+            context = tls_context(tls_cert, tls_key)
             listener = listen("--listen", address)
         except MissingExtra as error:
             raise click.UsageError(str(error)) from None
         except CannotListen as error:
             raise Refused(str(error)) from None
         with listener:
-            if not (logins or allow_anonymous or is_loopback(listener)):
-                raise click.UsageError(f"{address} is not a loopback address; pass --login or --allow-anonymous")
+            check_exposure(
+                "registry",
+                address,
+                listener,
+                has_logins=bool(logins),
+                has_tls=context is not None,
+                allows_anonymous=allow_anonymous,
+            )
             try:
                 await _serve(admin, logins, hosts, listener, context)
             finally:
@@ -89,19 +94,6 @@ def _login_listeners(bootstrap: str, admin: Admin, login: bool | None) -> list[L
         return []
     preferred = (properties.get("sasl.mechanism") or "").upper()
     return [LoginListener(bootstrap, admin.cluster.settings, sorted(MECHANISMS, key=lambda name: name != preferred))]
-
-
-def _tls_context(certificate: Path | None, key: Path | None) -> ssl.SSLContext | None:
-    if certificate is None:
-        if key is not None:
-            raise click.UsageError("--tls-key needs --tls-cert")
-        return None
-    from ottla.web.tls import reloading_context, server_tls
-
-    store = {"ssl.keystore.location": str(certificate)}
-    if key is not None:
-        store = {"ssl.certificate.location": str(certificate), "ssl.key.location": str(key)}
-    return reloading_context(server_tls("--tls-cert", {"ssl.keystore.type": "PEM", **store}))
 
 
 async def _serve(

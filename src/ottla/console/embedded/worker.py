@@ -15,7 +15,7 @@ from starlette.types import Receive, Scope, Send
 from ottla.console.embedded.relay import Relay
 from ottla.web.http_server import serve_http
 from ottla.web.link import BrokerLink, BrokerUnavailable, ConsoleTarget
-from ottla.web.worker import run_worker
+from ottla.web.worker import fetch_tls_context, run_worker
 
 METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 STARTUP_WAIT_SECONDS: Final = 0.5
@@ -73,7 +73,8 @@ async def _serve(listener: socket.socket, link: BrokerLink) -> None:
         Route("/readyz", endpoints.readyz),
         Mount("", endpoints.console),
     ]
-    await serve_http(Starlette(routes=routes, exception_handlers={BrokerUnavailable: _unavailable}), listener)
+    app = Starlette(routes=routes, exception_handlers={BrokerUnavailable: _unavailable})
+    await serve_http(app, listener, await fetch_tls_context(link))
 
 
 def main(*arguments: str) -> None:
