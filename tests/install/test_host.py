@@ -7,7 +7,6 @@ restic repository. Each test leaves its host with a running broker, because the 
 import json
 import os
 import re
-import shlex
 import subprocess
 from pathlib import Path
 
@@ -36,14 +35,21 @@ def commands(page, test):
     return [block.text for block in left_to(ROOT / "docs/operations" / page, NAME + test)]
 
 
-def supply_what_the_reader_has(host, restic_env="RESTIC_REPOSITORY=/srv/far-away\nRESTIC_PASSWORD=test\n"):
+def supply_what_the_reader_has(
+    host, restic_env="RESTIC_REPOSITORY=/srv/far-away\nRESTIC_PASSWORD=test\n", place="/etc/ottla"
+):
     authority = create_authority()
     pair = issue_certificate(authority, "broker", NAMES)
     host.write(f"{LIVE}/privkey.pem", pair.key)
     host.write(f"{LIVE}/fullchain.pem", pair.certificate)
     host.write("/usr/local/share/ca-certificates/test.crt", authority.certificate)
-    host.write("/etc/ottla/restic.env", restic_env)
+    host.write(f"{place}/restic.env", restic_env)
     trust_and_resolve_the_names(host)
+
+
+def follow(host, step):
+    """Run a step of the production guide, and type the password that it may ask for."""
+    host.run(f"{{\n{step}\n}} < ~/shop.password")
 
 
 def trust_and_resolve_the_names(host):
@@ -69,7 +75,7 @@ def read_metric(host, name):
 
 
 def snapshots(host):
-    return json.loads(host.run("set -a; . /etc/ottla/restic.env; restic snapshots --tag ottla --json"))
+    return json.loads(host.run("ottla host snapshots --json"))
 
 
 def as_user(name, words):
@@ -121,11 +127,15 @@ def with_packages(tmp_path_factory):
 @pytest.fixture(scope="module")
 def production(tmp_path_factory, with_packages):
     with booted(tmp_path_factory.mktemp("production"), with_packages) as host:
-        supply_what_the_reader_has(host, RESTIC_ENV)
+        supply_what_the_reader_has(host, RESTIC_ENV, "/root")
         _, *steps = commands("production.md", "test_the_page_sets_up_a_secured_broker")
         start_mail_server(host)
+        host.write("/root/shop.password", "shop-sesame\n")
+        host.write("/root/billing.password", "billing-sesame\n")
         for step in steps:
-            host.run(step)
+            follow(host, step)
+        host.run(f"ottla users set billing {ADMIN} < ~/billing.password")
+        host.run(f"ottla acls add billing read --topic orders --group billing {ADMIN}")
         produce(host, "coffee")
         yield host
 
@@ -135,16 +145,18 @@ def test_the_page_sets_up_a_secured_broker(production):
     assert "AUTHORIZATION_FAILED" in host.attempt(f"echo tea | {as_user('billing', 'produce orders')}").stderr
     assert "coffee" in host.run(as_user("billing", "consume orders --group billing --until end"))
     assert host.show("ottla", "StatusText") == "ready"
-    assert host.run("systemd-analyze verify ottla.service ottla-backup.service ottla-backup.timer 2>&1") == ""
+    assert host.run("systemd-analyze verify ottla{,-backup,-mirror}.service ottla-backup.timer 2>&1") == ""
     host.run("systemd-analyze security --threshold 15 ottla")
 
     listening = {line.split()[3] for line in host.run("ss --listening --tcp --numeric --no-header").splitlines()}
     assert {address for address in listening if not address.startswith("127.0.0.1:")} == {"0.0.0.0:9092"}
     wait_until(lambda: "Trial" in subjects(host), "the trial alert", seconds=ALERT_SECONDS)
 
-    certificate = commands("production.md", "test_the_page_sets_up_a_secured_broker")[1]
-    hook = certificate.splitlines()[-1]
-    host.run(f"which {shlex.quote(hook.split()[0])}; sh -c {shlex.quote(hook)}")  # as certbot checks and runs it
+    host.run(f"echo >> {LIVE}/privkey.pem; /etc/letsencrypt/renewal-hooks/deploy/ottla")  # as certbot runs it
+    host.run(f"runuser -u ottla cat /etc/ottla/privkey.pem | cmp - {LIVE}/privkey.pem")
+    search = "grep -rlsE 'esame|password=|PRIVATE KEY' /etc/ottla /etc/prometheus"
+    assert len(host.run(search).split()) == 5
+    assert host.attempt(f"runuser -u nobody -- {search}").stdout == ""
     assert "esame" not in host.run("journalctl")
 
 
@@ -153,10 +165,10 @@ def test_repeating_the_installation_changes_nothing(production):
         return production.run("sha256sum /etc/ottla/*; ls /opt/ottla-releases"), production.show("ottla", "MainPID")
 
     before = describe()
-    _, _, settings, service, *_ = commands("production.md", "test_the_page_sets_up_a_secured_broker")
+    _, service, broker, _, alerts, nightly = commands("production.md", "test_the_page_sets_up_a_secured_broker")
     installation, *_ = commands("deployment.md", "test_the_script_installs_upgrades_and_rolls_back")
-    for step in (settings, service, installation):
-        production.run(step)
+    for step in (service, broker, alerts, nightly, installation):
+        follow(production, step)
     assert describe() == before
 
 
@@ -232,6 +244,7 @@ def test_the_timer_takes_a_backup_that_restores_the_lost_data(production):
 
     *_, data, start, _ = commands("lost-host.md", "test_a_lost_host_is_rebuilt_from_the_repository_alone")
     host.run(f"systemctl stop ottla; find /var/lib/ottla -mindepth 1 -delete\n{data}\n{start}")
+    host.run("rm /etc/systemd/system/ottla-backup.timer.d/soon.conf; systemctl daemon-reload")  # the backup had it
     produce(host, "after-the-restore")
     assert {"coffee", "before-the-night", "after-the-restore"} <= orders(host)
 
@@ -293,7 +306,7 @@ def test_a_lost_password_is_replaced_in_the_data_of_the_service(production):
 
 def test_a_lost_host_is_rebuilt_from_the_repository_alone(production, tmp_path):
     """The new host also gets what is outside the old one: the mail server's authority and a client's password."""
-    packages, *steps, nightly = commands("lost-host.md", "test_a_lost_host_is_rebuilt_from_the_repository_alone")
+    program, restore, start, nightly = commands("lost-host.md", "test_a_lost_host_is_rebuilt_from_the_repository_alone")
     drop_in = "/etc/systemd/system/ottla.service.d/limit.conf"
     production.write(drop_in, "[Service]\nLimitNOFILE=54321\n")
     produce(production, "before-the-loss")
@@ -305,12 +318,15 @@ def test_a_lost_host_is_rebuilt_from_the_repository_alone(production, tmp_path):
             subprocess.run(["cp", "--archive", production.root / path, host.root / path], check=True)
         trust_and_resolve_the_names(host)
         host.run("groupadd --system first; groupadd --system second")  # the groups get other numbers
-        host.run(packages)
+        host.run(program)
         assert host.run("id -g ottla") != production.run("id -g ottla")
-        host.write("/etc/ottla/restic.env", RESTIC_ENV)
+        host.write("/root/restic.env", RESTIC_ENV)
         if "/mnt/disk2" in production.run(f"cat {SETTINGS}"):
-            host.run("install -d -m 700 -o ottla -g ottla /mnt/disk2/ottla")
-        host.run("\n".join(steps))
+            assert "mount its disk" in host.attempt(restore).stderr
+            host.run("mkdir -p /mnt/disk2/ottla")
+        host.run(restore)
+        assert "already has data" in host.attempt(restore).stderr
+        host.run(start)
         assert 0 <= last_backup - read_metric(host, "ottla_last_backup_timestamp_seconds") < ALERT_SECONDS
         host.run(nightly)
         assert len(snapshots(host)) == len(snapshots(production)) + 1

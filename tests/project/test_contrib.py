@@ -107,6 +107,9 @@ def test_the_recipe_adds_a_disk_to_any_settings(tmp_path, settings) -> None:
     assert re.findall(r"(?m)^log.dirs=(.*)", changed) == ["/var/lib/ottla,/mnt/disk2/ottla"]
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="the pages are for Debian")
-def test_rebuilding_a_host_keeps_a_password_that_is_already_there(tmp_path) -> None:
-    assert run_lines_about("restic.env", "lost-host.md", tmp_path, "RESTIC_PASSWORD=only") == "RESTIC_PASSWORD=only"
+@pytest.mark.parametrize(("page", "count"), [("production.md", 9), ("lost-host.md", 6)])
+def test_a_guide_has_as_few_commands_as_it_says(page, count) -> None:
+    steps = re.findall(r"(?s)```sh\n(.*?)```", (ROOT / "docs/operations" / page).read_text(encoding="utf-8"))
+    script = "".join(steps).replace("\\\n", "")
+    assert len(script.splitlines()) == count
+    assert not re.search(r"[;&|]", script)

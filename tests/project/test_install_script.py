@@ -18,12 +18,13 @@ STAND_INS = """
 systemctl() {
   case "$*" in
     is-active*) test -e running ;;
+    try-restart*) touch restarted-mirror ;;
     stop*) rm -f running ;;
     "start ottla") test ! -e cannot-start && touch running ;;
   esac
 }
 python3() { type -P true; }
-sha256sum() { cat >/dev/null && echo 0; }
+sha256sum() { cat >/dev/null && echo sum; }
 id() { cat uid; }
 getent() { :; }
 journalctl() { :; }
@@ -41,6 +42,7 @@ class Host:
             self.write(name, "")
         for name in ("requirements-cluster.lock", *(f"contrib/{one.name}" for one in ROOT.glob("contrib/ottla*"))):
             self.write(f"clone/{name}", "")
+        self.write("clone/contrib/monitoring/alerts.yml", "")
         self.write("uid", str(os.getuid()))
 
     def moved(self, text):
@@ -59,9 +61,10 @@ class Host:
         return subprocess.run(command, cwd=self.root, capture_output=True, text=True, timeout=60, check=False)
 
     def install(self, version, flag="--state-dir", can_start=True):
-        release, wheel = f"opt/ottla-releases/{version}-0", f"ottla-{version}-py3-none-any.whl"
+        release, wheel = f"opt/ottla-releases/{version}-sum", f"ottla-{version}-py3-none-any.whl"
         command = self.moved(f"ExecStart=/opt/ottla/bin/ottla serve {flag} /var/lib/ottla\n")
         self.write(f"{release}/contrib/ottla.service", command)
+        self.write(f"{release}/contrib/ottla-mirror.service", version)
         self.write("clone/src/ottla/_version.py", f'__version__ = "{version}"')
         for name in (f"{release}/.built", f"{release}/bin/ottla", wheel):
             self.write(name, "")
@@ -69,7 +72,7 @@ class Host:
         assert (done.returncode == 0) == can_start, done.stderr
 
     def version(self):
-        return (self.root / "opt/ottla").resolve(strict=True).name.removesuffix("-0")
+        return (self.root / "opt/ottla").resolve(strict=True).name.removesuffix("-sum")
 
     def roll_back(self, *options):
         done = self.run("--rollback", *options)
@@ -116,6 +119,23 @@ def test_installing_the_last_release_again_after_a_failed_upgrade_keeps_the_one_
     host.install("3", can_start=False)
     host.install("2")
     assert host.roll_back() == "1"
+
+
+@pytest.mark.slow
+def test_an_upgrade_replaces_the_mirrors_unit_and_restarts_it(host):
+    host.install("1")
+    (host.root / "restarted-mirror").unlink()
+    host.install("2")
+    assert (host.root / "etc/systemd/system/ottla-mirror.service").read_text() == "2"
+    assert (host.root / "restarted-mirror").exists()
+
+
+@pytest.mark.slow
+def test_an_operators_own_mirror_unit_is_left_alone(host):
+    host.write("etc/systemd/system/ottla-mirror.service", "mine")
+    host.install("1")
+    assert host.run("--uninstall").returncode == 0
+    assert (host.root / "etc/systemd/system/ottla-mirror.service").read_text() == "mine"
 
 
 def upgrade_from_a_unit_that_names_the_data(host, setting):

@@ -67,6 +67,7 @@ COMMANDS: Final = {
     "storage": Entry("ottla.cli.commands.storage", "storage", "Inspect, verify and repair a log directory."),
     "dump-log": Entry("ottla.cli.commands.dump_log", "dump_log", "Dump segments, indexes, snapshots and checkpoints."),
     "security": Entry("ottla.cli.commands.security", "security", "Set up TLS, SASL and ACLs for development."),
+    "host": Entry("ottla.cli.commands.host.command", "host", "Set up or restore a production host with systemd."),
     "profiles": Entry("ottla.cli.commands.profiles", "profiles", "Manage named sets of client properties."),
     "completion": Entry("ottla.cli.completion", "completion", "Print the completion script for a shell."),
 }

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Sequence
 from typing import BinaryIO, Final
 
@@ -10,9 +9,10 @@ import click
 
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option
 from ottla.cli.common.output import failed_rows, print_json, print_table, report_changes, run, warn
+from ottla.cli.common.passwords import read_password
 from ottla.cli.common.safety import force_option, unless_forced
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.rules import MAX_PASSWORD_BYTES, UnsafeChange, check_password, check_user_name
+from ottla.client.admin.rules import UnsafeChange, check_password, check_user_name
 from ottla.client.admin.users import DEFAULT_ITERATIONS, ScramMechanism
 from ottla.errors import KafkaError
 
@@ -59,7 +59,7 @@ def set_(
     The password is prompted for on a terminal and otherwise read from stdin, so that it does not show in the process
     list. Only a salted hash is sent.
     """
-    password = _read_password(password_file)
+    password = read_password(password_file)
     try:
         check_password(password)
     except UnsafeChange as error:
@@ -84,18 +84,6 @@ async def _set_one(admin: Admin, name: str, password: str, mechanism: ScramMecha
     for other in () if isinstance(before, KafkaError) else before:
         if other.mechanism is not mechanism:
             warn(f"the {_NAMES[other.mechanism]} password of {name} stays valid; omit --mechanism to change both")
-
-
-def _read_password(file: BinaryIO | None) -> str:
-    """Return an empty string for input that is too long or not text."""
-    if file is None and sys.stdin.isatty():
-        return str(click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
-    data = (file or sys.stdin.buffer).read(MAX_PASSWORD_BYTES + 1)
-    encoding = "utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig"
-    try:
-        return data.decode(encoding).rstrip("\r\n") if len(data) <= MAX_PASSWORD_BYTES else ""
-    except UnicodeDecodeError:
-        return ""
 
 
 @users.command("list", epilog=examples("ottla users list"))

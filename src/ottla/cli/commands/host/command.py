@@ -1,0 +1,150 @@
+"""The arguments of `ottla host`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import BinaryIO, Final
+
+import click
+
+from ottla.cli.commands.host.alerts import set_up_alerts
+from ottla.cli.commands.host.broker import set_up_broker
+from ottla.cli.commands.host.certificate import Certificate
+from ottla.cli.commands.host.machine import Machine
+from ottla.cli.commands.host.mail import Mail
+from ottla.cli.commands.host.nightly import set_up_backup
+from ottla.cli.commands.host.repository import Repository
+from ottla.cli.commands.host.restore import choose_snapshot, restore_host
+from ottla.cli.common.options import examples, json_option
+from ottla.cli.common.output import DONE, print_json, print_table, run_blocking
+from ottla.cli.common.passwords import read_password
+
+_FILE: Final = click.Path(exists=True, dir_okay=False, path_type=Path)
+_HOST_NAME: Final = r"[\w-]+(\.[\w-]+)*|[0-9a-fA-F]*:[0-9a-fA-F]*:[0-9a-fA-F:]*"
+_MAIL_ADDRESS: Final = r"[\w.+=%'&/-]+@[\w.-]+"
+
+_environment_argument: Final = click.argument("file", metavar="[restic.env]", required=False, type=_FILE)
+
+
+@click.group()
+def host() -> None:
+    """Set up or restore a production host with systemd.
+
+    Run these commands as root, after `contrib/install --no-start`. They replace no file of yours, and can be repeated
+    after an interruption.
+    """
+
+
+@host.command(epilog=examples("ottla host init kafka.example.com --tls-cert fullchain.pem --tls-key privkey.pem"))
+@click.argument("name")
+@click.option("--tls-cert", type=_FILE, required=True, help="The PEM certificate chain for NAME.")
+@click.option("--tls-key", type=_FILE, required=True, help="The certificate's private key, without a password.")
+@click.option("--tls-ca", type=_FILE, help="The certificate of your own authority, if the system does not trust it.")
+@click.option(
+    "--max-bytes",
+    type=click.IntRange(min=1_000_000_000),
+    metavar="BYTES",
+    help="The size above which the oldest records are deleted. Default: half of the disk's free space.",
+)
+@json_option
+def init(name: str, tls_cert: Path, tls_key: Path, tls_ca: Path | None, max_bytes: int | None, as_json: bool) -> None:
+    """Start a new broker with TLS, logins and ACLs, which clients reach at NAME.
+
+    Its settings, its certificate and the login of the super user admin are written to /etc/ottla.
+    """
+    if not re.fullmatch(_HOST_NAME, name, re.ASCII):
+        raise click.UsageError(f"expected a host name without a port, such as kafka.example.com, but got {name!r}")
+    certificate = Certificate(tls_cert, tls_key, tls_ca)
+    _change_host(lambda machine: set_up_broker(machine, name, certificate, max_bytes), as_json)
+
+
+@host.command(
+    epilog=examples("ottla host alerts ann@example.com --smtp smtp.example.com:465 --smtp-user ottla@example.com")
+)
+@click.argument("address")
+@click.option("--smtp", required=True, metavar="HOST:PORT", help="The mail server. Off loopback, it must offer TLS.")
+@click.option("--smtp-user", default="", metavar="NAME", help="The login at the mail server.")
+@click.option("--password-file", type=click.File("rb"), help="Read the login's password from this file.")
+@click.option("--from", "sender", metavar="ADDRESS", help="The sender. Default: the login if it has an @, or ADDRESS.")
+@json_option
+def alerts(
+    address: str, smtp: str, smtp_user: str, password_file: BinaryIO | None, sender: str | None, as_json: bool
+) -> None:
+    """Have Prometheus and Alertmanager mail the broker's alerts to ADDRESS, and send a trial alert.
+
+    The password is prompted for on a terminal, and otherwise read from stdin.
+    """
+    sender = sender or (smtp_user if "@" in smtp_user else address)
+    for one in (address, sender):
+        if not re.fullmatch(_MAIL_ADDRESS, one, re.ASCII):
+            raise click.UsageError(f"expected one mail address, such as ann@example.com, but got {one!r}")
+    if password_file is not None and not smtp_user:
+        raise click.UsageError("--password-file needs --smtp-user")
+    password = read_password(password_file) if smtp_user else ""
+    if smtp_user and not (password and password.isprintable()):
+        raise click.UsageError("--smtp-user needs a password, as one line of text")
+    mail = Mail(address, sender, smtp, smtp_user, password)
+    _change_host(lambda machine: set_up_alerts(machine, mail), as_json)
+
+
+@host.command(epilog=examples("ottla host backup restic.env"))
+@_environment_argument
+@json_option
+def backup(file: Path | None, as_json: bool) -> None:
+    """Turn the nightly backup on, and take a backup now.
+
+    The file has RESTIC_REPOSITORY, RESTIC_PASSWORD and the storage's credentials. It is copied to
+    /etc/ottla/restic.env, which is also the default. A missing repository is created, and another broker's is refused.
+    """
+    _change_host(lambda machine: set_up_backup(machine, Repository(machine, file)), as_json)
+
+
+@host.command(epilog=examples("ottla host snapshots restic.env"))
+@_environment_argument
+@json_option
+def snapshots(file: Path | None, as_json: bool) -> None:
+    """List the successful backups in the repository, oldest first."""
+
+    def work() -> int:
+        found = Repository(Machine(), file).snapshots()
+        if as_json:
+            print_json([{"id": one.id, "time_ms": int(one.time.timestamp() * 1000), "host": one.host} for one in found])
+        else:
+            print_table(
+                ("id", "time", "host"), [(one.id, one.time.isoformat(" ", "seconds"), one.host) for one in found]
+            )
+        return DONE
+
+    run_blocking(work)
+
+
+@host.command(epilog=examples("ottla host restore restic.env"))
+@_environment_argument
+@click.option("--snapshot", metavar="ID", help="An id from `ottla host snapshots`. Default: the latest backup.")
+@click.option("--keep-settings", is_flag=True, help="Keep this host's files in /etc where the backup's differ.")
+@json_option
+def restore(file: Path | None, snapshot: str | None, keep_settings: bool, as_json: bool) -> None:
+    """Restore the settings, alerts and data of a lost host, without starting the broker.
+
+    The old host must be off, because its locks in the repository are removed.
+    """
+
+    def change(machine: Machine) -> None:
+        repository = Repository(machine, file)
+        restore_host(machine, repository, choose_snapshot(repository, snapshot), keeps_settings=keep_settings)
+
+    _change_host(change, as_json)
+
+
+def _change_host(change: Callable[[Machine], None], as_json: bool) -> None:
+    def work() -> int:
+        machine = Machine()
+        machine.require_service()
+        change(machine)
+        if as_json:
+            print_json({"files": machine.written})
+        return DONE
+
+    run_blocking(work)
