@@ -72,9 +72,9 @@ def test_an_http_process_that_crashes_before_it_serves_stays_a_problem(caplog):
     """The registry's process connects to the broker first, and then fails on an invalid key store."""
 
     async def run(listener, client):
-        health, calls = Health(), {"key_store": lambda: asyncio.sleep(0, "invalid")}
+        key_store = {"ssl.keystore.location": "missing.pem"}
         task = asyncio.create_task(
-            supervisor.supervise("ottla.registry.worker", listener, calls, logging.getLogger(), health)
+            supervisor.supervise("ottla.registry.worker", listener, {}, logging.getLogger(), Health(), key_store)
         )
         try:
             await until(lambda: is_dropped(client) or "resolved" in caplog.text)

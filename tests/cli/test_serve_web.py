@@ -76,7 +76,7 @@ def test_the_console_and_the_registry_serve_https(tmp_path):
         assert broker.url.startswith("https:")
         assert fetch(f"{broker.url}/healthz", trust) == "ok\n"
         assert "password" in fetch(broker.url, trust, Host="a.example")
-        assert wait_for_api(broker, trust).with_headers(**basic("admin", "secret")).get("/subjects") == []
+        assert wait_for_api(broker, trust).with_headers(Authorization=basic("admin", "secret")).get("/subjects") == []
         assert "ottla registry on https:" in broker.output
 
         flags = ("-Xsecurity.protocol=SASL_SSL", "--tls-cert", tmp_path / "broker.pem")

@@ -250,6 +250,8 @@ def test_the_examples_of_all_commands_work(
             continue
         if path.startswith("mirror "):  # these need two clusters; tests/mirror/ runs them
             continue
+        if path.startswith("host "):  # these change /etc; tests/cli/commands/test_host.py runs them
+            continue
         if path in ("console", "registry"):  # these keep running; see test_commands.py in their own tests
             continue
         for line in example_lines(context):

@@ -40,7 +40,7 @@ SNAPSHOTS = [
 
 
 class Host(Machine):
-    """Its repository has backups of the cluster `old`. Ctrl-C strikes after `steps_left` programs and changes of owner."""
+    """Its repository has backups of the cluster `old`. Ctrl-C strikes after `steps_left` programs and chowns."""
 
     def __init__(self, root, ottla):
         super().__init__(root)
