@@ -141,6 +141,7 @@ def production(tmp_path_factory, with_packages):
 
 
 def test_the_page_sets_up_a_secured_broker(production):
+    """The fixture has followed production.md."""
     host = production
     assert "AUTHORIZATION_FAILED" in host.attempt(f"echo tea | {as_user('billing', 'produce orders')}").stderr
     assert "coffee" in host.run(as_user("billing", "consume orders --group billing --until end"))
