@@ -42,6 +42,7 @@ VERB_ALIASES: Final[Mapping[str, Mapping[str, str]]] = {
     "commitlog": {},
     "configs": {"describe": "get", "show": "get"},
     "groups": {**_LIST, **_DELETE, "show": "describe", "delete-offsets": "forget"},
+    "host": {},
     "mirror": {},
     "perf": {"consumer": "consume", "producer": "produce"},
     "profiles": {**_LIST, **_DELETE, "describe": "show"},
