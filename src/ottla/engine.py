@@ -22,7 +22,15 @@ from mypy_extensions import mypyc_attr
 
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaError
-from ottla.model import NO_PRODUCER_ID, AppendOrigin, ProducerIdentity, TopicId, TopicPartition, TxnMarker
+from ottla.model import (
+    NO_LEADER_EPOCH,
+    NO_PRODUCER_ID,
+    AppendOrigin,
+    ProducerIdentity,
+    TopicId,
+    TopicPartition,
+    TxnMarker,
+)
 from ottla.records.validation import ValidatedBatch
 
 
@@ -436,6 +444,8 @@ class StateBatch(NamedTuple):
     """The producer whose transaction contains the records; `NO_PRODUCER_ID` outside transactions."""
     is_commit: bool | None = None
     """Set only for a transaction marker, which has no records."""
+    leader_epoch: int = NO_LEADER_EPOCH
+    """The epoch in which a coordinator appended the records."""
 
 
 class StateStore(Protocol):

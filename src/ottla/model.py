@@ -13,6 +13,10 @@ ZERO_TOPIC_ID: Final = TopicId(bytes(16))
 METADATA_TOPIC_ID: Final = TopicId(bytes(15) + b"\x01")
 """The id that Kafka reserves for `__cluster_metadata` (KIP-516)."""
 
+SCHEMAS_TOPIC: Final = "_schemas"
+RESTORE_TIME_ENTRY: Final = "ottla.restore.time.ms"
+"""DescribeConfigs reports the time of the latest restore under this name, if a request for a topic asks for it."""
+
 METADATA_TOPIC: Final = "__cluster_metadata"
 OFFSETS_TOPIC: Final = "__consumer_offsets"
 TRANSACTION_TOPIC: Final = "__transaction_state"

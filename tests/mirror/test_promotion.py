@@ -8,8 +8,10 @@ from ottla.client import ProducerSettings, sync
 from ottla.errors import PolicyViolation, RequestTimedOut
 from ottla.mirror import promotion
 from ottla.mirror.side import Side
+from ottla.registry.ids import MIN_GAP
 from ottla.testing import EmbeddedBroker
 from tests.mirror.harness import Pair, append, commit, committed, settings, transact, values
+from tests.support.registry import Api, avro
 
 QUICKLY = ("--source-property", "default.api.timeout.ms=1")
 
@@ -246,3 +248,15 @@ def test_an_interrupted_promotion_is_completed_by_the_next(orders, monkeypatch, 
     append(orders.target, b"new")
     assert values(orders.target)[3:] == [b"new"]
     assert committed(orders.target, "billing").offset == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("words", [(), ("--force",)], ids=["switch", "forced"])
+def test_only_a_forced_promotion_leaves_a_gap_in_the_schema_ids(pair, words):
+    Api(pair.source.registry_url).register("copied", avro("copied"))
+    pair.copy()
+    registry = Api(pair.target.registry_url)
+    assert registry.get("/subjects") == ["copied"]
+    pair.promote(*words)
+    schema_id = registry.register("new", avro("new"))
+    assert schema_id > MIN_GAP if words else schema_id == 2

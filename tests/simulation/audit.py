@@ -5,7 +5,8 @@ import re
 from collections import Counter
 from functools import partial
 
-from ottla.errors import OffsetOutOfRange
+from ottla.broker.metadata.lost_ids import PRODUCER_ID_MARGIN
+from ottla.errors import OffsetOutOfRange, ProducerFenced
 from tests.simulation.clients.admin import Admin
 from tests.simulation.clients.client import GROUP, TopicDeleted
 from tests.simulation.clients.producers import TransactionalProducer
@@ -84,6 +85,24 @@ class Auditor(Admin):
         response = await self.call("LIST_TRANSACTIONS", state_filters=states)
         check(response.error_code)
         return response.transaction_states
+
+    async def check_past_is_shut_out(self):
+        """After a restore and before any client returns, no group has members and no producer can use its id."""
+        groups = await self.call("LIST_GROUPS")
+        check(groups.error_code)
+        require(all(one.group_state == "Empty" for one in groups.groups), "restored member", groups.groups)
+        await asyncio.sleep(1)
+        await self.check_transactions_ended()
+        for one in await self.must(self._list_transactions, []):
+            if one.producer_id < PRODUCER_ID_MARGIN:  # an abort at the last epoch replaces the id
+                fields = {"transactional_id": one.transactional_id, "producer_id": one.producer_id}
+                (state,) = (
+                    await self.call("DESCRIBE_TRANSACTIONS", transactional_ids=[one.transactional_id])
+                ).transaction_states
+                added = await self.call(
+                    "ADD_OFFSETS_TO_TXN", **fields, producer_epoch=state.producer_epoch, group_id="g"
+                )
+                require(added.error_code == ProducerFenced.code, "restored producer", one)
 
     async def check_transactions_ended(self):
         remaining = await self.must(self._list_transactions, OPEN_STATES)

@@ -145,7 +145,7 @@ class Backup:
         world = self._world
         settings = dict.fromkeys(SHARD_COUNTS, DEFAULT_SHARDS) | world.settings
         disk = dump(world, restored_disk(world, self.files.backup_disk))
-        return Crash(description, disk, world.device.boots, settings, self._knowledge)
+        return Crash(description, disk, world.device.boots, settings, self._knowledge, is_restored=True)
 
     def audit(self):
         """The second broker needs an event loop of its own, and so a thread. This world stands still meanwhile."""

@@ -114,15 +114,22 @@ class Connection:
 
     async def call(self, api_name, version=None, *, tags=(), **fields):
         """Send a request, given as nested dictionaries, and return the response. Raises `NetworkException`."""
+        api = API[ApiKey[api_name]]
+        request = build(api.request, fields)
+        request.unknown_tags = tags
+        return await self._exchange(api_name, request, api.max_version if version is None else version, fields)
+
+    async def request(self, request, version):
+        """Like `call`, for the clients of `tests/support/`."""
+        return await self._exchange(ApiKey(request.SCHEMA.key).name, request, version, request)
+
+    async def _exchange(self, api_name, request, version, traced):
         world, api = self._world, API[ApiKey[api_name]]
-        version = api.max_version if version is None else version
         if self._transport is None or self._transport.is_closing():
             if not world.machine.is_accepting:
                 raise NetworkException
             self._transport = Transport(world, world.machine.process)
-        world.trace(self._name, ">", api_name, version, fields)
-        request = build(api.request, fields)
-        request.unknown_tags = tags
+        world.trace(self._name, ">", api_name, version, traced)
         data = await self._transport.send(frame(request, version))
         if data is None:
             world.trace(self._name, "< disconnected")

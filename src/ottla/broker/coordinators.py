@@ -61,6 +61,7 @@ class Coordinators:
         self._share_state: ShareCoordinator | None = None
         self.background = BackgroundWork(broker.time_slices, broker.timers, broker.clock)
         self.is_closed = False
+        self._is_started = False
 
     @property
     def groups(self) -> GroupCoordinator:
@@ -148,7 +149,8 @@ class Coordinators:
             yield from wait_for(committed.ticket)
 
     def load(self) -> None:
-        """Open the shards of every coordinator topic that is not open yet."""
+        """Open the shards of every coordinator topic that is not open yet, and from now on those of new ones."""
+        self._is_started = True
         topics = [] if self.is_closed else filter(None, map(self._topics.by_name.get, COORDINATOR_TOPICS))
         # All imports come first: a transaction must not resume while the groups' shards would miss its markers.
         for shards, topic in [(self.shards_of(topic.name), topic) for topic in topics]:
@@ -171,7 +173,8 @@ class Coordinators:
             self._groups.forget_topics(deleted)
         if self._share_state is not None and deleted:
             self._share_state.forget_deleted_topics()
-        self._retries.run("start a coordinator", self.load)
+        if self._is_started:  # startup changes topics too, but a shard needs all partitions and the restore mark
+            self._retries.run("start a coordinator", self.load)
 
     def close(self) -> None:
         """Unload all shards for good."""

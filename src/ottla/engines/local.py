@@ -398,14 +398,15 @@ class LocalEngine:
     def _skip_lost_ids(self, known: MetadataProgress) -> None:
         from ottla.broker.metadata.lost_ids import skip_lost_ids  # rarely needed
 
-        age_ms = 0
+        age_ms, restored_ms = 0, None
         if self._is_restored:
-            _log.info("this is the first start after a restore: skipping the producer ids and epochs given out since")
+            _log.info("this is the first start after a restore: earlier group members and transactions are fenced")
+            restored_ms = self._clock.wall_ms()
             created_ms = self._filesystem.modified_ms(f"{self._metadata_log.directory.path}/{META_PROPERTIES}")
-            age_ms = max(self._clock.wall_ms() - created_ms, 0) % _MAX_AGE_MS
+            age_ms = max(restored_ms - created_ms, 0) % _MAX_AGE_MS
         else:
             _log.warning("the metadata was cut or is an older copy, so the topics that it lacks are not served")
-        skip_lost_ids(self._metadata, known.next_producer_id, age_ms)
+        skip_lost_ids(self._metadata, known.next_producer_id, age_ms, restored_ms)
         with suppress(OSError):  # as on a full disk; the next startup skips more ids
             self._metadata.snapshot()  # makes the records durable, and keeps them from a later cut
             self._metadata_log.forget_truncation()

@@ -1,6 +1,6 @@
 """`ottla mirror promote`: makes mirrors writable. Each step can be repeated, so the command can be killed.
 
-1. Check that the source is quiet and the copy complete.
+1. Check that the source is quiet and the copy complete. If schemas may be lost, have the registry skip ids.
 2. Mark the mirrors as promoting, which refuses further copies.
 3. Copy the final group offsets.
 4. Abort the open transactions.
@@ -27,7 +27,7 @@ from ottla.mirror.settings import copy_settings, failures_of
 from ottla.mirror.side import PARTITIONS_PER_REQUEST, Side
 from ottla.mirror.status import PartitionStatus, read_status, selected_mirrors, source_ends
 from ottla.mirror.survey import Mirror, Survey, take_survey
-from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicId, TopicPartition
+from ottla.model import LATEST_TIMESTAMP, SCHEMAS_TOPIC, IsolationLevel, TopicId, TopicPartition
 from ottla.protocol.mirror import MirrorPartitionState
 
 QUIET_SECONDS: Final = 2.0
@@ -83,6 +83,9 @@ class Promotion:
         source = self._source
         if source is not None:
             source = await self._check_or_abandon(source, quiet_seconds)
+        is_from_backup = source is not None and source.is_backup_of(self._target)
+        if SCHEMAS_TOPIC in mirrors and (self._is_forced or is_from_backup):
+            await self._target.skip_schema_ids()  # clients may have cached ids that the copy lacks
         mirrors = await self._refuse_copies(set(mirrors))
         partitions = {key: topic_id for mirror in mirrors.values() for key, topic_id in mirror.partitions.items()}
         await self._wait_for_leaders(partitions, _is_settled)
@@ -99,7 +102,7 @@ class Promotion:
         await self._wait_for_leaders(partitions, _is_settled)  # the markers of another promotion, too
         await self._remove_marks(mirrors)
         await self._wait_for_leaders(partitions, lambda one: not one.is_mirror)
-        if source is not None and source.is_backup_of(self._target):
+        if is_from_backup:
             self._messages.inform(
                 "restart these topics' producers and consumers before they continue, because the offsets and sequence "
                 "numbers after the backup will be used again"

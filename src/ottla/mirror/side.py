@@ -159,6 +159,10 @@ class Side:
         """Make the cluster issue producer ids from a range above that of `above_id`."""
         await self._request(MirrorRequest(producer_ids_above=above_id))
 
+    async def skip_schema_ids(self) -> None:
+        """Make the cluster's registry leave a gap before its next id."""
+        await self._request(MirrorRequest(skips_schema_ids=True))
+
     async def change_mirrors(self, changes: Sequence[ChangedTopic]) -> None:
         """Change marks and partition counts. Raises `InvalidUpdateVersion` if another command changed a mark first."""
         for chunk in chunks(changes, TOPICS_PER_REQUEST):

@@ -51,11 +51,15 @@ class ChangedTopic(Struct):
 
 
 class MirrorRequest(Message, versions="0", flexible="0+"):
-    """Partitions to copy or describe, and changes to the metadata. All `topics` change together or none does."""
+    """Partitions to copy or describe, and changes to the metadata. All `topics` change together or none does.
+
+    `skips_schema_ids` makes the registry leave a gap in its ids. Releases up to 0.9.0 ignore it.
+    """
 
     partitions: list[CopiedPartition] = array(CopiedPartition)
     topics: list[ChangedTopic] = array(ChangedTopic)
     producer_ids_above: int = int64(default=-1)
+    skips_schema_ids: bool = boolean(tag=0)
 
 
 class MirrorPartitionState(Struct):

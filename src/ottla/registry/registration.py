@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from ottla.registry import metadata, names
 from ottla.registry.analysis import Analyst
 from ottla.registry.errors import ApiError, Code
+from ottla.registry.ids import allocate_id
 from ottla.registry.model import CONTRACT_FIELDS, MAX_NUMBER, Content, Json, Mode, Version
 from ottla.registry.policies import NORMALIZE, check_writable, config_of, level_of, mode_of
 from ottla.registry.sources import Sources, pin_references
@@ -205,12 +206,12 @@ def _decide(proposal: SchemaProposal, content: Content, basis: _Basis, state: St
     if existing and is_same and not existing.is_deleted and proposal.id in (None, existing.id):
         return existing, []
     pin_references(state, proposal.context, content, deleted=is_import)
-    version = _new_version(state, proposal, content)
+    version, id_changes = _new_version(state, proposal, content)
     changes = [] if version.context in state.contexts else [records.put_context(version.context)]
-    return version, [*changes, records.put_version(version)]
+    return version, [*changes, *id_changes, records.put_version(version)]
 
 
-def _new_version(state: State, proposal: SchemaProposal, content: Content) -> Version:
+def _new_version(state: State, proposal: SchemaProposal, content: Content) -> Decision[Version]:
     subject, context = proposal.subject, proposal.context
     number = _choose_number(state, proposal)
     if proposal.id is not None:
@@ -218,16 +219,14 @@ def _new_version(state: State, proposal: SchemaProposal, content: Content) -> Ve
         guid = _guid(content, contract)
         if same := _check_id(state, proposal, proposal.id, content, guid):
             guid, contract = same.guid, same.contract
-        return Version(subject, number, proposal.id, guid, content, others=contract)
+        return Version(subject, number, proposal.id, guid, content, others=contract), []
     contract = _contract(state.latest(subject), proposal)
     for same in state.by_content[context, content]:
         served = state.by_id.last((context, same.id))
         if same.contract == contract and served is not None and served.content == content:
-            return Version(subject, number, same.id, same.guid, content, others=contract)
-    schema_id = state.highest_ids.get(context, 0) + 1
-    if schema_id > MAX_NUMBER:
-        raise ApiError(Code.NOT_PERMITTED, f"Context {context!r} has used the highest id; use another context")
-    return Version(subject, number, schema_id, _guid(content, contract), content, others=contract)
+            return Version(subject, number, same.id, same.guid, content, others=contract), []
+    schema_id, changes = allocate_id(state, context)
+    return Version(subject, number, schema_id, _guid(content, contract), content, others=contract), changes
 
 
 def _contract(previous: Version | None, proposal: SchemaProposal) -> Json:

@@ -14,6 +14,7 @@ from ottla.clock import Clock
 from ottla.engine import Offload, RecordLog, SegmentReplaced, Shard, StateBatch, StateRecord, Ticket
 from ottla.errors import CorruptMessage, KafkaError, KafkaStorageError
 from ottla.model import (
+    NO_LEADER_EPOCH,
     NO_OFFSET,
     NO_PRODUCER_ID,
     NO_TIMESTAMP_MS,
@@ -223,8 +224,9 @@ def _state_batch(batch: RecordBatch | LegacyBatch, log_start_offset: int) -> Sta
     """Convert a stored batch. Returns None if it has no records and no marker. Raises `KafkaError`."""
     if not batch.is_crc_valid():
         raise CorruptMessage(f"the batch that ends at offset {batch.last_offset} fails its checksum")
-    producer_id = NO_PRODUCER_ID
+    producer_id, leader_epoch = NO_PRODUCER_ID, NO_LEADER_EPOCH
     if isinstance(batch, RecordBatch):
+        leader_epoch = batch.partition_leader_epoch
         if batch.is_control:
             marker = marker_of(batch)
             if marker is None:
@@ -241,4 +243,5 @@ def _state_batch(batch: RecordBatch | LegacyBatch, log_start_offset: int) -> Sta
         batch.max_timestamp,
         [StateRecord(record.key, record.value) for record in records],
         producer_id,
+        leader_epoch=leader_epoch,
     )

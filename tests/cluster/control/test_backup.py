@@ -18,10 +18,13 @@ from ottla.cluster.control import startup
 from ottla.cluster.errors import NotOwner
 from ottla.cluster.store_owner import Claimant
 from ottla.cluster.tools.check import check_cluster
+from ottla.errors import ProducerFenced, UnknownMemberId
 from ottla.server import StartError
 from tests.cluster.control.harness import clustered
 from tests.cluster.services import Postgres
+from tests.support.group_wire import Member
 from tests.support.polling import until
+from tests.support.transactions import KIP_890, WireProducer, check, find_coordinators, retrying
 
 DATABASE = "ottla.cluster.database"
 KEYS, PARTITIONS = 1000, 2
@@ -142,6 +145,50 @@ async def test_a_broker_that_keeps_failing_to_start_skips_ids_once(nodes):
             with pytest.raises(StartError, match="listen"):
                 await nodes.start(1, {"listeners": f"PLAINTEXT://127.0.0.1:{taken.getsockname()[1]}"})
     assert await newest_epoch(nodes) // EPOCH_MARGIN == 1
+
+
+@pytest.mark.parametrize("event", ["dump", "accept-loss", pytest.param("failover", marks=pytest.mark.soak)])
+@pytest.mark.usefixtures("database_store")
+@clustered
+async def test_a_restore_fences_members_and_transactions_but_a_failover_does_not(nodes, event):
+    settings = {
+        "group.initial.rebalance.delay.ms": "0",
+        "offsets.topic.num.partitions": "1",
+        "transaction.state.log.num.partitions": "1",
+    }
+    node = await nodes.start(1, settings)
+    await node.wire.create("t")
+    await retrying(find_coordinators, node.wire)
+    member = await Member.connect(node.wire, session_timeout_ms=600_000)
+    check(await member.join())
+    await member.sync()
+    producer = await retrying(WireProducer(node.wire, KIP_890).init)
+    await retrying(producer.write, b"old")
+    if event == "accept-loss":  # the broker keeps running, with its block of producer ids
+        lease_id = node.control.metadata.lease_id
+        await nodes.accept_loss()
+        await until(lambda: node.control.metadata.lease_id != lease_id and node.led("t"))
+    else:
+        await nodes.stop(node)
+        copy = await asyncio.to_thread(dump if event == "dump" else physical_copy, nodes)
+        nodes.services = nodes.services | {DATABASE: copy}
+        node = await nodes.start(1, settings)
+    member.peer = producer.connection = await node.wire.connect()
+
+    async def commit_offset():
+        check(await member.commit("t", 0, 1))
+
+    if event == "failover":
+        await retrying(commit_offset)
+        await retrying(producer.end, commit=True)
+        return
+    with pytest.raises(UnknownMemberId):
+        await retrying(commit_offset)
+    with pytest.raises(ProducerFenced):
+        await retrying(producer.end, commit=True)
+    successor = await retrying(WireProducer(member.peer, KIP_890).init)
+    await retrying(successor.write, b"new")
+    await retrying(successor.end, commit=True)
 
 
 async def newest_epoch(nodes):

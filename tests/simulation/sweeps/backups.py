@@ -53,7 +53,7 @@ def _back_up_stopped(crash):
         pass
     restored = dump(world, restored_disk(world, files.backup_disk))
     world.loop.close()
-    return replace(crash, description=f"a backup after {crash.description}", disk=restored)
+    return replace(crash, description=f"a backup after {crash.description}", disk=restored, is_restored=True)
 
 
 def sweep_backups(name, step):

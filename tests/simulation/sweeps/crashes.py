@@ -7,7 +7,7 @@ import io
 import itertools
 import pickle
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 
 from tests.simulation.audit import Auditor
@@ -25,6 +25,7 @@ class Crash:
     settings: dict
     knowledge: bytes = b""
     """The time, and what the clients had sent and seen."""
+    is_restored: bool = False
 
 
 class Recorder:
@@ -112,6 +113,8 @@ def _recover(crash, *, is_recorded, is_traced):
         error = await world.machine.start()
         require(error is None, "startup failed", error)
         auditor = Auditor(world, "auditor")
+        if crash.is_restored:
+            await auditor.check_past_is_shut_out()
         await world.eventually(auditor.check_transactions_ended)
         await auditor.check_records()
         await auditor.check_offsets()
@@ -123,7 +126,7 @@ def _recover(crash, *, is_recorded, is_traced):
         auditor.check_journals_applied()
         problems = world.machine.process.server.broker.health.problems()
         require(all(one.kind in NEUTRAL_PROBLEMS for one in problems), "false alarm", problems)
-        return crashes
+        return [replace(one, is_restored=crash.is_restored) for one in crashes]
 
     return world.run(scenario)
 

@@ -141,6 +141,8 @@ def view(ottla, address, jafka_port):
     keys = [TopicPartition(topic, 0) for topic in TOPICS]
     with sync.Admin(address) as admin:
         found["producers"] = admin.replicas.producers(keys)
+        (writer,) = [one for one in found["producers"].pop(TopicPartition("atomic", 0)) if one.coordinator_epoch >= 0]
+        found["writer"] = writer.producer_id, writer.producer_epoch, writer.txn_start_offset
         found["transaction"] = admin.transactions.describe("writer")
         for name, timestamp in {"start": -2, "end": -1, "newest": -3, "first by time": 1}.items():
             offsets = admin.list_offsets(dict.fromkeys(keys, timestamp))
@@ -154,11 +156,11 @@ def test_a_restored_broker_shows_all_that_the_original_showed(ottla):
     with serving("a,b") as (address, jafka_port), sync.Producer(address, settings=settings) as writer:
         make_history(ottla, address, jafka_port)
         leave_transactions(writer)
-        expected = view(ottla, address, jafka_port)
         ottla("backup create of-a-running-broker --data a,b")
         for name in "ab":  # nothing writes now, so this is what a kill leaves
             shutil.copytree(name, f"killed/{name}", ignore=shutil.ignore_patterns(".lock"))
-        writer.abort_transaction()
+        writer.abort_transaction()  # as the first start after a restore does
+        expected = view(ottla, address, jafka_port)
     ottla("backup create of-a-killed-broker --data killed/a,killed/b")
     assert expected["producers"][TopicPartition("expired", 0)]
     assert expected["consume atomic --until end --committed"] != expected["consume atomic --until end"]

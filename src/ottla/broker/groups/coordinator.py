@@ -33,6 +33,7 @@ from ottla.broker.groups.consumer.service import ConsumerProtocol
 from ottla.broker.groups.group import Group, GroupType, MemberClaim
 from ottla.broker.groups.group_settings import GROUP_VERSION, STREAMS_VERSION, LiveGroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
+from ottla.broker.groups.member_log import RESTORED
 from ottla.broker.groups.offset_commits import OffsetCommits, Outcomes
 from ottla.broker.groups.offsets import NO_EXPIRY, CommittedOffset, OffsetToCommit
 from ottla.broker.groups.shard import GroupShard
@@ -42,6 +43,7 @@ from ottla.broker.groups.streams.group import StreamsGroup
 from ottla.broker.groups.streams.requests import StreamsHeartbeat, StreamsOutcome
 from ottla.broker.groups.streams.service import StreamsProtocol
 from ottla.broker.metadata.image import MetadataView
+from ottla.broker.metadata.restore_mark import read_restore_mark
 from ottla.broker.read_only import refuse_change
 from ottla.broker.runtime.shards import ShardLog, ShardServices, ShardSet
 from ottla.broker.runtime.time_slices import Steps, run_to_completion
@@ -93,6 +95,7 @@ class GroupCoordinator:
     ) -> None:
         """With `is_read_only`, groups work as usual but offsets are never committed, deleted or expired."""
         self._is_read_only = is_read_only
+        self._metadata = metadata
         self._services = services
         self._share_calls = share_calls
         self._settings = LiveGroupSettings(metadata, services.settings)
@@ -115,8 +118,20 @@ class GroupCoordinator:
         )
 
     def _on_load(self, protocols: _Protocols) -> Steps[None]:
+        yield from self._drop_restored_members(protocols)
         protocols.share.forget_deleted_topics()
         yield from protocols.offset_commits.forget_missing_topics()
+
+    def _drop_restored_members(self, protocols: _Protocols) -> Steps[None]:
+        """Empty the groups that are unchanged since before a restore. Their members would commit lost positions."""
+        first_epoch = read_restore_mark(self._metadata).first_group_epoch
+        if not 0 < first_epoch <= protocols.shard.log.epoch:  # never restored, or the topic is newer than the restore
+            return
+        for group_id, epoch in protocols.shard.stored_epochs.items():
+            if epoch < first_epoch:
+                for protocol in (protocols.classic, protocols.consumer, protocols.share, protocols.streams):
+                    protocol.empty(group_id, RESTORED)
+                yield
 
     def find(self, group_id: str) -> Group | None:
         """Return a group of any type, or None. Raises `NotCoordinator`."""

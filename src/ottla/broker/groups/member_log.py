@@ -10,6 +10,7 @@ MAX_TEXT_LENGTH: Final = 255
 
 NEW_MEMBER: Final = "it is new"
 LEFT: Final = "it asked to leave"
+RESTORED: Final = "it joined before the data was restored"
 TIMEOUTS: Final = {
     "session": "it sent no heartbeat within its session timeout",
     "revocation": "it did not give up revoked partitions within its rebalance timeout",

@@ -18,7 +18,7 @@ from ottla.broker.groups.offsets import CommittedOffsets
 from ottla.broker.runtime.shards import RECORDS_PER_STEP, Done, ShardLog
 from ottla.broker.runtime.time_slices import Steps
 from ottla.engine import StateBatch, StateRecord
-from ottla.model import NO_PRODUCER_ID, ProducerIdentity, TxnMarker
+from ottla.model import NO_LEADER_EPOCH, NO_PRODUCER_ID, ProducerIdentity, TxnMarker
 from ottla.protocol.internal.framing import (
     CoordinatorRecord,
     RawCoordinatorRecord,
@@ -47,12 +47,14 @@ Replay = Callable[[CoordinatorRecord], None]
 class GroupShard:
     """The state of one partition. The persistent parts of `groups` and `offsets` change only by replay."""
 
-    __slots__ = ("_loaded", "_make_simple_group", "_offsets", "_replays", "deferred", "groups", "log")
+    __slots__ = ("_loaded", "_make_simple_group", "_offsets", "_replays", "deferred", "groups", "log", "stored_epochs")
 
     def __init__(self, log: ShardLog, *, make_simple_group: Callable[[str], Group]) -> None:
         """`make_simple_group` creates the group of a client that commits offsets without joining."""
         self.log = log
         self.groups: dict[str, Group] = {}
+        self.stored_epochs: dict[str, int] = {}
+        """For each group that was loaded with members, the leader epoch in which the group had last changed."""
         self.deferred: Callable[[], None] | None = None
         """A change to the offsets that is made before they are next used."""
         self._offsets = CommittedOffsets()
@@ -125,6 +127,11 @@ class GroupShard:
             yield from self._replay_all(pending, producer_id)
         for group_id in stored.committing_groups:
             self.ensure_group(group_id)
+        self.stored_epochs = {
+            name: stored.epochs.get(name.encode(), NO_LEADER_EPOCH)
+            for name, group in self.groups.items()
+            if group.members
+        }
         for callback in self._loaded:
             callback()
 
@@ -196,11 +203,13 @@ class NewestRecords:
     Most of an uncompacted log is obsolete, so only these records are decoded.
     """
 
-    __slots__ = ("_committing", "committed", "pending")
+    __slots__ = ("_committing", "committed", "epochs", "pending")
 
     def __init__(self) -> None:
         self._committing: dict[bytes, None] = {}
         self.committed: RecordsByKey = {}
+        self.epochs: dict[bytes, int] = {}
+        """By group id, the leader epoch of the newest record that is not an offset."""
         self.pending: dict[int, RecordsByKey] = {}
         """Records of transactions that have not ended, by producer id."""
 
@@ -220,7 +229,7 @@ class NewestRecords:
                 raise DecodeError(f"the record of offset {record_offset} has no key")
             records.pop(stored_key, None)  # keep the dict in log order
             records[stored_key] = (record_offset, value)
-            self._note_group(stored_key, is_removal=value is None)
+            self._note_group(stored_key, batch.leader_epoch, is_removal=value is None)
             if value is None and records is self.committed:  # a tombstone deletes pending offsets too
                 for pending in self.pending.values():
                     pending.pop(stored_key, None)
@@ -230,13 +239,15 @@ class NewestRecords:
         """The groups that committed offsets and still exist, even if those offsets were deleted."""
         return [group.decode(errors="replace") for group in self._committing]
 
-    def _note_group(self, key: bytes, *, is_removal: bool) -> None:
+    def _note_group(self, key: bytes, leader_epoch: int, *, is_removal: bool) -> None:
         """Track group existence. Every key starts with an int16 type and the length-prefixed group id."""
         group = key[GROUP_AT : GROUP_AT + int.from_bytes(key[TYPE_BYTES:GROUP_AT], "big")]
         if key[1:TYPE_BYTES] == OFFSET_TYPE:
             if not is_removal:
                 self._committing[group] = None
-        elif is_removal and key[1:TYPE_BYTES] in GROUP_TYPES:
+            return
+        self.epochs[group] = leader_epoch
+        if is_removal and key[1:TYPE_BYTES] in GROUP_TYPES:
             self._committing.pop(group, None)
 
     def _apply_committed(self, key: bytes, record_offset: int, value: bytes | None) -> None:

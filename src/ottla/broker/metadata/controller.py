@@ -36,6 +36,7 @@ from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.metadata.registration import (
     BrokerIdentity,
 )
+from ottla.broker.metadata.restore_mark import decide_schema_id_gap, read_restore_mark
 from ottla.broker.metadata.state import MetadataState, TopicChanges
 from ottla.broker.read_only import refuse_change
 from ottla.broker.runtime.time_slices import Steps, run_to_completion
@@ -357,9 +358,14 @@ class MetadataController(ABC):
         decide = partial(decide_producer_id_range, self._state, above_id, broker_epoch=self._broker_epoch)
         return self.change(decide, needs_space=True)
 
+    def skip_schema_ids(self, now_ms: int) -> Steps[Committed[None]]:
+        """Make the registry leave a gap in its ids, as after a restore."""
+        return self.change(partial(decide_schema_id_gap, self._state, now_ms), needs_space=True)
+
     def next_producer_id(self) -> Steps[Committed[int]]:
         """Allocate a producer id, with the ticket of its block if that is not durable yet."""
-        while (producer_id := self._producer_ids.take(self._state.next_producer_id)) is None:
+        lowest_id = read_restore_mark(self._state).first_producer_id
+        while (producer_id := self._producer_ids.take(self._state.next_producer_id, lowest_id)) is None:
             block, ticket = yield from self._submit(self._decide_producer_id_block, needs_space=True)
             if block is not None:
                 self._producer_ids.refill(block)

@@ -9,10 +9,12 @@ from __future__ import annotations
 from typing import Final
 
 from ottla.broker.metadata.decision import Decision
+from ottla.broker.metadata.image import MetadataView, PartitionImage, TopicImage
 from ottla.broker.metadata.local_controller import LocalController
 from ottla.broker.metadata.partition_records import partition_record
 from ottla.broker.metadata.records import ProducerIdsRecord
-from ottla.model import PRODUCER_ID_RANGE_BITS
+from ottla.broker.metadata.restore_mark import RestoreMark
+from ottla.model import OFFSETS_TOPIC, PRODUCER_ID_RANGE_BITS
 
 EPOCH_MARGIN: Final = 10_000
 PRODUCER_ID_MARGIN: Final = 1_000_000_000
@@ -21,13 +23,30 @@ _MS_PER_EPOCH: Final = 60_000
 _MS_PER_PRODUCER_ID: Final = 10
 
 
-def skip_lost_ids(controller: LocalController, known_producer_id: int, age_ms: int = 0) -> None:
+def skip_epochs(topic: TopicImage, count: int) -> list[PartitionImage]:
+    """Return a topic's partitions with leader epochs that are higher by at least `count`."""
+    if topic.name != OFFSETS_TOPIC:
+        return [one._replace(leader_epoch=one.leader_epoch + count) for one in topic.partitions]
+    highest = max(one.leader_epoch for one in topic.partitions)  # the restore mark has one epoch for all group shards
+    return [one._replace(leader_epoch=highest + count) for one in topic.partitions]
+
+
+def mark_restore(view: MetadataView, time_ms: int, first_producer_id: int, skipped_epochs: int) -> RestoreMark:
+    """Return the mark of a restore. `view` is the metadata before its epochs are skipped."""
+    offsets = view.topic(OFFSETS_TOPIC)
+    group_epoch = 0 if offsets is None else skip_epochs(offsets, skipped_epochs)[0].leader_epoch
+    return RestoreMark(time_ms, first_producer_id, group_epoch)
+
+
+def skip_lost_ids(
+    controller: LocalController, known_producer_id: int, age_ms: int = 0, restored_ms: int | None = None
+) -> None:
     """The broker must be registered. Raises `KafkaStorageError`.
 
     `known_producer_id` was the next id before the loss. It shows how often the lost metadata had skipped epochs too.
 
-    After a restore, `age_ms` is the cluster's age. One backup may be restored several times, and each copy hands out
-    ids. The skip therefore grows with time, faster than a broker uses them.
+    After a restore, `restored_ms` is the time for its mark, and `age_ms` the cluster's age. One backup may be restored
+    several times, and each copy hands out ids. The skip therefore grows with time, faster than a broker uses ids.
     """
     state = controller.state
     # A mirror moves the ids to the start of a new range. That is no skip, so only the ids within the range count.
@@ -37,9 +56,10 @@ def skip_lost_ids(controller: LocalController, known_producer_id: int, age_ms: i
     # twice, so clients may know epochs that are two margins ahead, and this skip needs three.
     lost_skips = round(lost_ids / PRODUCER_ID_MARGIN)
     epochs = EPOCH_MARGIN * (lost_skips + 1) + age_ms // _MS_PER_EPOCH
-    for topic in list(state.topics()):
-        raised = [one._replace(leader_epoch=one.leader_epoch + epochs) for one in topic.partitions]
-        controller.commit(Decision([partition_record(topic.topic_id, one) for one in raised], None))
     next_id = max(state.next_producer_id, known_producer_id) + PRODUCER_ID_MARGIN + age_ms // _MS_PER_PRODUCER_ID
+    mark = [] if restored_ms is None else mark_restore(state, restored_ms, next_id, epochs).records()
+    for topic in list(state.topics()):
+        raised = skip_epochs(topic, epochs)
+        controller.commit(Decision([partition_record(topic.topic_id, one) for one in raised], None))
     record = ProducerIdsRecord(broker_id=state.node_id, broker_epoch=controller.broker_epoch, next_producer_id=next_id)
-    controller.commit(Decision([record], None))  # last, so that an interrupted skip is repeated in full
+    controller.commit(Decision([record, *mark], None))  # last, so that an interrupted skip is repeated in full

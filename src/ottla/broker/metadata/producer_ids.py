@@ -61,12 +61,14 @@ class ProducerIds:
     def refill(self, block: ProducerIdBlock) -> None:
         self._next_id, self._end_id = block
 
-    def take(self, next_block_id: int) -> int | None:
+    def take(self, next_block_id: int, lowest_id: int) -> int | None:
         """Return an id that is unique in the cluster, or None if the block is used up.
 
-        The block is discarded if the cluster's next one, which starts at `next_block_id`, is in another range.
+        The block is discarded if the cluster's next one, which starts at `next_block_id`, is in another range. It
+        is also discarded if it lies below `lowest_id`, as when a cluster's broker has kept running through a restore.
         """
-        if self._end_id >> PRODUCER_ID_RANGE_BITS < next_block_id >> PRODUCER_ID_RANGE_BITS:
+        is_in_old_range = self._end_id >> PRODUCER_ID_RANGE_BITS < next_block_id >> PRODUCER_ID_RANGE_BITS
+        if is_in_old_range or self._next_id < lowest_id:
             self._next_id = self._end_id
         if self.is_empty:
             return None

@@ -23,6 +23,7 @@ from ottla.errors import (
     InvalidRequest,
     InvalidTransactionTimeout,
     KafkaError,
+    ProducerFenced,
     TransactionAbortable,
     TransactionalIdNotFound,
 )
@@ -53,7 +54,7 @@ class TransactionCoordinator:
         if not 0 < timeout_ms <= self._services.integer("transaction.max.timeout.ms"):
             raise InvalidTransactionTimeout
         transition = partial(transitions.init_producer, timeout_ms=timeout_ms, expected=expected)
-        shard = yield from self._writable_shard(transactional_id)
+        shard = yield from self._writable_shard(transactional_id, expected)
         transaction = yield from shard.apply(transactional_id, transition)
         if transaction.status in PREPARED:
             raise ConcurrentTransactions
@@ -73,7 +74,7 @@ class TransactionCoordinator:
             )
 
         try:
-            shard = yield from self._writable_shard(transactional_id, waits_for_load=waits_for_load)
+            shard = yield from self._writable_shard(transactional_id, producer, waits_for_load=waits_for_load)
             transaction = yield from shard.apply(transactional_id, transition)
         except KafkaError as error:
             return dict.fromkeys(partitions, error)
@@ -92,7 +93,7 @@ class TransactionCoordinator:
             InvalidTxnState: No transaction is ongoing, or it ended the other way.
             ConcurrentTransactions: The previous transaction is still being completed.
         """
-        shard = yield from self._writable_shard(transactional_id)
+        shard = yield from self._writable_shard(transactional_id, producer)
         transition = partial(transitions.end, producer=producer, is_commit=is_commit, version=version)
         transaction = yield from shard.apply(transactional_id, transition)
         yield from shard.wait_for_completion(transactional_id)
@@ -124,13 +125,19 @@ class TransactionCoordinator:
             yield from shard.log.wait_durable()
         return selected
 
-    def _writable_shard(self, transactional_id: str, *, waits_for_load: bool = True) -> Steps[TransactionShard]:
+    def _writable_shard(
+        self, transactional_id: str, producer: ProducerIdentity | None, *, waits_for_load: bool = True
+    ) -> Steps[TransactionShard]:
         _check_id(transactional_id)
         if self._services.is_read_only:
             raise refuse_change()
         if waits_for_load:
             yield from self.shards.wait_for_key(transactional_id)
-        return self.shards.for_key(transactional_id)
+        shard = self.shards.for_key(transactional_id)
+        # Whatever its epoch: the producer may be in a transaction that began after the backup, and has lost records.
+        if producer is not None and self._services.restore.fences(producer.producer_id):
+            raise ProducerFenced
+        return shard
 
 
 def _check_id(transactional_id: str) -> None:

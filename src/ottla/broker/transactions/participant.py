@@ -13,6 +13,8 @@ from contextlib import contextmanager
 from typing import Final, NamedTuple, Protocol
 
 from ottla.broker.expected_retries import ExpectedRetries
+from ottla.broker.metadata.image import MetadataView
+from ottla.broker.metadata.restore_mark import read_restore_mark
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.peers import PEER_TIMEOUT_MS, AddPartitions, PartitionErrors, Peers
 from ottla.broker.runtime.time_slices import Steps
@@ -42,6 +44,9 @@ class Leader(Protocol):
 
     @property
     def config(self) -> BrokerConfig: ...
+
+    @property
+    def image(self) -> MetadataView: ...
 
     def partition(self, topic: str, number: int) -> Partition: ...
 
@@ -147,6 +152,8 @@ class Participant:
 
     def _needs_coordinator(self, verification: Verification, partition: Partition) -> bool:
         producer_id, epoch = verification.producer
+        if read_restore_mark(self._leader.image).fences(producer_id):
+            return True  # the open transaction may be an earlier one, whose commit marker is about to arrive
         known = partition.find_producer(producer_id)
         if known is not None and known.producer_epoch == epoch and known.txn_first_offset != NO_OFFSET:
             return False

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Final
 
 from ottla.broker.metadata.image import MetadataView
+from ottla.broker.metadata.restore_mark import RestoreMark, read_restore_mark
 from ottla.broker.runtime.peers import Peers
 from ottla.broker.runtime.shards import RECORDS_PER_STEP, ShardLog
 from ottla.broker.runtime.time_slices import Steps
@@ -63,6 +64,10 @@ class TransactionServices:
     def feature_level(self) -> int:
         return self.metadata.features.get("transaction.version", 0)
 
+    @property
+    def restore(self) -> RestoreMark:
+        return read_restore_mark(self.metadata)
+
     def integer(self, setting: str) -> int:
         """Return the current value of a broker setting."""
         return self.settings.values.integer(setting)
@@ -98,6 +103,8 @@ class TransactionShard:
         for transactional_id in [key for key, one in self.transactions.items() if one.status in ACTIVE]:
             self._track(transactional_id)
             yield
+        if any(map(self._predates_restore, self._ongoing)):
+            self._timeout_check.set(0)
 
     def close(self) -> None:
         self.transactions.clear()
@@ -131,8 +138,9 @@ class TransactionShard:
         allocated_id = None
         while True:
             current = self.transactions.get(transactional_id)
+            context = Context(services.clock.wall_ms(), services.feature_level, allocated_id, services.restore)
             try:
-                result = transition(current, Context(services.clock.wall_ms(), services.feature_level, allocated_id))
+                result = transition(current, context)
             except ProducerIdNeeded:
                 allocated_id = yield from self._allocate_producer_id()
                 continue
@@ -183,13 +191,20 @@ class TransactionShard:
         for transactional_id in sorted(filter(self._is_timed_out, self._ongoing)):
             result = yield from self._decide(transactional_id, partial(self._fence_if_timed_out, transactional_id))
             if result.status is Status.PREPARE_ABORT:
-                _log.info("aborting a timed-out transaction", extra={"transactional_id": transactional_id})
+                is_restored = self._predates_restore(transactional_id)
+                message = "aborting a restored transaction" if is_restored else "aborting a timed-out transaction"
+                _log.info(message, extra={"transactional_id": transactional_id})
             yield
+
+    def _predates_restore(self, transactional_id: str) -> bool:
+        return self._services.restore.fences(self.transactions[transactional_id].producer_id)
 
     def _is_timed_out(self, transactional_id: str) -> bool:
         deadline, clock = self._ongoing.get(transactional_id), self._services.clock
         if deadline is None:
             return False
+        if self._predates_restore(transactional_id):  # its producer can no longer end it
+            return True
         transaction = self.transactions[transactional_id]
         return deadline < clock.monotonic() or transitions.is_timed_out(transaction, clock.wall_ms())
 

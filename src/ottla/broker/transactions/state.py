@@ -66,7 +66,7 @@ class Transaction(NamedTuple):
     version: int = 0
     """The transaction version of the request that made the last change."""
     previous_producer_id: int = NO_PRODUCER_ID
-    """The id that this one replaced when its epochs ran out."""
+    """The id that this one replaced when its epochs ran out, or after a restore."""
     next_producer_id: int = NO_PRODUCER_ID
     """The id that replaces this one when the prepared transaction completes."""
     retry_epoch: int = NO_PRODUCER_EPOCH

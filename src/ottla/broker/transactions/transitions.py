@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import NamedTuple
 
+from ottla.broker.metadata.restore_mark import RestoreMark
 from ottla.broker.transactions.state import COMMITTED, ENDED, LAST_EPOCH, NO_PARTITIONS, PREPARED, Status, Transaction
 from ottla.errors import ConcurrentTransactions, InvalidProducerIdMapping, InvalidTxnState, ProducerFenced
 from ottla.model import EPOCH_BUMP_VERSION, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, ProducerIdentity, TopicPartition
@@ -29,6 +30,7 @@ class Context(NamedTuple):
     feature_level: int
     """The cluster's `transaction.version`."""
     allocated_id: int | None = None
+    restore: RestoreMark = RestoreMark()
 
     def new_producer_id(self) -> int:
         """Return an unused producer id. Raises `ProducerIdNeeded`."""
@@ -56,7 +58,7 @@ def init_producer(
         return fence(current, context)._replace(retry_epoch=retry_epoch)
     producer_id, previous_id = current.producer_id, current.previous_producer_id
     epoch = current.producer_epoch if is_retry else current.producer_epoch + 1
-    if epoch > LAST_EPOCH:
+    if epoch > LAST_EPOCH or context.restore.fences(producer_id):
         producer_id, previous_id, epoch = context.new_producer_id(), producer_id, 0
     return Transaction(
         producer_id, epoch, timeout_ms, context.now_ms, previous_producer_id=previous_id, retry_epoch=retry_epoch

@@ -163,8 +163,9 @@ def restore(
 ) -> None:
     """Verify a backup and copy it into an empty data directory.
 
-    The first start of the broker then skips the producer ids and leader epochs that clients may still hold, and refuses
-    to run without the retention settings of the original. The command names the topics whose records have expired.
+    The first start of the broker then drops the members of all groups, aborts the open transactions and fences all
+    transactional producers. It refuses to run without the retention settings of the original. The command names the
+    topics whose records have expired.
     """
     has_data_directory = data is not None or properties is not None or state_dir is not None
     if [in_place, snapshot, has_data_directory].count(True) > 1:
@@ -204,7 +205,7 @@ def restore(
         _say_what_expires(paths, expired)
         if manifest is not None:
             _say_if_offsets_expire(manifest, config)
-        say("stop all clients before the first start, because later offsets and schema ids will be used again")
+        say("later offsets will be used again: reset those that you store elsewhere, and restart the producers")
         say("start the broker with its properties file" + (f", which had {', '.join(settings)}" if settings else ""))
         return 0
 

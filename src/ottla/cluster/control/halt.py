@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from ottla.broker.metadata.image import NO_LEADER
-from ottla.broker.metadata.lost_ids import EPOCH_MARGIN, PRODUCER_ID_MARGIN
+from ottla.broker.metadata.lost_ids import EPOCH_MARGIN, PRODUCER_ID_MARGIN, mark_restore, skip_epochs
 from ottla.broker.metadata.partition_records import partition_record
 from ottla.broker.metadata.records import MetadataRecord, ProducerIdsRecord
+from ottla.clock import SystemClock
 from ottla.cluster.control.metadata_log import Proposal, load_state
 from ottla.cluster.database import Connection, DatabaseSession
 from ottla.cluster.errors import ClusterError
@@ -32,7 +33,7 @@ async def halt(session: DatabaseSession) -> None:
 
 
 async def resume(services: Services, session: DatabaseSession) -> None:
-    """Fence all brokers, skip the epochs and producer ids that lost commits may have used, and let brokers join.
+    """Fence all brokers, skip the ids that lost commits may have used, mark the restore, and let brokers join.
 
     Raises:
         ClusterError: The database is unavailable, or an import is in progress.
@@ -42,18 +43,25 @@ async def resume(services: Services, session: DatabaseSession) -> None:
         if (state := await connection.fetchval("select state from cluster for update")) != HALTED:
             check_active(state)
         await connection.execute("update lease set fenced = true where not fenced")
-        await skip_ids(connection, services.cluster_id)
+        await skip_ids(connection, services.cluster_id, is_restored=True)
         await connection.execute("update cluster set state = $1", ACTIVE)
 
 
-async def skip_ids(connection: Connection, cluster_id: str) -> None:
-    """Skip the epochs and producer ids of lost commits. The cluster row must be locked, and all leases fenced."""
+async def skip_ids(connection: Connection, cluster_id: str, *, is_restored: bool) -> None:
+    """Skip the epochs and producer ids of lost commits. The cluster row must be locked, and all leases fenced.
+
+    With `is_restored`, also store the mark that fences the earlier group members and transactional producers.
+    """
     state = await load_state(connection, cluster_id)
     next_id = state.next_producer_id + PRODUCER_ID_MARGIN
-    records: list[MetadataRecord] = [ProducerIdsRecord(broker_id=-1, next_producer_id=next_id)]
+    records: list[MetadataRecord] = []
+    if is_restored:
+        now_ms = SystemClock().wall_ms()
+        next_id += now_ms % PRODUCER_ID_MARGIN  # so that two restores of one backup hand out different ids
+        records += mark_restore(state, now_ms, next_id, EPOCH_MARGIN).records()
+    records.append(ProducerIdsRecord(broker_id=-1, next_producer_id=next_id))
     for topic in state.topics():
-        for old in topic.partitions:
-            new = old._replace(leader=NO_LEADER, leader_epoch=old.leader_epoch + EPOCH_MARGIN)
-            records.append(partition_record(topic.topic_id, new))
+        for partition in skip_epochs(topic, EPOCH_MARGIN):
+            records.append(partition_record(topic.topic_id, partition._replace(leader=NO_LEADER)))
     end_offset = await connection.fetchval("select metadata_end from cluster")
     await Proposal(state, end_offset, records).append(connection, None)

@@ -48,13 +48,13 @@ async def rule_out_copy(services: Services, session: DatabaseSession) -> None:
     if claim is not None and claim.origin == origin:
         return
     silent = list(await find_silent_leases(session))
+    is_restored = claim is not None and claim.origin.tables != origin.tables
     if services.store.is_in_database:
-        return await _adopt_possible_backup(services, session, silent)
+        return await _adopt_possible_backup(services, session, silent, is_restored=is_restored)
     await verify_owner(services, session)
     async with session.use() as connection:
         if await connection.fetchval(_RUNNING, silent):
             return  # brokers are running on this database
-    is_restored = claim is not None and claim.origin.tables != origin.tables
     if is_restored and silent and await has_uncommitted_objects(services, session):
         raise not_owner(services)  # the brokers went on writing, and crashed before their next claim
     if is_restored or (claim is None and silent):  # release 0.2.0 made no claims, so its brokers may be running
@@ -65,10 +65,13 @@ async def rule_out_copy(services: Services, session: DatabaseSession) -> None:
         _log.info("keeping %d object(s) that the database does not reference for %d days", count, HOLD.days)
 
 
-async def _adopt_possible_backup(services: Services, session: DatabaseSession, silent: list[UUID]) -> None:
+async def _adopt_possible_backup(
+    services: Services, session: DatabaseSession, silent: list[UUID], *, is_restored: bool
+) -> None:
     """A copy that contains its store is complete, but clients may hold ids that its original handed out later.
 
-    A restored snapshot of the server's disk looks like a restart, so the first broker skips ids after either.
+    A restored snapshot of the server's disk looks like a restart, so the first broker skips ids after either. Clients
+    must outlive a restart, so they are fenced only if the tables were certainly restored (`is_restored`).
     """
     async with session.transaction(services.database.limits.long_query_seconds) as connection:
         has_metadata = await connection.fetchval("select metadata_end > 0 from cluster for update")
@@ -77,9 +80,11 @@ async def _adopt_possible_backup(services: Services, session: DatabaseSession, s
         # Only now, because running brokers would wait this long for the cluster's row if this one paused.
         await connection.execute("set local idle_in_transaction_session_timeout = '60s'")
         await connection.execute("update lease set fenced = true where id = any($1::uuid[])", silent)
-        await skip_ids(connection, services.cluster_id)
+        await skip_ids(connection, services.cluster_id, is_restored=is_restored)
     # At once, or a broker that keeps failing later in its startup would use up the epochs.
     await Claimant(services, session, valid_ms=0).claim()
+    if is_restored:
+        _log.info("the database has new tables, as from a dump: earlier group members and transactions are fenced")
     _log.info("the database may be a restored backup, so some producer ids and leader epochs were skipped")
 
 

@@ -7,6 +7,7 @@ from typing import Any
 
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.create_topics import TopicSpec
+from ottla.broker.metadata.restore_mark import read_restore_mark
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably, wait_for
 from ottla.errors import KafkaError, OffsetOutOfRange, UnknownTopicId, UnknownTopicOrPartition
@@ -30,6 +31,10 @@ class BrokerTopic:
         described: tuple[int, str] = await self._run(_describe)
         return described
 
+    async def restore_time(self) -> int:
+        time_ms: int = await self._run(_restore_time)
+        return time_ms
+
     async def read(self, offset: int) -> TopicChunk | None:
         chunk: TopicChunk | None = await self._run(lambda broker: _read(broker, offset))
         return chunk
@@ -50,6 +55,11 @@ def _describe(broker: Broker) -> Steps[tuple[int, str]]:
     if (topic := broker.image.topic(TOPIC)) is None:
         raise UnknownTopicOrPartition
     return len(topic.partitions), ",".join(sorted(broker.metadata.settings.log_config(topic.configs).cleanup_policy))
+
+
+def _restore_time(broker: Broker) -> Steps[int]:
+    yield from ()
+    return read_restore_mark(broker.image).time_ms
 
 
 def _read(broker: Broker, offset: int) -> Steps[TopicChunk | None]:

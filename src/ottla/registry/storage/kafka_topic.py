@@ -16,7 +16,7 @@ from ottla.client.requests.list_offsets import list_offsets
 from ottla.client.requests.results import or_raise
 from ottla.clock import SystemClock
 from ottla.errors import KafkaError, LeaderNotAvailable, OffsetOutOfRange, RequestTimedOut, UnknownTopicOrPartition
-from ottla.model import EARLIEST_TIMESTAMP, IsolationLevel, TopicPartition
+from ottla.model import EARLIEST_TIMESTAMP, RESTORE_TIME_ENTRY, IsolationLevel, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from ottla.registry.storage.topic import MAX_REPLICAS, READ_BYTES, TOPIC, TOPIC_CONFIGS, Attempt, TopicChunk
@@ -43,6 +43,12 @@ class KafkaTopic:
         topic = await self._admin.describe_topic(TOPIC)  # cached metadata would miss new partitions
         return len(topic.partitions), configs["cleanup.policy"].value or ""
 
+    async def restore_time(self) -> int:
+        resource = ConfigResource.topic(TOPIC)
+        configs = or_raise((await self._admin.describe_configs([resource], [RESTORE_TIME_ENTRY]))[resource])
+        entry = configs.get(RESTORE_TIME_ENTRY)
+        return 0 if entry is None else int(entry.value or 0)
+
     async def read(self, offset: int) -> TopicChunk | None:
         await self._cluster.load_topics([TOPIC])
         if isinstance(self._cluster.topic_errors.get(TOPIC), UnknownTopicOrPartition):
@@ -57,9 +63,8 @@ class KafkaTopic:
     async def _fetch(self, connection: Connection, offset: int) -> TopicChunk:
         if (topic := self._cluster.topics.get(TOPIC)) is None:
             raise UnknownTopicOrPartition
-        plan = without_session(
-            {_PARTITION: FetchPosition(topic.topic_id, offset, topic.partitions[0].leader_epoch, READ_BYTES)}
-        )
+        epoch = topic.partitions[0].leader_epoch
+        plan = without_session({_PARTITION: FetchPosition(topic.topic_id, offset, epoch, READ_BYTES)})
         fetched = await send_fetch(
             self._cluster,
             connection,
@@ -78,7 +83,9 @@ class KafkaTopic:
         records = bytes(records_of(found))
         if not records and offset < found.last_stable_offset:  # such a response proves nothing, so it is retried
             raise RequestTimedOut(f"the broker returned no data for {TOPIC} at offset {offset}")
-        return TopicChunk(topic.topic_id, records, found.log_start_offset, found.high_watermark, aborted_of(found))
+        return TopicChunk(
+            topic.topic_id, records, found.log_start_offset, found.high_watermark, aborted_of(found), epoch
+        )
 
     async def append(self, attempt: Attempt) -> None:
         data = PartitionProduceData(records=attempt.batch(SystemClock().wall_ms()))

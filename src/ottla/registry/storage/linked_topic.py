@@ -30,6 +30,10 @@ class LinkedTopic:
         described: tuple[int, str] = await self._call("describe")
         return described
 
+    async def restore_time(self) -> int:
+        time_ms: int = await self._call("restore_time")
+        return time_ms
+
     async def read(self, offset: int) -> TopicChunk | None:
         chunk: TopicChunk | None = await self._call("read", offset)
         return chunk

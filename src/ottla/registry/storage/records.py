@@ -20,7 +20,8 @@ DELETE_SUBJECT: Final = "DELETE_SUBJECT"
 CONTEXT: Final = "CONTEXT"
 NOOP: Final = "NOOP"
 RETIRED_ID: Final = "ottlaRetiredId"
-"""A field of our own in a NOOP key, a type that other registries skip."""
+ID_GAP: Final = "ottlaIdGap"
+"""Fields of our own in a NOOP key, a type that other registries skip."""
 
 _TENANT: Final = "default"
 _VERSION_FIELDS: Final = {"subject", "version", "id", "guid", "schemaType", "references", "schema", "deleted"}
@@ -66,6 +67,11 @@ def put_context(context: str, *, exists: bool = True) -> Change:
 def retire_id(context: str, schema_id: int, guid: str) -> Change:
     key = {"keytype": NOOP, "context": context, RETIRED_ID: schema_id, "magic": 0}
     return Change(_encode(key), _encode({"guid": guid}))
+
+
+def note_gap(context: str, restored_ms: int) -> Change:
+    key = {"keytype": NOOP, "context": context, ID_GAP: True, "magic": 0}
+    return Change(_encode(key), _encode({"restored": str(restored_ms)}))  # the format's numbers have 32 bits
 
 
 def decode_object(data: bytes) -> Json:

@@ -45,6 +45,8 @@ class State:
 
     Attributes:
         topic_id: None while the topic does not exist.
+        restored_ms: The time of the cluster's latest restore when the topic was loaded, or 0.
+        gaps: By context, the time of the latest restore for which its ids have a gap.
         subjects: Each subject's versions by number, in ascending order.
         configs: The stored settings of each scope, which is a subject or a context.
         retired_ids: The GUID of each id that lost its last version, by context and id.
@@ -54,6 +56,8 @@ class State:
     def __init__(self, topic_id: bytes | None = None) -> None:
         self.topic_id = topic_id
         self.position = 0
+        self.restored_ms = 0
+        self.gaps: dict[str, int] = {}
         self.subjects: dict[str, dict[int, Version]] = {}
         self.configs: dict[str, Json] = {}
         self.modes: dict[str, str] = {}
@@ -91,6 +95,8 @@ class State:
             self.retired_ids[retired] = field(records.decode_object(raw_value), "guid", str)
             self.unrecorded_ids.discard(retired)
             self._note_id(*retired)
+        elif keytype == records.NOOP and records.ID_GAP in key and raw_value:
+            self.gaps[field(key, "context", str)] = int(field(records.decode_object(raw_value), "restored", str))
         elif keytype in (records.SCHEMA, records.CONFIG, records.MODE, records.DELETE_SUBJECT, records.CONTEXT):
             value = records.decode_object(raw_value) if raw_value else None
             if keytype == records.SCHEMA:

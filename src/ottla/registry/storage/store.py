@@ -49,6 +49,8 @@ class RegistryStore:
         self._writing = asyncio.Lock()
         self._reads: set[asyncio.Task[None]] = set()
         self._next_read: asyncio.Task[None] | None = None
+        self._checked_epoch: int | None = None
+        """The leader epoch in which the topic was last seen not to be restored. With None, the next read checks."""
         self._token = b""
         self._token_offset: int | None = None
 
@@ -90,7 +92,8 @@ class RegistryStore:
             if state.topic_id is None:
                 await self.check_topic()
                 state.topic_id = chunk.topic_id
-            if chunk.topic_id != state.topic_id:
+                state.restored_ms = await self._topic.restore_time()
+            if chunk.topic_id != state.topic_id or await self._was_restored(state, chunk):
                 return False
             before = state.position
             if chunk.data is None:
@@ -106,6 +109,14 @@ class RegistryStore:
                     Code.STORE_FAILED, f"Cannot read {TOPIC} at offset {before}; is a transaction open on it?"
                 )
         return state.topic_id is None
+
+    async def _was_restored(self, state: State, chunk: TopicChunk) -> bool:
+        """A restored log may have grown to its former length, so its offsets cannot tell."""
+        if chunk.leader_epoch != self._checked_epoch:
+            if await self._topic.restore_time() != state.restored_ms:
+                return True
+            self._checked_epoch = chunk.leader_epoch
+        return False
 
     def _replay(self, state: State, data: bytes, chunk: TopicChunk, *, allows_gaps: bool) -> bool:
         decoded = decode(
@@ -177,6 +188,9 @@ class RegistryStore:
     async def _append(self, state: State, attempt: Attempt) -> bool:
         """Return whether the attempt was stored. A rival's duplicate is acknowledged too, so only the log can tell."""
         await self.check_topic()
+        if await self._topic.restore_time() != state.restored_ms:  # a promotion does not change the leader epoch
+            self._checked_epoch = None
+            return False
         self._token, self._token_offset = attempt.token, None
         try:
             with suppress(OutOfOrderSequenceNumber, DuplicateSequenceNumber):  # a rival's batch has another length

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
-from ottla.model import FIRST_RESERVED_PRODUCER_ID
+from ottla.model import FIRST_RESERVED_PRODUCER_ID, NO_LEADER_EPOCH, SCHEMAS_TOPIC
 from ottla.records.builder import BatchBuilder
 
-TOPIC: Final = "_schemas"
+TOPIC: Final = SCHEMAS_TOPIC
 READ_BYTES: Final = 1024 * 1024
 MAX_REPLICAS: Final = 3
 TOPIC_CONFIGS: Final[Mapping[str, str]] = {
@@ -29,6 +29,8 @@ class TopicChunk(NamedTuple):
     start_offset: int
     end_offset: int
     aborted: Sequence[tuple[int, int]] = ()
+    leader_epoch: int = NO_LEADER_EPOCH
+    """Set by a topic that can outlive its broker."""
 
 
 class Attempt(NamedTuple):
@@ -55,6 +57,9 @@ class SchemasTopic(Protocol):
 
     async def describe(self) -> tuple[int, str]:
         """Return the number of partitions and the cleanup policy."""
+
+    async def restore_time(self) -> int:
+        """Return when the cluster was last restored, in milliseconds; 0 if it never was, and on Kafka."""
 
     async def read(self, offset: int) -> TopicChunk | None:
         """Return committed batches without waiting for any, or None if the topic does not exist."""

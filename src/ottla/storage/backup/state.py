@@ -76,10 +76,11 @@ def check_usable(filesystem: FileSystem, directories: Iterable[str], *, is_read_
 
 
 def forget_restore(filesystem: FileSystem, directories: Sequence[str]) -> None:
-    """Needs no sync, because handling a restore twice is harmless. Raises `OSError`."""
+    """Make them ordinary directories for good, or a later start would fence the new clients. Raises `OSError`."""
     for path in directories:
         filesystem.remove(f"{path}/{KEEP_EXPIRED_FILE}")
         filesystem.remove(f"{path}/{STATE_FILE}")
+        filesystem.sync_directory(path)
 
 
 def write_kept_topics(filesystem: FileSystem, directory: str, topics: Iterable[str]) -> None:

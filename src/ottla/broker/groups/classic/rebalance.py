@@ -485,6 +485,20 @@ class ClassicProtocol:
             self._after_removal(group, "members left")
         return outcomes
 
+    def empty(self, group_id: str, reason: str) -> None:
+        """Remove all members of a group that is being loaded, if it is a classic one. Raises `NotCoordinator`."""
+        group = self._shard.groups.get(group_id)
+        if not isinstance(group, ClassicGroup):
+            return
+        emptied = self._new_group(group_id)
+        emptied.protocol_type = group.protocol_type
+        emptied.generation_id = group.generation_id + 1
+        members = list(group.members.values())
+        group.close()
+        self._shard.commit([emptied.record({})])
+        for member in members:
+            log_leave(group_id, group.group_type, member, reason)
+
     def _leave(self, group: ClassicGroup, leaving: LeavingMember) -> None:
         member_id = leaving.member_id
         if not member_id:

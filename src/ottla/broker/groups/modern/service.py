@@ -83,6 +83,16 @@ class ModernProtocol(Generic[GroupT, MemberT]):
         self.remove_all(group, [member_id])
         log_leave(group.group_id, group.TYPE, member, reason)
 
+    def empty(self, group_id: str, reason: str) -> None:
+        """Remove all members of a group, if it has this type. Raises `NotCoordinator`."""
+        group = self.find(group_id)
+        if group is None:
+            return
+        members = dict(group.members)
+        self.remove_all(group, members)
+        for member in members.values():
+            log_leave(group_id, group.TYPE, member, reason)
+
     def remove_all(self, group: GroupT, member_ids: Iterable[str]) -> None:
         """Remove members in one step. The caller logs why."""
         draft = Draft(group)

@@ -12,6 +12,7 @@ from typing import Final
 from ottla.acls import Operation
 from ottla.broker.admin.loggers import describe_loggers
 from ottla.broker.broker import Broker
+from ottla.broker.metadata.restore_mark import read_restore_mark
 from ottla.broker.metadata.topic_names import check_topic_name
 from ottla.broker.runtime.time_slices import Steps
 from ottla.config.alter import check_resource
@@ -32,6 +33,7 @@ from ottla.dialects.kafka.authorization import config_denial
 from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.errors import InvalidRequest, KafkaError, UnknownTopicOrPartition
 from ottla.health.health import OUTAGES_ENTRY
+from ottla.model import RESTORE_TIME_ENTRY
 from ottla.protocol.messages.describe_configs import (
     DescribeConfigsRequest,
     DescribeConfigsResource,
@@ -110,7 +112,10 @@ def _topic(resource: DescribeConfigsResource, broker: Broker) -> list[DescribedS
     topic = broker.image.topic(resource.resource_name)
     if topic is None:
         raise UnknownTopicOrPartition
-    return describe_topic(broker.metadata.settings.layers, topic.configs, resource.configuration_keys)
+    entries = describe_topic(broker.metadata.settings.layers, topic.configs, resource.configuration_keys)
+    if RESTORE_TIME_ENTRY in (resource.configuration_keys or ()):  # a registry may describe nothing but its topic
+        entries.append(_status_entry(RESTORE_TIME_ENTRY, str(read_restore_mark(broker.image).time_ms)))
+    return entries
 
 
 def _broker(resource: DescribeConfigsResource, broker: Broker) -> list[DescribedSetting]:
@@ -121,18 +126,15 @@ def _broker(resource: DescribeConfigsResource, broker: Broker) -> list[Described
     entries = describe_broker(layers, resource.configuration_keys)
     if OUTAGES_ENTRY in (resource.configuration_keys or ()):
         outages = ". ".join(broker.health.outages())
-        entries.append(
-            DescribedSetting(
-                OUTAGES_ENTRY,
-                outages,
-                ConfigSource.DEFAULT,
-                is_sensitive=False,
-                read_only=True,
-                config_type=UNKNOWN_TYPE,
-                synonyms=(),
-            )
-        )
+        entries.append(_status_entry(OUTAGES_ENTRY, outages))
     return entries
+
+
+def _status_entry(name: str, value: str) -> DescribedSetting:
+    """Return an entry that is no setting, and is listed only on request."""
+    return DescribedSetting(
+        name, value, ConfigSource.DEFAULT, is_sensitive=False, read_only=True, config_type=UNKNOWN_TYPE, synonyms=()
+    )
 
 
 def _loggers(resource: DescribeConfigsResource, broker: Broker) -> list[DescribedSetting]:

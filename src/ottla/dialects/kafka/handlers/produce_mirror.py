@@ -90,7 +90,8 @@ def _decode(request: ProduceRequest, payload: bytes, context: RequestContext) ->
         raise InvalidRequest(f"The mirror's tagged field is malformed: {error}") from None
     if len(mirror.partitions) != sum(len(topic.partition_data) for topic in request.topic_data):
         raise InvalidRequest("The mirror's tagged field does not match the request's partitions.")
-    is_change = mirror.topics or mirror.producer_ids_above >= 0 or any(map(_is_report, mirror.partitions))
+    changes_ids = mirror.producer_ids_above >= 0 or mirror.skips_schema_ids
+    is_change = mirror.topics or changes_ids or any(map(_is_report, mirror.partitions))
     if is_change and not context.allows(Operation.CLUSTER_ACTION, Resource.CLUSTER):
         raise ClusterAuthorizationFailed("Copying to a mirror, or changing it, needs CLUSTER_ACTION on the cluster.")
     return mirror
@@ -107,6 +108,9 @@ def _change_metadata(mirror: MirrorRequest, context: RequestContext) -> Steps[No
         yield from durably(metadata.raise_producer_ids(mirror.producer_ids_above))
         entry = AuditEntry("producer ids raised", {"next_producer_id": metadata.view.next_producer_id})
         log_change(entry, context.principal, context.peer.host)
+    if mirror.skips_schema_ids:
+        yield from durably(metadata.skip_schema_ids(context.broker.clock.wall_ms()))
+        log_change(AuditEntry("schema ids skipped", {}), context.principal, context.peer.host)
     if mirror.topics:
         changes = [MirrorChange(TopicId(t.topic_id), t.expected_mark, t.mark, t.partitions) for t in mirror.topics]
         try:

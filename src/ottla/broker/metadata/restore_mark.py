@@ -1,0 +1,58 @@
+"""`RestoreMark`: the line between what happened before the latest restore and what has happened since.
+
+A client that outlives a restore remembers positions, records and schema ids that the broker has lost. The coordinators
+and the registry compare their own state with the mark to shut such a client out. The mark is never cleared, so work
+that a crash interrupts is finished by the next load, and finished work is not repeated.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from ottla.broker.metadata.create_topics import config_records
+from ottla.broker.metadata.decision import Decision
+from ottla.broker.metadata.image import MetadataView
+from ottla.broker.metadata.records import MetadataRecord
+from ottla.config.resource_type import ResourceType
+
+_NO_BROKER: Final = "-1"
+"""The mark is stored as settings of this node id, which no request can change. Kafka and older releases ignore them."""
+_SETTINGS: Final = ("ottla.restore.time.ms", "ottla.restore.producer.id", "ottla.restore.group.epoch")
+"""In the order of the mark's fields."""
+
+
+class RestoreMark(NamedTuple):
+    """All fields are 0 in a cluster that was never restored.
+
+    Attributes:
+        time_ms: When the restore took effect. The registry leaves a gap in its ids whenever this changes.
+        first_producer_id: The lowest producer id since the restore.
+        first_group_epoch: The lowest leader epoch of `__consumer_offsets` since the restore.
+    """
+
+    time_ms: int = 0
+    first_producer_id: int = 0
+    first_group_epoch: int = 0
+
+    def fences(self, producer_id: int) -> bool:
+        """Return whether a producer id is from before the restore, so that no transaction may use it."""
+        return 0 <= producer_id < self.first_producer_id
+
+    def records(self) -> list[MetadataRecord]:
+        """Return the records that store the mark. They must be appended as one batch."""
+        return config_records(ResourceType.BROKER, _NO_BROKER, dict(zip(_SETTINGS, map(str, self), strict=True)))
+
+
+_NEVER_RESTORED: Final = RestoreMark()
+
+
+def read_restore_mark(view: MetadataView) -> RestoreMark:
+    stored = view.configs(ResourceType.BROKER, _NO_BROKER)
+    if not stored:
+        return _NEVER_RESTORED
+    return RestoreMark(*(int(stored.get(name, 0)) for name in _SETTINGS))
+
+
+def decide_schema_id_gap(view: MetadataView, now_ms: int) -> Decision[None]:
+    """Mark only the schemas as restored, for a promotion. A mirror copies neither members nor transactional ids."""
+    return Decision(read_restore_mark(view)._replace(time_ms=now_ms).records(), None)
