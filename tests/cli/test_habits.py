@@ -33,6 +33,8 @@ def test_other_names_for_the_ends_are_accepted(ottla):
         ("groups reset g --to-earliest", "use --to WHERE"),
         ("topics create t --dry-run", "use --validate-only"),
         ("groups reset-offsets g", "did you mean 'reset'?"),
+        ("groups delete-offsets g", "did you mean 'forget'?"),
+        ("perf write t", "did you mean 'produce'?"),
         ("topics desribe t", "did you mean 'describe'?"),
         ("topics list --bootstrap-server host:1", "use --bootstrap HOST:PORT"),
         ("--bootstrap-server host:1 topics list", "use --bootstrap HOST:PORT"),

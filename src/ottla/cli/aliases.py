@@ -2,6 +2,7 @@
 
 An alias means exactly what its command does. A name that may mean something else only gets a hint, from `habits.py`:
 Kafka's `reset-offsets`, for example, shows a preview, whereas `groups reset` changes the offsets.
+Its `delete-offsets` requires a topic, whereas `groups forget` without one deletes the offsets of all topics.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ VERB_ALIASES: Final[Mapping[str, Mapping[str, str]]] = {
     "cluster": {},
     "commitlog": {},
     "configs": {"describe": "get", "show": "get"},
-    "groups": {**_LIST, **_DELETE, "show": "describe", "delete-offsets": "forget"},
+    "groups": {**_LIST, **_DELETE, "show": "describe"},
     "host": {},
     "mirror": {},
     "perf": {"consumer": "consume", "producer": "produce"},

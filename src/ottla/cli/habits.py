@@ -8,8 +8,8 @@ from typing import Final
 
 SPELLINGS: Final = {
     # Commands
-    "consume": ("console-consumer", "tail", "-C"),
-    "produce": ("console-producer", "-P"),
+    "consume": ("console-consumer", "tail", "read", "-C"),
+    "produce": ("console-producer", "send", "write", "-P"),
     "cluster": ("broker", "brokers", "-L"),
     "reset": ("reset-offsets",),
     "forget": ("delete-offsets",),
