@@ -74,6 +74,21 @@ def test_a_topic_can_be_emptied_although_its_groups_cannot_be_checked(broker, ap
     assert beginnings(broker) == [2, 1, 0]
 
 
+def test_records_are_counted_only_until_the_form_is_confirmed(broker):
+    mistyped = visit(broker, lambda client: submit(client, "/topics/t/empty", confirm="u"))
+    assert "This deletes 3 records" in mistyped.text
+    broker.faults.error("DeleteRecords", "POLICY_VIOLATION")
+    failed = visit(broker, lambda client: submit(client, "/topics/t/empty", confirm="t"))
+    assert (failed.is_error, "This deletes" in failed.text) == (True, False)
+
+
+def test_records_that_are_deleted_already_do_not_count_as_unread(broker):
+    with sync.Admin(broker.address) as admin:
+        admin.groups.commit("g", {TopicPartition("t", 0): 0})
+        admin.delete_records({TopicPartition("t", 0): 2})
+    assert rows(visit(broker, lambda client: client.get("/topics/t/empty"))) == [["g", "1"]]
+
+
 @pytest.mark.parametrize(("name", "reason"), [("prices", "cleanup.policy=compact"), ("_schemas", "internal topic")])
 def test_a_topic_that_cannot_be_emptied_offers_no_form(broker, name, reason):
     with sync.Admin(broker.address) as admin:

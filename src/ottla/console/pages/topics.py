@@ -219,8 +219,9 @@ async def empty(visit: Visit) -> Response:
         return visit.redirect(back, f"Emptied topic {topic.name}.")
 
     warning = "All of its records are deleted permanently. Its settings stay, and new records continue its offsets."
-    details = {"unread": await find_unread(visit.admin, topic)}
-    form = Form("Empty topic", back, [_CONFIRM], topic.name, warning, template="empty_topic.html", details=details)
+    form = Form("Empty topic", back, [_CONFIRM], topic.name, warning)
+    if not _is_confirmed(visit, topic.name):  # a later count would delay the deletion, which would take newer records
+        form = form._replace(template="empty_topic.html", details={"unread": await find_unread(visit.admin, topic)})
     return await run_form(visit, form, submit)
 
 
@@ -237,8 +238,12 @@ async def delete(visit: Visit) -> Response:
     return await run_form(visit, Form("Delete topic", url(f"/topics/{name}"), [_CONFIRM], name, warning), submit)
 
 
+def _is_confirmed(visit: Visit, name: str) -> bool:
+    return visit.form.get(_CONFIRM.name, "").strip() == name
+
+
 def _check_confirmed(visit: Visit, name: str) -> None:
-    if visit.form.get(_CONFIRM.name, "").strip() != name:
+    if not _is_confirmed(visit, name):
         raise Rejected("The name does not match. Nothing was deleted.")
 
 
