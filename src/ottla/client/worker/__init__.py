@@ -7,5 +7,6 @@
 | Runner | Calls the handler, and asks `on_error` | Tasks and threads: `runner.py`, `attempts.py` |
 | Completion | Makes finished records permanent | A commit, a transaction, a receipt or an acknowledgement |
 
-This package builds on the internals of the consumers. Only their public classes import it.
+This package builds on the internals of the consumers. Only their public classes import it, except that the console
+reads dead letters with `letters/letter_format.py`.
 """
