@@ -153,8 +153,9 @@ def places(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]
 
 
 # tests/cluster/ and tests/mirror/ check the commands that need more than one broker.
+# commands/test_host.py checks those of a host.
 @pytest.mark.slow
-@pytest.mark.parametrize("path", [path for path in SHAPES if not path.startswith(("cluster ", "mirror "))])
+@pytest.mark.parametrize("path", [path for path in SHAPES if not path.startswith(("cluster ", "mirror ", "host "))])
 def test_json_output_matches_the_declared_shape(
     path: str,
     places: dict[str, str],

@@ -10,6 +10,7 @@ import pytest
 from ottla.broker.admin.loggers import ALIASES
 from ottla.cli.registry import COMMANDS
 from ottla.config.broker_settings import BROKER_SETTINGS
+from ottla.config.topic_settings import TOPIC_SETTINGS
 from ottla.dialects.kafka.served_apis import SERVED_APIS
 from ottla.protocol.apis import API
 from tests.support.pages import ROOT
@@ -40,7 +41,7 @@ def test_dotted_names_in_the_source_and_in_lists_of_unwanted_imports():
             loggers.update(re.findall(r'(?:getLogger\(|client_logger\(|LOGGER\w*: Final = )"([\w.]+)"', text))
             constants = (str(node.value) for node in ast.walk(ast.parse(text)) if isinstance(node, ast.Constant))
             names.update(filter(DOTTED_NAME.fullmatch, constants))
-    assert unresolved(names - loggers - set(BROKER_SETTINGS)) == []
+    assert unresolved(names - loggers - set(BROKER_SETTINGS) - set(TOPIC_SETTINGS)) == []
 
 
 def test_lazy_exports():
