@@ -118,7 +118,7 @@ class Broker:
         self.hidden_topics = HiddenTopics(clock, self.config)
         self._log = log
         self._directories = directories
-        self._expected_retries = ExpectedRetries()
+        self.expected_retries = ExpectedRetries()
         self._refused_times = RefusedTimes(clock)
         self._administration: Administration | None = None
         self._telemetry: Telemetry | None = None
@@ -168,7 +168,7 @@ class Broker:
         if self._participant is None:
             from ottla.broker.transactions.participant import Participant
 
-            self._participant = Participant(self, self.peers, self._expected_retries)
+            self._participant = Participant(self, self.peers, self.expected_retries)
         return self._participant
 
     @property
@@ -326,30 +326,30 @@ class Broker:
 
         `records` is stamped in place and not retained.
         """
-        owes_retry = self._expected_retries.includes(partition, records)
+        owes_retry = self.expected_retries.includes(partition, records)
         try:
             if not partition.is_epoch_written:
                 self.topics.prepare_first_append(partition)
             if owes_retry:
-                self._expected_retries.check(partition, records)
+                self.expected_retries.check(partition, records, self.clock.wall_ms())
             ticket = partition.append(
                 records, self.clock.wall_ms(), is_zstd_allowed=is_zstd_allowed, inflate_limit=inflate_limit
             )
         except KafkaStorageError:
-            self._expected_retries.expect_batch(partition, records)
+            self.expected_retries.expect_batch(partition, records)
             raise
         except RecordValidationFailed as error:
             self._refused_times.note(partition.topic_partition, error)
             raise
         if owes_retry:
-            self._expected_retries.resolve(partition, records)
+            self.expected_retries.resolve(partition, records)
         return ticket
 
     def append_together(
         self, partition: Partition, batches: Sequence[memoryview], *, inflate_limit: int | None = None
     ) -> Sequence[Ticket]:
         """Append a prefix of the batches with one write; see `Partition.append_together`."""
-        if not partition.is_epoch_written or self._expected_retries.includes(partition, batches[0]):
+        if not partition.is_epoch_written or self.expected_retries.includes(partition, batches[0]):
             return ()  # a prefix has only one producer
         return partition.append_together(batches, self.clock.wall_ms(), inflate_limit=inflate_limit)
 

@@ -46,6 +46,8 @@ class Database:
         """Receives the duration of each fenced commit."""
         self.confirmed_commits = 0
         """Counts the commits that may have renewed the lease in passing, once the server has confirmed them."""
+        self.trouble_count = 0
+        """Rises whenever the use of a session is slow or fails."""
         self.waits = Waits()
         """A broker replaces this with its own."""
         self.name = parsed.name
@@ -98,6 +100,7 @@ class Database:
 
     def note_slow_use(self, limit_seconds: float, seconds: float) -> None:
         """Ask the server which statements it is working on, because a session has waited this long."""
+        self.trouble_count += 1
         if seconds >= limit_seconds:
             self.connector.suspect_host()
             self._slowest_seconds, self._slow_at = max(seconds, self.slowest_seconds), time.monotonic()
@@ -177,6 +180,7 @@ class DatabaseSession:
                     await self._state_limit(connection, self._expected_seconds(timeout))
                     yield connection
             except DatabaseError as error:
+                self.database.trouble_count += 1
                 self._failure = _Failure(error, self._failure is not None, time.monotonic())
                 raise
             self._failure, self._used_at = None, time.monotonic()

@@ -59,6 +59,8 @@ class Limits(Pace):
     # Giving way and returning
     round_seconds: float
     """The pause between two probes of the same kind, and between two reports."""
+    quiet_probe_seconds: float
+    """The time between two large probes of the database or of the peers, while nothing is slow or fails."""
     report_seconds: float
     """A report expires after this long, or later while the database is slow."""
     probe_seconds: float
@@ -87,15 +89,15 @@ class Limits(Pace):
     idle_seconds: float
     """A connection that was unused for this long is tested first, because a firewall may have dropped it."""
     ping_seconds: float
-    """If that test takes longer, the connection is replaced."""
+    """If the test of an unused connection takes longer, the connection is replaced."""
     query_seconds: float
     """Without progress on leases, probes, reports and claims. The connection is then replaced."""
     statement_seconds: float
-    """The same for commits and most other statements, which are then repeated."""
+    """Without progress on a commit or most other statements. The statement is then repeated."""
     long_query_seconds: float
-    """The same for loading partitions and for maintenance."""
+    """Without progress on loading a partition or on maintenance."""
     scan_seconds: float
-    """The same for comparing the store's objects with the tables."""
+    """Without progress on comparing the store's objects with the tables."""
     work_seconds: float
     """A statement that the database is still working on counts as progress for this long. The server tries as long to
     deliver its result."""
@@ -111,7 +113,8 @@ class Limits(Pace):
     """A small request to a bucket fails. Requests to a folder have no limit."""
     transfer_seconds: float
     """A transfer to or from a bucket is repeated, and transfers then run one at a time. Once they have been slow, the
-    limit grows to at most 20 minutes, which is also the limit of `ottla cluster` commands."""
+    limit grows to at most 20 minutes, which is also the limit of `ottla cluster` commands. A broker that has discarded
+    records is ready again once it uploads 1 MiB within the shortest limit."""
     upload_seconds: float
     """If records have waited this long for a store that fails or does not respond, they are discarded, and their
     producers get a retriable error."""
@@ -148,6 +151,7 @@ class Limits(Pace):
             watch_seconds=min(0.05 * lease, 1.0),
             counting_seconds=0.3 * lease,
             round_seconds=one_round,
+            quiet_probe_seconds=24 * one_round,
             report_seconds=4 * one_round,
             probe_seconds=10 * stretch,
             tolerated_seconds=4 * one_round * stretch,

@@ -12,7 +12,7 @@ from uuid import UUID
 
 from ottla.cluster.database import Connection
 from ottla.cluster.errors import StoreError
-from ottla.model import TopicId, TopicPartition
+from ottla.model import ProducerIdentity, TopicId, TopicPartition
 
 
 class LeaseListener(Protocol):
@@ -29,6 +29,11 @@ class LeaseListener(Protocol):
 
     def on_discarded(self, partitions: Collection[TopicPartition], error: StoreError) -> None:
         """Records of these partitions could not be uploaded. The partitions have resigned, and need a new term."""
+
+    def expect_retry(
+        self, partition: TopicPartition, producer: ProducerIdentity, sequence: int, expires_ms: int
+    ) -> None:
+        """This batch was discarded, and its producer's later ones must not overtake it. See `ExpectedRetries`."""
 
 
 class Assignment(NamedTuple):

@@ -109,6 +109,8 @@ class Store(ABC):
         self.requests: Counter[str] = Counter()
         """The number of operations so far: `put`, `get`, `list` and `delete`."""
         self.failure_count = 0
+        self.record_upload_count = 0
+        """The number of successful uploads that producers waited for."""
         self.downloads = Lane(limits.slow_transfer_seconds)
         self._limits = limits
         self._awaited_uploads = Lane(limits.slow_transfer_seconds)

@@ -125,13 +125,14 @@ class ProblemKind(StrEnum):
     CLOCK = "clock"
     """Warning in a cluster: the broker's clock differs from the database's by more than 5 s."""
     DATABASE = "database"
-    """Outage in a cluster: the database keeps failing, or is too full for a write that clients wait for."""
+    """Outage in a cluster: the database keeps failing, or is too full for a write that clients wait for. Warning:
+    the broker cannot write the report that `ottla cluster health` reads."""
     PEER = "peer"
     """Warning in a cluster: another broker's peer port cannot be reached, so transactions and share groups that involve
     both brokers wait."""
     STORE = "store"
-    """Outage in a cluster: the store keeps failing. Warning: records that waited for it were discarded, and their
-    producers must send them again. That ends 30 s later."""
+    """Outage in a cluster: the store keeps failing, or no upload has succeeded since one was given up. Warning, for
+    30 s: records that waited for the store were discarded, and their producers must send them again."""
     LOAD = "load"
     """Outage in a cluster: a partition has been loading or draining for 15 s, or cannot be restored. For the latter,
     put the object back or run `ottla cluster accept-loss`."""

@@ -7,12 +7,14 @@ from dataclasses import replace
 import pytest
 
 from ottla.cluster import store as store_module
+from ottla.cluster.control.probes import ENTRY_PROBE_BYTES
 from ottla.cluster.data.uploader import upload
 from ottla.cluster.errors import StoreError, StoreRefused
 from ottla.errors import NotLeaderOrFollower, OutOfOrderSequenceNumber
 from ottla.health.health import ProblemKind
+from ottla.model import ProducerIdentity, TopicPartition
 from tests.cluster.control.harness import LARGE, clustered, until_reported
-from tests.support.batches import batch
+from tests.support.batches import batch, writable_batch
 from tests.support.polling import until
 from tests.support.wire import produce_request
 
@@ -57,6 +59,7 @@ async def test_a_refused_upload_is_a_problem_that_names_its_cause_and_moves_noth
         assert await writing == NotLeaderOrFollower.code
         await until(lambda: leader.led("t"))
         assert await leader.wire.append("t", b"small") == 1
+        await until(lambda: not leader.server.readiness_problems())
     await leader.wire.append("t", LARGE)
     assert await leader.wire.read_all("t") == [(0, b"first"), (1, b"small"), (2, LARGE)]
     assert (leader.lease.incarnation_id, leader.broker.partition("t", 0).leader_epoch) == (lease_id, epoch + 1)
@@ -140,10 +143,52 @@ async def test_a_batch_cannot_overtake_a_discarded_one_however_late_it_arrives(n
         for producer_id in range(7, 7 + discards):
             assert await produce(node.wire, LARGE, producer=(producer_id, 0, first)) == NotLeaderOrFollower.code
             await until(lambda: node.led("t"))
-    assert await produce(node.wire, b"second", producer=(7, 0, first + 1)) == OutOfOrderSequenceNumber.code
+    later = [memoryview(writable_batch(b"v", producer=(7, 0, first + number))) for number in (1, 2)]
+    await node.wire.append("t", b"other")
+    assert not node.broker.append_together(node.broker.partition("t", 0), later)
+    for _ in range(2):
+        assert await produce(node.wire, b"second", producer=(7, 0, first + 1)) == OutOfOrderSequenceNumber.code
     for number, value in enumerate([LARGE, b"second"]):
         assert await produce(node.wire, value, producer=(7, 0, first + number)) == 0
-    assert await node.wire.read_all("t") == [(0, LARGE), (1, b"second")]
+    assert await node.wire.read_all("t") == [(0, b"other"), (1, LARGE), (2, b"second")]
+
+
+@clustered
+async def test_a_retry_that_may_have_gone_to_another_broker_is_not_awaited_for_ever(nodes):
+    node = await nodes.start(1)
+    await node.wire.create("t")
+    node.control.expect_retry(TopicPartition("t", 0), ProducerIdentity(7, 0), 0, node.broker.clock.wall_ms())
+    assert await produce(node.wire, b"much later", producer=(7, 0, 50)) == 0
+
+
+@pytest.mark.parametrize("proof", ["a probe", "records"])
+@clustered
+async def test_after_a_discard_a_broker_is_not_ready_until_an_upload_succeeds(nodes, monkeypatch, tmp_path, proof):
+    nodes.limits |= {"upload_seconds": 0, "transfer_seconds": 0.2}
+    node = await nodes.start(1)
+    await node.wire.create("t")
+    store, probes, max_bytes = node.control._services.store, node.control._monitor.probes, 0
+    put = store.put
+
+    async def hang_if_large(key, data, **options):
+        await (asyncio.Future() if len(data) > max_bytes else put(key, data, **options))
+
+    fail_uploads(monkeypatch, node, StoreError("timed out"))
+    assert await produce(node.wire, LARGE) == NotLeaderOrFollower.code
+    assert node.server.readiness_problems()
+    monkeypatch.setattr(store, "put", hang_if_large)
+    await until(lambda: node.led("t"))
+    await node.wire.append("t", b"needs no upload")
+    await until_reported(nodes, "did not accept 1 MiB")
+    assert node.server.readiness_problems() and not node.control._monitor._new_report().can_lead
+
+    if proof == "records":
+        max_bytes = 2 * len(LARGE)
+        await node.wire.append("t", LARGE)
+    else:
+        max_bytes, probes._limits = ENTRY_PROBE_BYTES, replace(probes._limits, transfer_seconds=60)
+    await until(lambda: not node.server.readiness_problems())
+    assert ENTRY_PROBE_BYTES not in [path.stat().st_size for path in (tmp_path / "store").glob("*/*/*")]
 
 
 @clustered

@@ -103,7 +103,7 @@ async def test_a_commit_of_records_renews_the_lease(nodes):
     async with keeper._session.use():
         expires_at, started_at = node.lease.expires_at, time.monotonic()
     keeper.watch_now()
-    await until(lambda: keeper._asked_at > started_at)
+    await until(lambda: keeper._serving._unchanged.at > started_at)
     writer._renewed_at = -math.inf
     await node.wire.append("t", b"second")
     await until(lambda: node.lease.expires_at > expires_at)
@@ -154,11 +154,11 @@ async def test_a_broker_that_cannot_commit_counts_no_silence_of_its_peers(nodes)
     async def look():
         started_at = time.monotonic()
         keeper.watch_now()
-        await until(lambda: keeper._asked_at > started_at)
+        await until(lambda: keeper._serving._unchanged.at > started_at)
         return next(seconds for beat, seconds in keeper._silence.seconds.items() if beat.lease_id == lease_id)
 
     await look()
-    keeper._beat = math.inf
+    keeper._serving._beat = math.inf
     keeper._silence.note_own_renewal(-math.inf)
     assert await look() == await look()
     keeper._silence.note_own_renewal(time.monotonic())

@@ -79,7 +79,7 @@ class Node:
     def __init__(self, cluster, services, settings):
         self.cluster, self.services, self.store = cluster, services, services.store
         self.lease = uuid4()
-        self.events = []
+        self.events, self.expected_retries = [], []
         self.cache = CacheDirectory(str(cluster.directory / self.lease.hex), cluster.offload)
         self.cache.open()
         config = BrokerConfig.from_properties({"ottla.cluster.delete.delay.ms": "0", **settings})
@@ -98,6 +98,9 @@ class Node:
 
     def on_discarded(self, partitions, error):
         self.events.append((set(partitions), str(error)))
+
+    def expect_retry(self, *retry):
+        self.expected_retries.append(retry)
 
     def change_limits(self, **changes):
         self.services.database.limits = replace(self.services.database.limits, **changes)

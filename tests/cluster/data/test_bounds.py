@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-from unittest.mock import AsyncMock
 
 import pytest
 
@@ -11,12 +10,10 @@ from ottla.cluster.data.log import ClusterStateStore
 from ottla.cluster.errors import CommitsLost, StoreError
 from ottla.config.log_config import LogConfig
 from ottla.engine import Shard
-from ottla.errors import KafkaStorageError, NotLeaderOrFollower, OutOfOrderSequenceNumber
+from ottla.errors import KafkaStorageError, NotLeaderOrFollower
 from ottla.model import OFFSETS_TOPIC, TopicPartition
 from ottla.records.compression import Codec
-from ottla.records.validation import ProduceRules, validate_produced
 from tests.cluster.data.harness import BUDGET, LARGE, OTHER, TP, completed, durable, on_loop, settled, use_small_pages
-from tests.support.batches import writable_batch
 from tests.support.polling import until
 
 pytestmark = pytest.mark.usefixtures("database_store")
@@ -291,38 +288,6 @@ async def test_uploads_behind_a_discarded_one_are_discarded_and_the_partition_re
         node.append(b"after the gap")
     assert not (await settled(second)).is_durable
     assert await (await cluster.fail_over(node)).values() == []
-
-
-@on_loop
-async def test_a_batch_behind_a_discarded_one_cannot_take_the_fast_path(cluster):
-    def append_together(producer_id):
-        records = writable_batch(b"v", producer=(producer_id, 0, 1))
-        batch = validate_produced(records, ProduceRules.from_config(cluster.config), cluster.clock.wall_ms())
-        return node.log.begin_appends(TP, [batch], node.epoch)
-
-    node = await cluster.start(TP)
-    node.change_limits(upload_seconds=0)
-    node.store.put = AsyncMock(side_effect=StoreError("refused"))
-    await settled(node.append(LARGE, producer=(7, 0, 0)))
-    await node.lead(TP)
-    await node.write(b"v", producer=(8, 0, 0))
-    assert not append_together(7)
-    await durable(*append_together(8))
-
-
-@on_loop
-async def test_the_first_of_several_discarded_batches_is_awaited_however_often_the_second_arrives(cluster):
-    node = await cluster.start(TP)
-    node.change_limits(upload_seconds=0)
-    node.store.put = AsyncMock(side_effect=StoreError("refused"))
-    await settled([node.append(LARGE, producer=(7, 0, sequence)) for sequence in range(2)][-1])
-    await node.lead(TP)
-    for _ in range(2):
-        with pytest.raises(OutOfOrderSequenceNumber):
-            node.append(b"1", producer=(7, 0, 1))
-    for sequence in range(2):
-        await node.write(b"%d" % sequence, producer=(7, 0, sequence))
-    assert await node.values() == [b"0", b"1"]
 
 
 @on_loop

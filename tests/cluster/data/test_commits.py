@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from random import Random
 from unittest.mock import AsyncMock
 
@@ -13,7 +13,7 @@ import pytest
 
 from ottla.cluster.data import committer, sealer
 from ottla.cluster.errors import StoreError
-from ottla.errors import KafkaStorageError, NotLeaderOrFollower, OutOfOrderSequenceNumber
+from ottla.errors import KafkaStorageError, NotLeaderOrFollower
 from ottla.model import TopicPartition
 from tests.cluster.data.harness import LARGE, OTHER, TP, durable, on_loop, settled, topic_id
 from tests.cluster.proxy import Proxy
@@ -107,18 +107,15 @@ async def test_records_that_cannot_be_uploaded_are_discarded_and_the_lease_goes_
     assert (await successor.values(), await successor.values(OTHER)) == ([b"kept", LARGE], [b"elsewhere"])
 
 
-@pytest.mark.parametrize("has_expired", [False, True])
 @on_loop
-async def test_a_discarded_batch_is_awaited_for_as_long_as_a_producer_is_remembered(cluster, has_expired):
+async def test_the_first_discarded_batch_is_awaited_for_as_long_as_a_producer_is_remembered(cluster):
     node = await cluster.start(TP)
+    await node.write(b"kept", producer=(8, 0, 0))
     node.change_limits(upload_seconds=0)
     node.store.put = AsyncMock(side_effect=StoreError("refused"))
-    for ticket in [node.append(LARGE, producer=(7, 0, sequence)) for sequence in range(2)]:
+    for ticket in [node.append(LARGE, producer=(7, 3, sequence)) for sequence in range(2)]:
         await settled(ticket)
-    await node.lead(TP)
-    cluster.clock.advance(86_400 if has_expired else 86_000)
-    with nullcontext() if has_expired else pytest.raises(OutOfOrderSequenceNumber):
-        await node.write(b"v", producer=(7, 0, 1))
+    assert node.expected_retries == [(TP, (7, 3), 0, cluster.clock.wall_ms() + 86_400_000)]
 
 
 @pytest.mark.parametrize("seed", range(4))

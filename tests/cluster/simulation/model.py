@@ -11,10 +11,14 @@ from collections import Counter
 from typing import NamedTuple
 
 from ottla.cluster.control.fitness import Check, Failure, Fitness, Verdict
+from ottla.cluster.control.probe_schedule import ProbeSchedule
+from ottla.cluster.control.serving import Moment, Serving
 from ottla.cluster.control.silence import Beat, Silence
 from tests.cluster.simulation.faults import attempt
 
 PARTITIONS = 12
+RESPONSE_SECONDS = 0.1
+"""A broker can pause between a commit and its response."""
 PATHS = {
     "database": {"database"},
     "large packets": {"database", "large packets"},
@@ -36,17 +40,18 @@ class Broker:
     def __init__(self, world, node, has_uploads):
         self.world, self.node, self.limits = world, node, world.limits
         self.fitness, self.silence = Fitness(world.limits), Silence(world.limits)
-        self.lease, self.serves_until, self.upload_failure = None, -math.inf, None
-        self.discarded_at = -math.inf
+        self.serving, self.schedule = Serving(world.limits), ProbeSchedule(world.limits)
+        self.lease, self.confirmed_commits, self.has_trouble = None, 0, False
+        self.upload_failure, self.discarded_at, self.owes_upload = None, -math.inf, False
         self.join()
         self.tasks = [
             self.keep_lease(),
-            self.probe(Check.DATABASE_PROBE, "large packets", self.limits.query_seconds),
+            self.probe_database(),
             self.probe(Check.STORE_PROBE, "store", self.limits.probe_seconds),
             self.probe(Check.CACHE_PROBE, "cache", self.limits.probe_seconds),
             self.report(),
             self.return_when_fit(),
-            *([self.upload()] if has_uploads else []),
+            *([self.commit(), self.upload(), self.probe_uploads()] if has_uploads else []),
         ]
 
     def request(self, path, limit_seconds):
@@ -55,6 +60,7 @@ class Broker:
         faults = [one for one in world.faults if one.service in PATHS[path] and one.is_active(self.node, world.now)]
         seconds, mode = attempt(faults, world.rng, limit_seconds)
         yield seconds
+        self.has_trouble |= "database" in PATHS[path] and (mode is not None or seconds > limit_seconds / 3)
         return mode and Failure(f"{path}: {mode}", is_refusal=mode == "refuse")
 
     def query(self):
@@ -69,20 +75,24 @@ class Broker:
 
     def join(self):
         self.lease = self.world.grant_lease(self)
-        self.serves_until = self.world.now + self.limits.serving_seconds
+        self.serving.note_renewal(0, self.world.now, -math.inf)
         self.fitness.note_joined(self.world.now)
 
     def end_lease(self, reason):
-        self.lease, self.serves_until = None, -math.inf
+        self.lease = None
         self.fitness.note_lease_ended(self.world.now)
         self.world.absences.append(Absence(self.node, self.world.now, reason))
 
+    def moment(self):
+        return Moment(self.world.now, self.confirmed_commits)
+
     def keep_lease(self):
-        world, renew_at = self.world, -math.inf
+        world = self.world
         while True:
             yield self.limits.watch_seconds
             if (lease := self.lease) is None:
                 continue
+            asked = self.moment()
             if (yield from self.query()):
                 self.silence.note_outage()
             elif lease != self.lease:
@@ -90,17 +100,71 @@ class Broker:
             elif lease not in world.beats:
                 self.end_lease("fenced")
             else:
-                for overdue in self.silence.find_overdue(list(world.beats.values()), world.now):
-                    assert world.owners[overdue.lease_id].serves_under(overdue.lease_id) < world.now, "a stale read"
-                    world.fence(overdue.lease_id)
-                sent_at = world.now
-                if sent_at >= renew_at and not (yield from self.query()) and lease == self.lease and world.renew(lease):
-                    renew_at = sent_at + self.limits.renewal_seconds
-                    self.serves_until = sent_at + self.limits.serving_seconds
+                if self.serving.note_look(world.beats[lease].number, asked, self.moment()):
                     self.silence.note_own_renewal(world.now)
+                for overdue in self.silence.find_overdue(list(world.beats.values()), world.now):
+                    world.fence(overdue.lease_id)
+                    world.owners[overdue.lease_id].check_not_serving(overdue.lease_id)
+                if world.now >= self.serving.renew_at:
+                    yield from self.renew(lease)
 
-    def serves_under(self, lease):
-        return self.serves_until if lease == self.lease else -math.inf
+    def renew(self, lease):
+        world, sent_at = self.world, self.world.now
+        if (yield from self.query()) or not world.renew(lease):
+            return
+        beat, working_at = world.beats[lease].number, world.rng.choice([-math.inf, world.now])
+        yield RESPONSE_SECONDS
+        if lease == self.lease:
+            self.serving.note_renewal(beat, sent_at, working_at)
+            self.silence.note_own_renewal(world.now)
+        if lease not in world.beats:
+            self.check_not_serving(lease)
+
+    def commit(self):
+        """Commits of records renew the lease in passing."""
+        while True:
+            yield self.world.rng.uniform(0, 2 * self.limits.renewal_seconds)
+            if (lease := self.lease) is None:
+                continue
+            if not (yield from self.request("large packets", self.limits.query_seconds)) and self.world.renew(lease):
+                yield RESPONSE_SECONDS
+                self.confirmed_commits += 1
+
+    @property
+    def is_serving(self):
+        return self.lease is not None and self.world.now < self.serving.until
+
+    def check_not_serving(self, fenced_lease):
+        assert not (self.lease == fenced_lease and self.is_serving), "a stale read"
+
+    def probe_database(self):
+        while True:
+            yield self.limits.round_seconds
+            if self.fitness.is_failing(Check.DATABASE_PROBE):
+                self.note(Check.DATABASE_PROBE, (yield from self.request("large packets", self.limits.query_seconds)))
+            elif failure := (yield from self.query()) or (yield from self.probe_database_if_due()):
+                self.note(Check.DATABASE_PROBE, failure)
+                self.world.start(self, self.publish())
+
+    def probe_database_if_due(self):
+        is_suspect, self.has_trouble = self.is_suspect(), False
+        if self.schedule.begin_round(self.world.now, is_suspect=is_suspect):
+            return (yield from self.request("large packets", self.limits.query_seconds))
+
+    def is_suspect(self):
+        return self.has_trouble or not all(self.peer_reports())
+
+    def peer_reports(self):
+        """Return whether each peer with a current report can lead."""
+        reports = (report for node, report in self.world.reports.items() if node != self.node)
+        return [can_lead for can_lead, expires_at in reports if self.world.now < expires_at]
+
+    def probe_uploads(self):
+        while True:
+            yield self.limits.round_seconds
+            if self.owes_upload and self.lease is not None:
+                failure = yield from self.request("uploads", self.limits.transfer_seconds)
+                self.owes_upload &= failure is not None and not failure.is_refusal
 
     def probe(self, check, path, limit_seconds):
         while True:
@@ -115,12 +179,15 @@ class Broker:
                 self.note(Check.UPLOADS, counted := self.upload_failure)
             if world.now - self.discarded_at >= self.limits.upload_seconds:
                 self.note(Check.DISCARDS, None)
-            can_lead, can_peer_lead = world.now < self.serves_until and not self.fitness.has_fault, None
+            yield from self.publish()
+
+    def publish(self):
+        can_lead, can_peer_lead = self.is_serving and not self.fitness.has_fault and not self.owes_upload, None
+        if not (yield from self.query()):
+            self.world.reports[self.node] = can_lead, self.world.now + self.limits.report_seconds
             if not (yield from self.query()):
-                world.able_until[self.node] = world.now + self.limits.report_seconds if can_lead else -math.inf
-                if not (yield from self.query()):
-                    can_peer_lead = any(world.now < at for node, at in world.able_until.items() if node != self.node)
-            self.fitness.note_peers(can_peer_lead, world.now)
+                can_peer_lead = any(self.peer_reports())
+        self.fitness.note_peers(can_peer_lead, self.world.now)
 
     def upload(self):
         """Producers keep sending large records, and repeat those that are discarded."""
@@ -136,6 +203,7 @@ class Broker:
                 seconds = min(limits.transfer_seconds, max(silent_at - world.now, 0) if is_silent else math.inf)
                 self.upload_failure = failure = yield from self.request("uploads", seconds)
                 if failure is None:
+                    self.owes_upload = False
                     break
                 failing_at = min(failing_at, world.now + limits.upload_seconds)
                 if world.now >= min(failing_at, silent_at if is_silent else math.inf) and lease == self.lease:
@@ -146,6 +214,7 @@ class Broker:
 
     def give_up_upload(self, failure, is_silent):
         self.discarded_at = self.world.now
+        self.owes_upload |= not failure.is_refusal
         if not is_silent:
             self.note(Check.DISCARDS, failure)
 
@@ -180,7 +249,7 @@ class World:
     def __init__(self, rng, limits, faults, uploaders, broker_type=Broker):
         """`uploaders` says for each broker whether its producers' records go to the store."""
         self.rng, self.limits, self.faults, self.now = rng, limits, faults, 0.0
-        self.beats, self.owners, self.able_until = {}, {}, {}
+        self.beats, self.owners, self.reports = {}, {}, {}
         self.leaders, self.absences = [None] * PARTITIONS, []
         self._numbers = itertools.count()
         self.brokers = [broker_type(self, node, has_uploads) for node, has_uploads in enumerate(uploaders)]
@@ -192,12 +261,15 @@ class World:
         ]
         heapq.heapify(self._due)
 
+    def start(self, broker, task):
+        heapq.heappush(self._due, (self.now, next(self._numbers), broker.node, task))
+
     def run_until(self, end):
         while self._due[0][0] < end:
-            self.now, _, node, task = self._due[0]
+            self.now, _, node, task = heapq.heappop(self._due)
             is_stalled = any(stall.is_active(node, self.now) for stall in self._stalls)
-            due_at = self.now + (self.rng.uniform(0, 1) if is_stalled else next(task))
-            heapq.heapreplace(self._due, (due_at, next(self._numbers), node, task))
+            due_at = self.now + (self.rng.uniform(0, 1) if is_stalled else next(task, math.inf))
+            heapq.heappush(self._due, (due_at, next(self._numbers), node, task))
         self.now = end
 
     def lease_of(self, broker):
@@ -230,6 +302,4 @@ class World:
     @property
     def is_balanced(self):
         counts = Counter(self.leaders)
-        return all(
-            counts[one.node] == PARTITIONS // len(self.brokers) and self.now < one.serves_until for one in self.brokers
-        )
+        return all(counts[one.node] == PARTITIONS // len(self.brokers) and one.is_serving for one in self.brokers)

@@ -87,7 +87,7 @@ def balance_returns_after_any_faults(seed, broker_type=Broker):
         faults.append(scene.fault(kinds, nodes, rng.uniform(3, 200), is_intermittent=rng.random() < 0.5, begin=begin))
     world = scene.run(faults, 300 + RECOVERY_SECONDS)
     assert world.is_balanced, f"the leaders are {world.leaders} after {faults}"
-    assert not any(broker.fitness.has_fault for broker in world.brokers)
+    assert not any(broker.fitness.has_fault or broker.owes_upload for broker in world.brokers)
 
 
 def a_broker_returns_early_if_no_other_can_lead(seed, broker_type=Broker):
@@ -99,7 +99,17 @@ def a_broker_returns_early_if_no_other_can_lead(seed, broker_type=Broker):
     assert 0 in world.leaders, f"it is still absent in {fault}"
 
 
+def a_broker_that_pauses_never_serves_after_its_fence(seed, broker_type=Broker):
+    """The brokers check this themselves, in every run. These pauses end just before or after the fence."""
+    scene = Scene(seed, broker_type)
+    lease = scene.limits.lease_seconds
+    begins = [BEGIN + lease * (3 * number + scene.rng.random()) for number in range(4)]
+    spans = [(begin, begin + lease * scene.rng.uniform(0.7, 1.3)) for begin in begins]
+    scene.run([Fault("process", "hang", frozenset([0]), spans)], 12 * lease)
+
+
 PROMISES = [
+    a_broker_that_pauses_never_serves_after_its_fence,
     a_shared_fault_moves_no_partition,
     a_slow_service_moves_no_partition,
     a_broker_that_cannot_work_gives_way_and_stays_out,

@@ -51,7 +51,19 @@ class IgnoresItsCache(Broker):
 class AssumesAHealthyPeer(Broker):
     def __init__(self, world, *arguments):
         super().__init__(world, *arguments)
-        world.able_until[None] = math.inf
+        world.reports[None] = True, math.inf
+
+
+class CountsFromTheResponse(Broker):
+    def __init__(self, world, *arguments):
+        super().__init__(world, *arguments)
+        note = self.serving.note_renewal
+        self.serving.note_renewal = lambda beat, sent_at, _: note(beat, sent_at, world.now)
+
+
+class ProbesOnlyForItsOwnTrouble(Broker):
+    def is_suspect(self):
+        return self.has_trouble
 
 
 class NeverRepeatsItsEntryProbe(Broker):
@@ -70,6 +82,8 @@ class NeverRepeatsItsEntryProbe(Broker):
         (TakesARefusalForItsOwnFault, promises.a_shared_fault_moves_no_partition, "uploads: refuse"),
         (IgnoresItsCache, promises.a_broker_that_cannot_work_gives_way_and_stays_out, "still leads"),
         (AssumesAHealthyPeer, promises.a_broker_returns_early_if_no_other_can_lead, "still absent"),
+        (CountsFromTheResponse, promises.a_broker_that_pauses_never_serves_after_its_fence, "a stale read"),
+        (ProbesOnlyForItsOwnTrouble, promises.a_shared_fault_moves_no_partition, "large packets"),
         (NeverRepeatsItsEntryProbe, promises.balance_returns_after_any_faults, "the leaders are"),
     ],
     ids=lambda value: getattr(value, "__name__", value),

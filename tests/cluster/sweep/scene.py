@@ -25,6 +25,7 @@ LIMITS = {
     "renewal_seconds": 0.3,
     "watch_seconds": 0.16,
     "round_seconds": 0.4,
+    "quiet_probe_seconds": 0,  # so that faults strike the probes too
     "absences_seconds": (0.1,),
     "slow_commit_seconds": 600,  # or a busy machine would send inline what an operation means to upload
     "stall_seconds": STALL_SECONDS,

@@ -38,8 +38,8 @@ _SOURCE_SETTINGS: Final = ("metadata.log.dir", "num.recovery.threads.per.data.di
 async def health(settings: Mapping[str, str], as_json: bool) -> int:
     """Show the state of an Ottla cluster and its brokers.
 
-    Waits for each broker's next heartbeat. Exits with 1 unless every partition has a live leader and no broker
-    reports a problem.
+    Waits for each broker's next report. Exits with 1 if a partition has no live leader, or if a broker reports a
+    problem or does not report.
     """
     from ottla.cluster.tools.health import read_health
 

@@ -17,6 +17,7 @@ from functools import partial
 from typing import Any, Final
 
 from ottla.broker.broker import Broker
+from ottla.broker.expected_retries import ExpectedRetries
 from ottla.broker.metadata.image import PartitionImage
 from ottla.broker.metadata.leaders import Term, decide_handover, must_move
 from ottla.broker.metadata.placement import eligible_brokers
@@ -99,6 +100,10 @@ class ClusterLeadership:
     @property
     def owned_count(self) -> int:
         return len(self._tenures)
+
+    @property
+    def expected_retries(self) -> ExpectedRetries:
+        return self._broker.expected_retries
 
     def is_settled(self, partition: Partition) -> bool:
         """Return False while this broker is loading the partition or handing it over."""
@@ -256,7 +261,7 @@ class ClusterLeadership:
                 drained.append(tenure)
         if any(tenure.has_discarded for tenure in drained):
             # A request that was in the middle of its appends has failed too, and its producer needs a moment to learn
-            # of that. `DiscardedSequences` knows only the batches that reached the log.
+            # of that. `ExpectedRetries` learns only of the batches that reached the log.
             yield from self.wait_until(lambda: False, self.deadline(self.limits.round_seconds))
             self.discarded_at = self._broker.clock.monotonic()
         metadata = self._broker.metadata

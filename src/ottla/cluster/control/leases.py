@@ -1,15 +1,13 @@
 """Renewing this broker's lease, and fencing the leases of brokers that have stopped renewing theirs.
 
 No clocks are compared. A peer fences a broker after watching its `beat` stand still for the whole timeout
-(`silence.py`). A broker serves for 80% of its timeout, from the last moment at which it knows that peers could not yet
-see its latest beat.
+(`silence.py`), and the broker stops serving before that can happen (`serving.py`).
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import math
 import time
 from collections.abc import Collection
 from contextlib import suppress
@@ -19,6 +17,7 @@ from uuid import UUID
 
 from ottla.broker.metadata.image import MetadataView
 from ottla.cluster.control.peer_identity import PeerIdentity
+from ottla.cluster.control.serving import Moment, Serving
 from ottla.cluster.control.silence import Beat, Silence
 from ottla.cluster.database import Connection, DatabaseSession
 from ottla.cluster.errors import DatabaseError
@@ -73,12 +72,7 @@ class LeaseKeeper:
         self._limits = session.database.limits
         self._lease_id: UUID | None = None
         self._released_id: UUID | None = None
-        self._beat = 0
-        self._serves_until = -math.inf
-        self._renew_at = -math.inf
-        self._asked_at = -math.inf
-        """When the latest look at the leases began that found no later beat than `_beat`."""
-        self._commits_when_asked = 0
+        self._serving = Serving(self._limits)
         self._silence = Silence(self._limits)
         self._is_due = asyncio.Event()
 
@@ -143,7 +137,7 @@ class LeaseKeeper:
                 return
             if fenced := registered - self.watched.keys():
                 self._holder.on_peers_fenced(fenced)
-            if time.monotonic() >= self._renew_at:
+            if time.monotonic() >= self._serving.renew_at:
                 await self._renew(lease_id)
         except DatabaseError as error:
             if self.failure is None:
@@ -171,34 +165,29 @@ class LeaseKeeper:
 
     def _note_own_renewal(self, beat: int, sent_at: float) -> None:
         assert self._session.progress is not None
-        self._renew_at = sent_at + self._limits.renewal_seconds
-        self._note_beat(beat, unseen_at=max(sent_at, self._session.progress.working_at))
+        self._serving.note_renewal(beat, sent_at, self._session.progress.working_at)
+        self._announce_renewal()
 
-    def _note_beat(self, beat: int, unseen_at: float) -> None:
-        """No peer had seen this beat at `unseen_at`, so none can fence the lease for its timeout from then."""
+    def _announce_renewal(self) -> None:
         if self.failure is not None:
             _log.info("the database is available again")
         self.failure = None
-        self._beat = beat
         self._silence.note_own_renewal(time.monotonic())
-        self._serves_until = max(self._serves_until, unseen_at + self._limits.serving_seconds)
-        self._holder.on_renewed(self._serves_until)
+        self._holder.on_renewed(self._serving.until)
+
+    def _now(self) -> Moment:
+        return Moment(time.monotonic(), self._session.database.confirmed_commits)
 
     async def _watch(self, connection: Connection, own_id: UUID) -> None:
-        asked_at, commits = time.monotonic(), self._session.database.confirmed_commits
+        asked = self._now()
         rows = await connection.fetch(
             "select id, beat, timeout_ms, case when id <> all($1::uuid[]) then peer end from lease where not fenced",
             list(self.watched),
         )
-        now = time.monotonic()
+        answered = self._now()
         own_beat = next((row["beat"] for row in rows if row["id"] == own_id), 0)
-        # A beat alone proves nothing. A former primary shows an unreplicated one after a restart.
-        is_confirmed = self._session.database.confirmed_commits > self._commits_when_asked
-        if own_beat > self._beat and is_confirmed and own_id == self._lease_id:
-            self._renew_at = now + self._limits.renewal_seconds
-            self._note_beat(own_beat, unseen_at=self._asked_at)
-        if own_beat <= self._beat:
-            self._asked_at, self._commits_when_asked = asked_at, commits
+        if own_id == self._lease_id and self._serving.note_look(own_beat, asked, answered):
+            self._announce_renewal()
         watched = {}
         for lease_id, beat, _, peer in rows:
             if (known := self.watched.get(lease_id)) is None:
@@ -206,7 +195,7 @@ class LeaseKeeper:
             else:
                 watched[lease_id] = known if known.beat == beat else WatchedLease(beat, known.peer, was_renewed=True)
         beats = [Beat(lease_id, beat, timeout_ms) for lease_id, beat, timeout_ms, _ in rows]
-        for overdue in self._silence.find_overdue(beats, now):
+        for overdue in self._silence.find_overdue(beats, answered.at):
             if await _fence_if_silent(connection, overdue.lease_id, overdue.number):
                 del watched[overdue.lease_id]
         self.watched = watched

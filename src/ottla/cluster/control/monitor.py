@@ -7,19 +7,21 @@ import logging
 import math
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from typing import Final, Protocol
 
 from ottla.cluster.control.access_settings import AUTHORIZER, access_settings, disagreements
 from ottla.cluster.control.fitness import Check, Failure, Fitness, Verdict
+from ottla.cluster.control.probe_schedule import ProbeSchedule
 from ottla.cluster.control.probes import Probes, failure_of_write
 from ottla.cluster.control.reports import Report, can_another_lead, publish_report, read_reports, withdraw_report
 from ottla.cluster.database import DatabaseSession
-from ottla.cluster.errors import ClusterError, DatabaseError, ServiceError, StoreError, StoreSilent
+from ottla.cluster.errors import ClusterError, DatabaseError, ServiceError, StoreError, StoreRefused, StoreSilent
 from ottla.cluster.services import Services
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.replication import REPLICATION_FACTORS
 from ottla.health.health import MAX_LISTED, Health, Problem, ProblemKind
+from ottla.system.timeouts import timeout_after
 
 MAX_CLOCK_SKEW_SECONDS: Final = 5.0
 BRIEF_PROBLEM_CHARACTERS: Final = 400
@@ -33,6 +35,8 @@ _PROBLEMS: Final = {
     Check.DISCARDS: (ProblemKind.STORE, "discards"),
 }
 """The kind and the subject under which `Health` knows each check."""
+_NO_UPLOAD: Final = (ProblemKind.STORE, "since a discard")
+_NO_REPORT: Final = (ProblemKind.DATABASE, "report")
 
 _log = logging.getLogger(__name__)
 
@@ -48,7 +52,10 @@ class MonitoredBroker(Protocol):
 
     def end_lease(self, reason: str) -> None: ...
 
-    async def find_unreachable_peers(self) -> list[str]: ...
+    async def find_unreachable_peers(self, *, is_large: bool) -> list[str]: ...
+
+    def new_object(self) -> AbstractContextManager[str]:
+        """Reserve an object key under the lease of a member."""
 
 
 class Monitor:
@@ -82,6 +89,10 @@ class Monitor:
         self._member = member
         self._write_error: ServiceError | None = None
         self._discarded_at = -math.inf
+        self._uploads_at_discard = 0
+        self._database_schedule = ProbeSchedule(self._limits)
+        self._trouble_count = 0
+        self._is_report_due = asyncio.Event()
         self._report_seconds = 0.0
         self._has_reported = False
         self._clock_warning: str | None = None
@@ -117,11 +128,27 @@ class Monitor:
     async def run_database_probes(self) -> None:
         while True:
             await asyncio.sleep(self._limits.round_seconds)
-            failure = await self.probes.database()
-            self._note(Check.DATABASE_PROBE, failure)
-            if failure is None:  # the reports of a few brokers exceed a packet too
-                with suppress(DatabaseError):
-                    self.compare_access_settings(await self.read_peers())
+            if self.fitness.is_failing(Check.DATABASE_PROBE):
+                self._note(Check.DATABASE_PROBE, await self.probes.database())
+            elif (failure := await self._find_new_database_fault()) is not None:
+                self._note(Check.DATABASE_PROBE, failure)
+                self._is_report_due.set()
+
+    async def _find_new_database_fault(self) -> Failure | None:
+        """Read the peers' reports, and probe if that is due, or if this broker or a peer has trouble.
+
+        If all links lose large packets, a busy broker notices first. Its idle peers must find and report the same fault
+        before it gives way to them. For the same reason, a new fault is reported at once.
+        """
+        try:
+            peers = await self.read_peers()
+        except DatabaseError as error:  # the reports of a few brokers exceed a packet too
+            return Failure(str(error))
+        self.compare_access_settings(peers)
+        earlier_count, self._trouble_count = self._trouble_count, self._services.database.trouble_count
+        is_suspect = self._trouble_count > earlier_count or not all(peer.can_lead for peer in peers.values())
+        is_due = self._database_schedule.begin_round(time.monotonic(), is_suspect=is_suspect)
+        return await self.probes.database() if is_due else None
 
     async def run_store_probes(self) -> None:
         """Raises `NotOwner`."""
@@ -131,6 +158,22 @@ class Monitor:
                 failure = await self.probes.store(is_failing=self.fitness.is_failing(Check.STORE_PROBE))
                 self._note(Check.STORE_PROBE, failure)
 
+    async def run_upload_probes(self) -> None:
+        """End the outage that a discard began. A load balancer sends no records to a broker that is not ready."""
+        while True:
+            await asyncio.sleep(self._limits.round_seconds)
+            if not self._health.is_reported(*_NO_UPLOAD) or not self._member.is_member:
+                continue
+            if self._services.store.record_upload_count > self._uploads_at_discard:
+                failure = None
+            else:
+                with self._member.new_object() as key:
+                    failure = await self.probes.upload(key)
+            if failure is None or failure.is_refusal:
+                self._health.resolve(*_NO_UPLOAD)
+            else:
+                self._report_no_upload(failure.reason)
+
     async def run_cache_probes(self) -> None:
         while True:
             await asyncio.sleep(self._limits.round_seconds)
@@ -138,10 +181,13 @@ class Monitor:
 
     async def run_peer_probes(self) -> None:
         """Warn of peers that miss two probes in a row. It is no outage, because the fault may be the peer's."""
+        schedule = ProbeSchedule(self._limits)
         suspects: list[str] = []
         while True:
             await asyncio.sleep(self._limits.round_seconds)
-            previous, suspects = suspects, await self._member.find_unreachable_peers() if self._member.is_member else []
+            previous = suspects
+            is_large = schedule.begin_round(time.monotonic(), is_suspect=bool(previous))
+            suspects = await self._member.find_unreachable_peers(is_large=is_large) if self._member.is_member else []
             if peers := ", ".join(peer for peer in suspects if peer in previous):
                 message = (
                     f"cannot reach {peers}, which transactions and share groups need; if it is running, open that "
@@ -152,12 +198,23 @@ class Monitor:
                 self._health.resolve(ProblemKind.PEER, "broker")
 
     def note_discard(self, error: StoreError) -> None:
-        """This is only a warning, because nothing tells whether the next upload would fail."""
+        """Warn of the discard, and begin an outage that lasts until an upload succeeds.
+
+        A refusal begins none. If the store limits the size of objects, all brokers would stay not ready for good,
+        although they can store smaller batches.
+        """
         message = f"discarded the records that waited for an upload, so their producers must send them again: {error}"
         self._health.report(Problem(*_PROBLEMS[Check.DISCARDS], message), _log)
         self._discarded_at = time.monotonic()
+        if not isinstance(error, StoreRefused):
+            self._uploads_at_discard = self._services.store.record_upload_count
+            self._report_no_upload(str(error))
         if not isinstance(error, StoreSilent):  # the probes judge that, and the silence may be over already
             self._note_failure(Check.DISCARDS, failure_of_write(error))
+
+    def _report_no_upload(self, reason: str) -> None:
+        message = f"no upload has succeeded since records were discarded: {reason}"
+        self._health.report(Problem(*_NO_UPLOAD, message, is_outage=True), _log)
 
     def _check_writes(self) -> None:
         """Look at the writes that are being repeated. Each of their attempts counts once."""
@@ -191,7 +248,10 @@ class Monitor:
 
     async def run_reports(self) -> None:
         while True:
-            await asyncio.sleep(self._limits.round_seconds)
+            with suppress(TimeoutError):
+                async with timeout_after(self._limits.round_seconds):
+                    await self._is_report_due.wait()
+            self._is_report_due.clear()
             await self.report()
 
     async def report(self) -> None:
@@ -210,8 +270,11 @@ class Monitor:
             self._check_clock(sent_at - published_at, time.time() - published_at)
             async with self._session.use_briefly() as connection:
                 can_peer_lead = await can_another_lead(connection, self._node_id)
-        except DatabaseError:
+        except DatabaseError as error:
             can_peer_lead = None
+            self._health.report(Problem(*_NO_REPORT, f"cannot report this broker's state: {error}"), _log)
+        else:
+            self._health.resolve(*_NO_REPORT)
         self.fitness.note_peers(can_peer_lead, time.monotonic())
 
     def _new_report(self) -> Report:
@@ -219,8 +282,9 @@ class Monitor:
         if self.fitness.is_failing(Check.DATABASE_PROBE):
             # Only a broker that can still report gives way, and its link may now lose all that exceeds a packet.
             problems, settings = _shortened(problems), {AUTHORIZER: settings[AUTHORIZER]}
+        has_fault = self.fitness.has_fault or self._health.is_reported(*_NO_UPLOAD)
         return Report(
-            can_lead=not self._member.problems() and not self.fitness.has_fault,
+            can_lead=not self._member.problems() and not has_fault,
             problems=problems,
             access_settings=settings,
             replication_factors=self._factors,
@@ -231,7 +295,8 @@ class Monitor:
 
     def _problems_to_report(self) -> list[str]:
         """A failed probe of the database comes first, because it is the likely cause of the others."""
-        problems = self._health.problems()
+        # Whoever reads this report has no use for the failure of an earlier one.
+        problems = [one for one in self._health.problems() if (one.kind, one.subject) != _NO_REPORT]
         causes = [one.message for one in problems if (one.kind, one.subject) == _PROBLEMS[Check.DATABASE_PROBE]]
         outages = [message for message in self._health.outages() if message not in causes]
         warnings = [one.message for one in problems if not one.is_outage and one.kind != ProblemKind.CLOCK]

@@ -80,10 +80,11 @@ class PeerNetwork:
         for key in [key for key in self._links if key[0] not in live]:
             self._disconnect(key)
 
-    async def probe(self) -> list[str]:
+    async def probe(self, *, is_large: bool) -> list[str]:
         """Send a request without partitions to each live peer, and describe those that do not respond."""
         others = [one for one in self._view.brokers() if not one.is_fenced and one.node_id != self._view.node_id]
-        return [peer for peer in await asyncio.gather(*map(self._probe, others)) if peer is not None]
+        probes = [self._probe(broker, _PADDING if is_large else "probe") for broker in others]
+        return [peer for peer in await asyncio.gather(*probes) if peer is not None]
 
     async def is_disowned(self) -> bool:
         """Return whether a peer refuses this broker's login, as it does once it has seen the lease fenced."""
@@ -107,11 +108,11 @@ class PeerNetwork:
             return isinstance(error, SaslAuthenticationFailed)
         return False
 
-    async def _probe(self, broker: BrokerImage) -> str | None:
+    async def _probe(self, broker: BrokerImage, topic: str) -> str | None:
         key, response = (broker.incarnation_id, ApiKey.LIST_OFFSETS), asyncio.get_running_loop().create_future()
         if broker.incarnation_id in self._unreachable:  # a firewall may block only new connections
             self._disconnect(key)
-        request = ListOffsetsRequest(replica_id=-1, topics=[ListOffsetsTopic(name=_PADDING, partitions=[])])
+        request = ListOffsetsRequest(replica_id=-1, topics=[ListOffsetsTopic(name=topic, partitions=[])])
         self.send(broker.node_id, request, response.set_result)
         if (link := self._links.get(key)) is not None:  # connecting has its own limits
             await asyncio.wait([link])

@@ -11,7 +11,7 @@ import logging
 import math
 import time
 from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import Final, Protocol
 from uuid import UUID, uuid4
@@ -49,7 +49,7 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Offload, SharedLog
 from ottla.errors import DuplicateBrokerRegistration
 from ottla.health.health import Health
-from ottla.model import TopicPartition
+from ottla.model import ProducerIdentity, TopicPartition
 from ottla.system.timeouts import timeout_after
 
 LEAVE_SECONDS: Final = 2.0
@@ -68,6 +68,8 @@ class LeasedLog(SharedLog, Protocol):
     def attach(self, lease_id: UUID, listener: LeaseListener, /) -> None: ...
 
     def detach(self) -> None: ...
+
+    def new_object(self) -> AbstractContextManager[str]: ...
 
 
 class ControlPlane:
@@ -138,8 +140,11 @@ class ControlPlane:
             return []
         return [f"cannot renew the lease: {self._keeper.failure or f'{self._services.database.name} does not respond'}"]
 
-    async def find_unreachable_peers(self) -> list[str]:
-        return await self.network.probe()
+    async def find_unreachable_peers(self, *, is_large: bool = True) -> list[str]:
+        return await self.network.probe(is_large=is_large)
+
+    def new_object(self) -> AbstractContextManager[str]:
+        return self._log.new_object()
 
     # -- start and stop --
 
@@ -176,6 +181,7 @@ class ControlPlane:
         await self._monitor.report()
         self._tasks.spawn(self._monitor.run_database_probes())
         self._tasks.spawn(self._monitor.run_store_probes())
+        self._tasks.spawn(self._monitor.run_upload_probes())
         self._tasks.spawn(self._monitor.run_cache_probes())
         self._tasks.spawn(self._monitor.run_peer_probes())
         self._tasks.spawn(self._monitor.run_reports())
@@ -344,6 +350,11 @@ class ControlPlane:
     def on_discarded(self, partitions: Collection[TopicPartition], error: StoreError) -> None:
         self.leadership.begin_new_terms(partitions)
         self._monitor.note_discard(error)
+
+    def expect_retry(
+        self, partition: TopicPartition, producer: ProducerIdentity, sequence: int, expires_ms: int
+    ) -> None:
+        self.leadership.expected_retries.expect(partition, producer, sequence, expires_ms)
 
     def on_regression(self, reason: str) -> None:
         self._fail(CommitsLost(reason))

@@ -123,6 +123,24 @@ class Probes:
             await restore_marker(self._services, self._session)
             self._marker_rounds = 0
 
+    async def upload(self, key: str) -> Failure | None:
+        """Store an object as records are stored, and delete it. One that is left behind is collected as an orphan.
+
+        The limit does not grow as that of other transfers does, because records may be waiting behind this one.
+        """
+        store, seconds = self._services.store, self._limits.transfer_seconds
+        try:
+            async with timeout_after(seconds):
+                await store.put(key, bytes(ENTRY_PROBE_BYTES), is_awaited=True)
+        except StoreError as error:
+            return Failure(str(error), is_refusal=isinstance(error, StoreRefused))
+        except TimeoutError:
+            return Failure(f"{store.name} did not accept {ENTRY_PROBE_BYTES >> 20} MiB within {seconds:g} s")
+        with suppress(StoreError, TimeoutError):
+            async with timeout_after(self._limits.probe_seconds):
+                await store.delete([key])
+        return None
+
     async def cache(self) -> Failure | None:
         try:
             async with timeout_after(self._limits.probe_seconds):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections.abc import Sequence
 from datetime import timedelta
 from typing import Final, NamedTuple
 
@@ -53,9 +54,10 @@ async def wait_for_new_reports(session: DatabaseSession) -> None:
         unchanged &= await read()
 
 
-async def read_reports(connection: Connection) -> dict[int, Report]:
+async def read_reports(connection: Connection, *, even_if_expired: Sequence[int] = ()) -> dict[int, Report]:
     """Return the reports of the running brokers by node id, without any fields that a later release has added."""
-    rows = await connection.fetch("select node_id, content from report where expires_at > now() order by node_id")
+    query = "select node_id, content from report where expires_at > now() or node_id = any($1::integer[]) order by 1"
+    rows = await connection.fetch(query, even_if_expired)
     return {node_id: Report._make(map(json.loads(content).get, Report._fields)) for node_id, content in rows}
 
 

@@ -6,7 +6,6 @@ import logging
 from uuid import UUID
 
 from ottla.cluster.data.committer import Committer
-from ottla.cluster.data.discarded import DiscardedSequences
 from ottla.cluster.data.loader import Loader
 from ottla.cluster.data.maintenance import Maintenance
 from ottla.cluster.data.pager import Pager
@@ -20,7 +19,7 @@ from ottla.cluster.errors import ClusterError, CommitsLost, LeaseLost, StoreErro
 from ottla.cluster.ownership import LeaseListener
 from ottla.engine import Ticket
 from ottla.errors import KafkaError, NotLeaderOrFollower
-from ottla.model import TopicPartition
+from ottla.model import ProducerIdentity, TopicPartition
 
 _log = logging.getLogger(__name__)
 
@@ -34,7 +33,6 @@ class PartitionLeadership:
         self._listener = listener
         self._draining: dict[TopicPartition, tuple[LedPartition, Ticket]] = {}
         self.serving: dict[TopicPartition, LedPartition] = {}
-        self.discarded = DiscardedSequences()
         self.is_closed = False
         self.tasks = Tasks(self.fail)
         self.writer = LeaseWriter(resources.services, lease)
@@ -72,9 +70,20 @@ class PartitionLeadership:
         await self.writer.wait_for_earlier_commits()  # a seal or compaction may be committing
         if not led.is_closed:
             _, ticket = self._draining.pop(led.log.partition)
-            self.discarded.note_drained(led, self._resources.context.clock.wall_ms())
+            self._expect_retries(led)
             self._discard(led, NotLeaderOrFollower())
             ticket.settle()
+
+    def _expect_retries(self, drained: LedPartition) -> None:
+        """Name each producer's first discarded batch. After a drain, only discarded batches are uncommitted."""
+        log = drained.log
+        if log.high_watermark == log.log_end_offset:
+            return
+        expires_ms = self._resources.context.clock.wall_ms() + log.producers.expiration_ms
+        for state in log.producers:
+            if batches := [one for one in state.batches if one.first_offset >= log.high_watermark]:
+                producer = ProducerIdentity(state.producer_id, state.producer_epoch)
+                self._listener.expect_retry(log.partition, producer, batches[0].first_sequence, expires_ms)
 
     def delete_records(self, led: LedPartition, before_offset: int) -> Ticket:
         """Commit a new log start offset. If an earlier change is in progress, return its ticket instead."""

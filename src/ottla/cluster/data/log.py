@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager
 from functools import partial
 from uuid import UUID
 
@@ -90,6 +91,11 @@ class ClusterLog:
     def confirmed_seq(self) -> int:
         """The last commit of the current lease that the database confirmed."""
         return 0 if self.leadership is None else self.leadership.writer.confirmed_seq
+
+    def new_object(self) -> AbstractContextManager[str]:
+        """See `LeaseWriter.new_object`. Call it only after `attach`."""
+        assert self._leadership is not None
+        return self._leadership.writer.new_object()
 
     def start_maintenance(self) -> None:
         """Run the periodic jobs, under this lease and all later ones."""
@@ -201,9 +207,6 @@ class ClusterLog:
         transaction_version: int = 0,
     ) -> Ticket:
         led = self.led(partition)
-        assert self._leadership is not None
-        if self._leadership.discarded:
-            self._leadership.discarded.check(led, batch, self._context.clock.wall_ms())
         try:
             ticket = led.log.append(batch, leader_epoch, origin, log_append_time_ms, transaction_version)
         except KafkaStorageError as error:
@@ -218,9 +221,6 @@ class ClusterLog:
     ) -> Sequence[Ticket]:
         led = self._find(partition)
         if led is None:
-            return ()
-        assert self._leadership is not None
-        if (discarded := self._leadership.discarded) and any(discarded.awaits(led, one.producer_id) for one in batches):
             return ()
         size_before = led.log.active.size_bytes
         try:

@@ -25,7 +25,9 @@ async def upload(services: Services, key: str, payload: bytes) -> None:
         async with store.limit_if_silent(database.limits.upload_seconds):
             while True:
                 try:
-                    return await store.put(key, payload, is_awaited=True)
+                    await store.put(key, payload, is_awaited=True)
+                    store.record_upload_count += 1
+                    return
                 except StoreError as error:
                     if not isinstance(error, StoreFull):
                         deadline = min(deadline, loop.time() + database.limits.upload_seconds)

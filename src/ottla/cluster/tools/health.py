@@ -9,14 +9,14 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from ottla.broker.metadata.image import BrokerImage
+from ottla.broker.metadata.image import BrokerImage, MetadataView
 from ottla.cluster.connector import UNAVAILABLE_FUNCTION
 from ottla.cluster.control.halt import check_active
 from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.metadata_log import load_state
 from ottla.cluster.control.reports import read_reports, wait_for_new_reports
 from ottla.cluster.data.usage import CAP_SETTING, read_usage
-from ottla.cluster.database import Connection
+from ottla.cluster.database import Connection, DatabaseSession
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.failover import explain_silent_leases, find_missing_standby
 from ottla.cluster.limits import COMMAND_LIMITS
@@ -25,6 +25,7 @@ from ottla.cluster.schema import ACTIVE
 from ottla.cluster.services import Services
 from ottla.cluster.store_owner import is_known, not_owner, read_claim
 from ottla.cluster.tools.catalog import SCAN_SECONDS
+from ottla.cluster.tools.missing_reports import Finding, watch_reports
 
 _TOTALS: Final = """select
     current_setting('synchronous_standby_names') <> '' as has_synchronous_standby,
@@ -66,13 +67,16 @@ class ClusterHealth(NamedTuple):
 
 
 async def read_health(services: Services) -> ClusterHealth:
-    """Wait for each broker's next heartbeat and describe the cluster. Raises `ClusterError` or `MetadataRefused`."""
+    """Wait for each broker's next report and describe the cluster. Raises `ClusterError` or `MetadataRefused`."""
     session = services.database.session()
-    silent, _ = await asyncio.gather(find_silent_leases(session), wait_for_new_reports(session))
+    silent, findings = await _watch_brokers(session, services.cluster_id)
     async with session.use(SCAN_SECONDS) as connection:
         metadata = await load_state(connection, services.cluster_id)
         live = {lease for (lease,) in await connection.fetch("select id from lease where not fenced")} - silent
-        reports = await read_reports(connection)
+        found = {node_id: findings.get(lease) for lease, node_id in _members(metadata).items() if lease in live}
+        # A report can expire during a slow commit, or while the command waits for another broker.
+        reporting = [node_id for node_id in found if found[node_id] is Finding.REPORTS]
+        reports = await read_reports(connection, even_if_expired=reporting)
         totals = await connection.fetchrow(_TOTALS)
         warnings = await describe_publications(connection)
         warnings += await _describe_old_snapshot(connection, OLD_LEASE_VERSIONS * max(len(live), 1))
@@ -81,6 +85,12 @@ async def read_health(services: Services) -> ClusterHealth:
     led = Counter(one.leader for topic in metadata.topics() for one in topic.partitions)
     brokers = sorted(_describe(broker, live, led[broker.node_id]) for broker in metadata.brokers())
     problems = _find_problems(services.state, brokers, led.total())
+    problems += [
+        f"broker {node_id} renews its lease but does not report, so it may be unable to store records; see its log, "
+        "and check the database's privileges, locks and free space, and the link to it"
+        for node_id in sorted(found.keys() - reports.keys())
+        if found[node_id] is Finding.ONLY_RENEWS
+    ]
     if problems and services.state == ACTIVE:
         problems = await explain_silent_leases(services.database, session, problems)
     problems += [f"broker {node_id}: {problem}" for node_id, report in reports.items() for problem in report.problems]
@@ -102,6 +112,24 @@ async def read_health(services: Services) -> ClusterHealth:
         occupied_bytes=usage.occupied_bytes,
         table_bytes=usage.table_bytes,
     )
+
+
+async def _watch_brokers(session: DatabaseSession, cluster_id: str) -> tuple[set[UUID], dict[UUID, Finding]]:
+    """Return the leases that are not renewed, and what each member did meanwhile.
+
+    Only members owe a report. A starting broker has a lease already while it waits for that of its predecessor.
+    """
+    async with session.use(SCAN_SECONDS) as connection:
+        members = _members(await load_state(connection, cluster_id))
+    silent, findings, _ = await asyncio.gather(
+        find_silent_leases(session), watch_reports(session, members), wait_for_new_reports(session)
+    )
+    return silent | {lease for lease, finding in findings.items() if finding is Finding.SILENT}, findings
+
+
+def _members(metadata: MetadataView) -> dict[UUID, int]:
+    """Return the node ids of the unfenced brokers by lease."""
+    return {UUID(bytes=one.incarnation_id): one.node_id for one in metadata.brokers() if not one.is_fenced}
 
 
 def _describe(broker: BrokerImage, live: set[UUID], partitions: int) -> BrokerHealth:
