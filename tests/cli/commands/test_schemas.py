@@ -224,7 +224,7 @@ def test_the_decimal_mark_decides_about_a_point_in_a_field_that_also_takes_text(
 
 @pytest.mark.parametrize("marks", [",.", ".,"])
 def test_a_number_with_the_chosen_mark_is_stored_so_that_a_decimal_reads_all_its_digits(ottla, amounts_schema, marks):
-    stored = {"−0,5": -0.5, "1.234,50": "1234.50", "1,234": 1.234, "1.234.567": 1234567, "n/a": "n/a"}
+    stored = {"−0,5": "-0.5", "1.234,50": "1234.50", "1.234.567,5": "1234567.5", "n/a": "n/a"}
     stored["12345678901234567890,12"] = "12345678901234567890.12"
     rows = "".join(f"{cell.translate(str.maketrans(',.', marks))};9,90\n" for cell in stored)
     command = f"produce t -q -i csv --schema {amounts_schema} --decimal-mark {marks[0]} --strict"
@@ -241,10 +241,26 @@ def test_a_decimal_comma_without_the_option_stays_text_with_one_warning(ottla, a
     assert [record["value"]["amount"] for record in decoded(ottla)] == ["9,90", "1,5"]
 
 
-def test_the_decimal_mark_only_warns_in_a_field_for_strings(ottla):
+@pytest.mark.parametrize(("mark", "cell"), [(",", "192.168.100.200"), (",", "+420 601 123 456"), (".", "101,102,103")])
+def test_groups_of_digits_without_the_decimal_mark_stay_text_with_a_warning(ottla, amounts_schema, mark, cell):
+    done = ottla(f"produce t -i csv --schema {amounts_schema} --decimal-mark {mark} --strict", f"amount;n\n{cell};1\n")
+    assert (done.code, "stored as text" in done.err, decoded(ottla)[0]["value"]["amount"]) == (0, True, cell)
+
+
+def test_a_decimal_comma_stays_in_a_key_so_that_the_key_keeps_its_partition(ottla, amounts_schema):
+    schemas = f"--schema {amounts_schema} --key-schema {amounts_schema}"
+    done = ottla(f"produce t -i csv {schemas} --key-field amount --decimal-mark , --strict", 'amount\n"1,5"\n')
+    (record,) = decoded(ottla)
+    assert (record["key"], record["value"]) == ({"amount": "1,5"}, {"amount": "1.5"})
+    assert (done.code, "keys are not rewritten" in done.err) == (0, True)
+
+
+@pytest.mark.parametrize(("option", "warnings"), [("", 1), ("--decimal-mark ,", 1), ("--decimal-mark .", 0)])
+def test_a_decimal_comma_only_warns_in_a_field_for_strings(ottla, option, warnings):
     """A schema that is derived from a model declares a `Decimal` in the same way as a `str`."""
-    done = ottla("produce t -i csv --schema order.json --decimal-mark , --strict", CSV.replace("007", "9,90"))
-    assert (done.code, "write '9.90'" in done.err, decoded(ottla)[0]["value"]["name"]) == (0, True, "9,90")
+    done = ottla(f"produce t -i csv --schema order.json {option} --strict", "name;note\n9,90;601 123 456\n1,5;a, b\n")
+    assert (done.code, done.err.count("stored as text")) == (0, warnings)
+    assert decoded(ottla)[0]["value"]["name"] == "9,90"
 
 
 def test_a_decimal_comma_stays_in_the_string_branch_of_an_avro_union(ottla):

@@ -21,7 +21,6 @@ from ottla.client.registry.serializers import RegistrySerializer
 from ottla.inputs.doubts import Doubt, doubt, only_warning
 from ottla.schemas.json_text import is_numeral, shown
 from ottla.schemas.model import ParsedSchema, SchemaType
-from ottla.schemas.numerals import DECIMAL_MARKS
 from ottla.schemas.shapes import Kind, Shape, shape_of
 
 _UNDECLARED: Final = Shape(Kind.TEXT, is_optional=True)
@@ -40,9 +39,12 @@ class SchemaEncoder:
         shape: Shape,
         decimal_mark: str | None,
         problem: str = "",
+        *,
+        is_key: bool = False,
     ) -> None:
         self.encoding, self.schema = encoding, schema
         self._problem = problem
+        self._is_key = is_key
         self._shape = shape
         self._numbers = Numbers(decimal_mark)
         self._points: defaultdict[str | None, PointUsage] = defaultdict(PointUsage)
@@ -104,10 +106,9 @@ class SchemaEncoder:
 
     def _convert(self, text: str, shape: Shape, numbers: Numbers, column: str | None = None) -> Any:
         try:
-            if self.schema[0] is SchemaType.JSON and Kind.TEXT in shape.kinds and shape is not _UNDECLARED:
-                value = _convert_json_string(text, shape, numbers, column)
-            else:
-                value = convert(text, shape, numbers)
+            value = convert(text, shape, numbers)
+            if isinstance(value, str) and self.schema[0] is SchemaType.JSON and shape is not _UNDECLARED:
+                value = self._decimal_text(value, shape, numbers.decimal_mark, column)
             if has_contested_point(text, shape.kinds, numbers) and (problem := self._points[column].add(text.strip())):
                 raise Doubt(problem, value=value)
             return value
@@ -115,6 +116,33 @@ class SchemaEncoder:
             place = _place(column)
             doubt(f"{place}{found}", place or "cells")
             return found.value
+
+    def _decimal_text(self, text: str, shape: Shape, mark: str | None, column: str | None) -> str:
+        """Return the string for a field of a JSON schema, which may stand for a Pydantic `Decimal`.
+
+        The schema accepts `9,90`, but a `Decimal` reads only `9.90`. Where the text may be meant as it is, such as
+        `192.168.100.200`, it is kept with a warning.
+        """
+        takes_numbers = Kind.NUMBER in shape.kinds
+        if not (takes_numbers or "," in text) or is_numeral(text):
+            return text
+        plain = respelled_number(text, mark) if mark else respelled_number(text, ",") or respelled_number(text, ".")
+        if plain is None:
+            return text
+        remedy = f"write it as {shown(plain)}" if mark else "write it like 1234.50"
+        if not takes_numbers:
+            remedy += " (the schema declares a string, so --decimal-mark does not apply)"
+        elif self._is_key:
+            remedy += " (keys are not rewritten)"
+        elif mark is None:
+            remedy = "set --decimal-mark"
+        elif mark in text:
+            return plain
+        place = _place(column)
+        problem = f"{place}{shown(text)} is stored as text, which a Decimal cannot read"
+        with only_warning():
+            doubt(f"{problem}; if it is a number, {remedy}", f"{place}text")
+        return text
 
     def _encode(self, value: Any) -> bytes:
         if self._problem:
@@ -130,30 +158,6 @@ class SchemaEncoder:
                 f"the schema has no field for the column {shown(column)}; use --drop-column, or one of {listed}"
             )
         return name or column
-
-
-def _convert_json_string(text: str, shape: Shape, numbers: Numbers, column: str | None) -> Any:
-    """Convert a cell for a field that takes strings in JSON Schema, and so may be a Pydantic `Decimal`.
-
-    The schema accepts the text `9,90`, but a `Decimal` does not. The cell is read as `9.90` if the field also takes
-    numbers and the user has named the decimal mark. With only one of those signs, the text is kept with a warning.
-    """
-    mark, takes_numbers = numbers.decimal_mark, Kind.NUMBER in shape.kinds
-    if mark is None:
-        if takes_numbers and not is_numeral(text) and any(respelled_number(text, each) for each in DECIMAL_MARKS):
-            _warn_of_text(text, column, "if it is a number, set --decimal-mark")
-    elif plain := respelled_number(text, mark):
-        if takes_numbers:
-            return convert(plain, shape, Numbers("."))
-        if "," in text:
-            _warn_of_text(text, column, f"the schema declares a string, so if it is a number, write {shown(plain)}")
-    return convert(text, shape, numbers)
-
-
-def _warn_of_text(text: str, column: str | None, remedy: str) -> None:
-    place = _place(column)
-    with only_warning():  # the text may be meant
-        doubt(f"{place}{shown(text)} is stored as text, which a Decimal cannot read; {remedy}", f"{place}text")
 
 
 def _place(column: str | None) -> str:
@@ -215,7 +219,7 @@ async def _load_encoder(
         problem = f"{subject} declares {len(names)} messages, and values are written as the first, {names[0]}"
         problem += "; name the intended one with --message"
     shape = await load_shape(registry, encoding.schema, subject, choice.message)
-    return SchemaEncoder(encoding, (encoding.schema.type, parsed), shape, decimal_mark, problem)
+    return SchemaEncoder(encoding, (encoding.schema.type, parsed), shape, decimal_mark, problem, is_key=is_key)
 
 
 def local_encoders(proto: ProtoOptions, decimal_mark: str | None) -> dict[str, SchemaEncoder]:
