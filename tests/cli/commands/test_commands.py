@@ -117,7 +117,7 @@ def test_produce_json_reports_failures(ottla: Ottla) -> None:
 
     code, out, err = ottla("produce", "small", "--json", "-k", ":", stdin=b"a:1\nb\n")
     assert (code, json.loads(out)["error"]) == (1, "standard input, line 2: no key separator ':' found")
-    assert err.startswith("ottla: standard input, line 2: no key separator ':' found (the records before it were sent")
+    assert err == "ottla: standard input, line 2: no key separator ':' found\n"
 
 
 def test_whole_files_and_several_topics(ottla: Ottla, tmp_path_factory: pytest.TempPathFactory) -> None:

@@ -1,5 +1,6 @@
 """A refused row leaves nothing sent, or an error that says how to send the rest."""
 
+import asyncio
 import io
 import json
 import random
@@ -7,11 +8,15 @@ import re
 import uuid
 from pathlib import Path
 
+import click
 import pytest
 
+from ottla.cli.commands.produce import command
+from ottla.cli.commands.produce.input_record import InputRecord
 from ottla.cli.commands.produce.sending import TopicSender
 from ottla.cli.common import input_lines
 from ottla.cli.main import main
+from ottla.client.producer.producer import ProducerSettings
 
 NOISE = random.Random(0).randbytes(300).hex()
 FUTURE = '{"value": "b", "timestamp_ms": 7000000000000}\n'
@@ -62,11 +67,14 @@ def test_only_a_command_that_is_not_strict_sends_the_rows_before_a_refused_one(n
     checked = topic.produce(f"in {words} --json --strict")
     assert (checked.code, f"in, line {lines}" in checked.err, topic.values()) == (1, True, [])
 
-    sent = topic.produce(f"in {words} --json")
+    sent = topic.produce(f"in {words}")
     assert (sent.code, advice(sent), len(topic.values())) == (1, "--skip-records 1", 1)
     assert f"up to in, line {lines - 1}" in sent.err
+
+    report = json.loads(topic.produce(f"in {words} --json").out)
+    assert report["records"] == 1
     for field in ("error", "failed"):
-        assert json.loads(checked.out)[field] == json.loads(sent.out)[field]
+        assert json.loads(checked.out)[field] == report[field]
 
 
 @pytest.mark.parametrize(
@@ -119,6 +127,36 @@ def test_a_checked_file_gets_each_message_once(new_topic):
     assert (done.code, done.err.count("repeats the header"), done.err.count("warning")) == (0, 1, 1)
 
 
+def test_a_long_check_shows_its_progress_at_a_terminal(ottla, new_topic, monkeypatch):
+    topic = new_topic()
+    Path("in").write_text("a\n" * 10)
+    monkeypatch.setattr(command, "LONG_CHECK_BYTES", 30)
+    monkeypatch.setattr(input_lines, "CHUNK_BYTES", 7)
+    monkeypatch.setenv("TERM", "xterm")
+    assert "checking" not in ottla("produce", topic.name, "in", "in", "--strict").err
+
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    shown = ottla("produce", topic.name, "in", "in", "--strict").err
+    assert ("checking" in shown, "40/40 bytes" in shown) == (True, True)
+    assert "checking" not in ottla("produce", topic.name, "in", "--strict").err
+    assert topic.produce("in in --strict") == (0, "", "")
+
+
+def test_the_check_can_be_interrupted_within_a_chunk():
+    records = iter([InputRecord("in", None, b"a")] * 5000)
+
+    async def chunks():
+        asyncio.current_task().cancel()
+        yield records
+
+    async def check():
+        await TopicSender("127.0.0.1:1", "t", ProducerSettings()).check_all(chunks())  # it never connects
+
+    with click.Context(command.produce), pytest.raises(asyncio.CancelledError):
+        asyncio.run(check())
+    assert list(records)
+
+
 @pytest.mark.parametrize("form", ["csv", "parquet"])
 def test_a_file_as_standard_input_is_sent_after_its_check(new_topic, monkeypatch, form):
     topic = new_topic()
@@ -136,13 +174,13 @@ def test_a_file_as_standard_input_is_sent_after_its_check(new_topic, monkeypatch
 
 def test_following_the_advice_sends_each_row_once(new_topic, monkeypatch):
     monkeypatch.setattr(input_lines, "CHUNK_BYTES", 7)
-    topic, command = new_topic(), "first - -i csv --skip-lines 1 --strict"
+    topic, words = new_topic(), "first - -i csv --skip-lines 1 --strict"
     Path("first").write_text('Title\nn;note\n1;"two\nlines"\n\n2;\n')
     piped = "Title\nn;note\n3;\n4\n5;\n6\n7;\n"
-    done = topic.produce(command, piped)
+    done = topic.produce(words, piped)
     for short_row in "46":
         piped = piped.replace(short_row, f"{short_row};")
-        done = topic.produce(f"{command} {advice(done)}", piped)
+        done = topic.produce(f"{words} {advice(done)}", piped)
     assert done == (0, "", "")
     assert [json.loads(value)["n"] for value in topic.values()] == list("1234567")
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-from collections.abc import Sequence
-from contextlib import suppress
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import cache
 from typing import Final
@@ -15,7 +16,7 @@ import click
 
 from ottla.cli.commands.produce.csv_input import CsvOptions
 from ottla.cli.commands.produce.options import SchemaOptions, csv_options, schema_options
-from ottla.cli.commands.produce.reading import InputReader
+from ottla.cli.commands.produce.reading import InputReader, regular_size
 from ottla.cli.commands.produce.report import ProduceReport
 from ottla.cli.commands.produce.sending import TopicSender
 from ottla.cli.commands.produce.values import Conversion
@@ -30,7 +31,8 @@ from ottla.cli.common.options import (
     producer_options,
     producer_settings,
 )
-from ottla.cli.common.output import DONE, code_of, run
+from ottla.cli.common.output import DONE, code_of, run, say
+from ottla.cli.common.progress import no_progress, transfer_progress
 from ottla.client.admin.rules import check_written_by_hand
 from ottla.client.producer.producer import ACKS
 from ottla.errors import KafkaError
@@ -38,6 +40,8 @@ from ottla.inputs.doubts import doubt, is_strict, only_warning
 
 SUBJECT_SECONDS: Final = 2.0
 """How long plain input waits to learn whether its topic has a schema."""
+LONG_CHECK_BYTES: Final = 1024 * 1024
+"""From this size of the input files on, their check shows its progress."""
 
 
 @click.command(
@@ -203,8 +207,10 @@ def produce(
             async with sender:
                 inputs = files or ("-",)
                 max_bytes = source.max_input_bytes(sender.max_record_bytes, settings.max_request_size)
-                # A script that is not strict may rely on getting the rows before a footer.
-                problem = await sender.check_all(source.preview(inputs, max_bytes)) if is_strict() else None
+                problem = None
+                if is_strict():  # any other script may rely on getting the rows before a footer
+                    with _check_progress(inputs, is_quiet=quiet) as advance:
+                        problem = await sender.check_all(source.preview(inputs, max_bytes, advance))
                 if problem is None:
                     send = sender.send_atomically if is_atomic else sender.send_all
                     problem = await send(source.read(inputs, max_bytes))
@@ -217,6 +223,18 @@ def produce(
         return code_of(problem) if isinstance(problem, KafkaError) else problem.exit_code
 
     run(work())
+
+
+@contextmanager
+def _check_progress(files: Sequence[str], *, is_quiet: bool) -> Iterator[Callable[[int], None]]:
+    """Provide a function that counts checked bytes. At a terminal, it moves a bar if the files are large."""
+    total_bytes = sum(regular_size(file) or 0 for file in files)
+    if is_quiet or total_bytes < LONG_CHECK_BYTES or not sys.stderr.isatty():
+        yield no_progress().advance
+        return
+    say("checking all records, and then sending them")
+    with transfer_progress() as start:
+        yield start(total_bytes)
 
 
 async def _conversion(topic: str, key_fields: Sequence[str], schemas: SchemaOptions, *, is_json: bool) -> Conversion:

@@ -58,14 +58,20 @@ class InputReader:
             return min(max_record_bytes * _JSON_BYTES_PER_BYTE + _JSON_ENVELOPE_BYTES, 2 * max_request_bytes)
         return max_record_bytes
 
-    async def preview(self, files: Sequence[str], max_bytes: int) -> AsyncIterator[Iterable[InputRecord]]:
-        """Like `read`, but only for the regular files, which can be read again afterwards."""
+    async def preview(
+        self, files: Sequence[str], max_bytes: int, advance: Callable[[int], None]
+    ) -> AsyncIterator[Iterable[InputRecord]]:
+        """Like `read`, but only for the regular files, which can be read again. `advance` counts the bytes read."""
         quiet = replace(self, csv=replace(self.csv, reports_repeated_header=False))
         skipper = _Skipper(self.skip_records)
         for file in filter(_is_regular, files):
             with _opened(file) as (stream, source), _rewinding(stream):
+                reported = 0
                 async for records in quiet._read_stream(stream, source, max_bytes):
                     yield skipper.rest_of(records)
+                    position = stream.tell()
+                    advance(position - reported)
+                    reported = position
 
     async def read(self, files: Sequence[str], max_bytes: int) -> AsyncIterator[Iterable[InputRecord]]:
         """Yield records in chunks. Raises `Refused` or `MessageTooLarge` after the last valid record."""
@@ -232,12 +238,18 @@ def _opened(file: str) -> Iterator[tuple[BinaryIO, str]]:
         raise Refused(f"{source}: {error.strerror or error}") from None
 
 
-def _is_regular(file: str) -> bool:
-    """Return whether the input can be read twice. Standard input can if it is redirected from a file."""
+def regular_size(file: str) -> int | None:
+    """Return the size of a regular file, or None. Standard input is one if it is redirected from a file."""
     try:
-        return stat.S_ISREG(os.stat(sys.stdin.fileno() if file == "-" else file).st_mode)
+        status = os.stat(sys.stdin.fileno() if file == "-" else file)
     except OSError:
-        return False
+        return None
+    return status.st_size if stat.S_ISREG(status.st_mode) else None
+
+
+def _is_regular(file: str) -> bool:
+    """Return whether the input can be read twice."""
+    return regular_size(file) is not None
 
 
 @contextmanager

@@ -44,6 +44,8 @@ class ProduceReport:
 
     def _outcome(self, problem: Exception, count: int) -> str | None:
         """Say which records a failed run has sent, and how to send the others without duplicates."""
+        if self._as_json and isinstance(problem, Refused):
+            return None  # the document's `records` is the number to skip
         if count == 0:
             is_untouched = self._producer.delivered_count == self._producer.failed_count == 0
             return "nothing was sent" if is_untouched and isinstance(problem, Refused) else None

@@ -39,6 +39,8 @@ STALL_SECONDS: Final = 5.0
 DRAIN_SECONDS: Final = SHUTDOWN_SECONDS - STALL_SECONDS
 """It is also abandoned after this long, so that the command reports what is lost before it is forced to exit."""
 
+_CHECKS_PER_TURN: Final = 500
+"""Converting one chunk can take seconds, so the check lets the event loop handle signals after this many records."""
 _ABORTED: Final = "the transaction was aborted and no record was committed"
 REJECTIONS: Final = (MessageTooLarge, InvalidRecord, InvalidTimestamp)
 """The errors with which a topic rejects a record for its content."""
@@ -119,8 +121,10 @@ class TopicSender:
         """Return the first problem that sending these records is certain to meet. Nothing is sent."""
         try:
             async for records in chunks:
-                for record in records:
+                for count, record in enumerate(records, 1):
                     self._check(record)
+                    if count % _CHECKS_PER_TURN == 0:
+                        await asyncio.sleep(0)
         except (Refused, Doubt, KafkaError) as error:
             return _as_problem(error)
         return None
