@@ -6,7 +6,9 @@ import pickle
 import random
 from collections import deque
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from datetime import date
+from enum import Enum
 from typing import Annotated, Generic, Literal, TypeVar
 
 import pytest
@@ -26,13 +28,15 @@ from pydantic import (
     field_validator,
     model_validator,
 )
+from pydantic_core import SchemaValidator
 from typing_extensions import TypeAliasType, TypedDict
 
-from ottla.client.registry import InvalidValue
+from ottla.client.registry import InvalidValue, model_validation
 from ottla.client.registry.pydantic_models import ModelReader, ModelWriter
 from ottla.schemas.named import branch_record
 
 T = TypeVar("T")
+IS_OLDEST_PYDANTIC = VERSION.startswith("2.11.")
 
 
 class Decoded:
@@ -68,6 +72,10 @@ def reversed_in_place(events):
     return events
 
 
+def with_new_keys(events):
+    return [{key.lower(): value for key, value in event.items()} for event in events]
+
+
 class Box(BaseModel, Generic[T]):
     content: T = Field(alias="Content")
 
@@ -93,16 +101,18 @@ LIST_VALIDATORS = [
     AfterValidator(lambda events: events[1:]),
     BeforeValidator(reversed_in_place),
     BeforeValidator(lambda events: [{**event, "cents": event["cents"] + 7} for event in events[:0:-1]]),
-    BeforeValidator(lambda events: [{key.lower(): value for key, value in event.items()} for event in events[::-1]]),
+    BeforeValidator(with_new_keys),
     WrapValidator(lambda events, handler: handler([doubled_in_place(dict(event)) for event in events[::-1]])[1:]),
 ]
 REBUILT = BeforeValidator(lambda event: doubled_in_place({key.lower(): value for key, value in event.items()}))
+REORDERED = BeforeValidator(lambda events: with_new_keys(events[::-1]))
 # Each shape makes an annotation from a union, and a value from a list of events.
 SHAPES = {
     "root": (lambda union: union, lambda events: events[0]),
     "root model": (lambda union: RootModel[list[union]], list),
     "optional": (lambda union: union | None, lambda events: events[0]),
     "rebuilt": (lambda union: Annotated[union, REBUILT], lambda events: events[0]),
+    "rebuilt and reordered": (lambda union: Annotated[list[union], REORDERED], list),
     "set": (lambda union: frozenset[union], list),
     "sequence": (lambda union: Sequence[union], list),
     "deque": (lambda union: deque[union], list),
@@ -134,6 +144,8 @@ CLUES = {
 
 def random_model(rng, name, clue):
     validators = {mode: make() for mode, make in VALIDATORS.items() if rng.random() < 0.5}
+    if IS_OLDEST_PYDANTIC and clue == "fit":
+        validators.pop("wrap", None)  # behind one, Pydantic 2.11 does not count the fields that a model uses
     fields = {"line": (int, ...), "cents": (int, ...), **CLUES[clue](name)[0]}
     return create_model(name, __config__={"frozen": True}, __validators__=validators, **fields)
 
@@ -149,8 +161,6 @@ def contents(value):
 @pytest.mark.parametrize("clue", CLUES)
 @pytest.mark.parametrize("shape", SHAPES)
 def test_a_record_equals_what_pydantic_gives_for_the_chosen_models_alone(shape, clue, seed, caplog):
-    if VERSION.startswith("2.11.") and (clue == "fit" or shape == "deque"):
-        pytest.skip("Pydantic 2.11 itself ranks wrap validators otherwise, and lets models share a deque's JSON")
     rng = random.Random(f"{shape} {clue} {seed}")
     paid, refunded = (random_model(rng, name, clue) for name in NAMES)
     names = ["Refunded", *rng.choices(NAMES, k=3), "Paid"]
@@ -169,9 +179,10 @@ def test_a_record_equals_what_pydantic_gives_for_the_chosen_models_alone(shape, 
     expected, reader = contents(TypeAdapter(oracle).validate_python(record())), ModelReader(model)
     assert contents(reader.with_schema(Decoded, record())) == expected
     assert contents(ModelWriter(model).member_of(record())[1]) == expected
-    if clue != "name" or shape == "root":
+    shares_json = IS_OLDEST_PYDANTIC and (shape, clue) == ("deque", "required tag")  # among the models that it tries
+    if (clue != "name" or shape == "root") and not shares_json:
         assert contents(reader.from_json("Refunded", json.dumps(record()).encode())) == expected
-    assert not caplog.messages
+    assert bool(caplog.messages) == ((shape, clue) == ("rebuilt and reordered", "name"))
 
 
 class Paid(BaseModel):
@@ -222,6 +233,35 @@ def test_names_that_only_a_position_gives_draw_a_warning(caplog):
     assert ["has rebuilt" in message for message in caplog.messages] == [True]
 
 
+def test_records_whose_values_a_validator_has_swapped_draw_a_warning(caplog):
+    rebuilt = BeforeValidator(lambda events: [{"cents": -event["cents"]} for event in events])
+    events = [named("Paid", cents=350), named("Refunded", cents=-350)]
+    read(entry(Annotated[list[Paid | Refunded], rebuilt]), {"event": events})
+    assert ["has rebuilt" in message for message in caplog.messages] == [True]
+
+
+def test_a_validator_gets_plain_strings_as_keys():
+    """Libraries such as PyYAML refuse a subclass of `str`."""
+    keys = []
+    model = entry(Annotated[Paid | Refunded, BeforeValidator(lambda event: keys.extend(event) or event)])
+    read(model, {"event": named("Refunded", cents=5)})
+    assert [type(key) for key in keys] == [str]
+
+
+def test_a_record_that_pydantic_refuses_has_the_path_of_pydantics_error():
+    model, data = entry(Charge | Repayment), {"event": {"kind": "paid", "cents": "many"}}
+    for refuse in (lambda: read(model, data), lambda: ModelReader(model).from_json(None, json.dumps(data).encode())):
+        with pytest.raises(InvalidValue) as raised:
+            refuse()
+        assert raised.value.path == ("event", "Charge", "cents")
+
+
+def test_a_record_that_only_its_namesake_refuses_has_the_path_of_its_field():
+    with pytest.raises(InvalidValue) as raised:
+        read(entry(str | list[Paid | User]), {"event": [named("User", cents=5)]})
+    assert raised.value.path == ("event", 0, "id")
+
+
 def test_a_tie_that_a_validator_has_made_draws_a_warning(caplog):
     model = entry(Annotated[Paid | Refunded, BeforeValidator(lambda event: {"cents": event["euros"] * 100})])
     read(model, {"event": named("Refunded", euros=1)})
@@ -258,6 +298,19 @@ def test_a_reader_can_be_pickled_after_use():
     assert reader.from_json(None, payload) == pickle.loads(pickle.dumps(reader)).from_json(None, payload) == User(id=1)
 
 
+@pytest.mark.parametrize("kind", [ModelReader, ModelWriter])
+def test_a_pickle_holds_no_outline_because_its_keys_are_addresses(kind):
+    pickled = pickle.dumps(kind(Annotated[Charge | Repayment, Field(discriminator="kind")]))
+    assert type(pickle.loads(pickled)) is kind
+    assert b"Outline" not in pickled
+
+
+def test_a_validator_of_one_model_may_read_the_fields_before_the_union():
+    at_level = AfterValidator(lambda user, info: user.model_copy(update={"level": info.data["level"]}))
+    model = create_model("Edit", level=(int, ...), by=(User | Annotated[Administrator, at_level], ...))
+    assert read(model, {"level": 3, "by": {"id": 1, "level": 0}}).by == Administrator(id=1, level=3)
+
+
 def test_a_record_without_a_tag_goes_to_the_dict_beside_a_discriminated_union():
     model = entry(Annotated[Charge | Repayment, Discriminator("kind")] | dict)
     assert read(model, {"event": {"cents": 5}}).event == {"cents": 5}
@@ -277,6 +330,34 @@ def test_the_programs_own_use_of_a_model_is_unchanged():
     assert read(model, data).event == Refunded(cents=5)
     assert model.model_validate(data).event == Paid(cents=5)
     assert model.model_rebuild() is None
+
+
+def test_another_thread_finds_a_model_complete_while_its_schema_is_copied(monkeypatch):
+    model, rebuilds = entry(Paid | Refunded), []
+
+    def build(*arguments):
+        with ThreadPoolExecutor() as pool:
+            rebuilds.append(pool.submit(model.model_rebuild).result())
+        return SchemaValidator(*arguments)
+
+    monkeypatch.setattr(model_validation, "SchemaValidator", build)
+    assert read(model, {"event": named("Refunded", cents=5)}).event == Refunded(cents=5)
+    assert rebuilds == [None]
+
+
+class Currency(Enum):
+    EURO = "eur"
+
+
+@pytest.mark.parametrize("shared", [Currency, TypeAliasType("Code", str), TypeAliasType("Payer", User | Paid | str)])
+@pytest.mark.parametrize("event", [Charge, Charge | Repayment])
+@pytest.mark.parametrize("option", ["str_to_upper", "use_enum_values"])
+def test_a_type_that_models_share_has_the_configuration_of_each(shared, event, option):
+    fields = {"first": (shared, ...), "others": (list[shared], ...), "event": (event, ...)}
+    plain, special = create_model("Plain", **fields), create_model("Special", __config__={option: True}, **fields)
+    model = create_model("Outer", __config__={"strict": True}, a=(plain, ...), b=(special | User, ...))
+    inner = {"first": "eur", "others": ["eur"], "event": {"kind": "paid", "cents": 5}}
+    assert read(model, {"a": inner, "b": inner}) == model(a=inner, b=inner)
 
 
 def test_a_tie_in_a_field_is_read_as_the_first_model_with_one_warning(caplog):

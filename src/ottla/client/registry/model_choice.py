@@ -55,7 +55,7 @@ class Chooser:
 
     def _after_edit(self, place: Place, models: list[Model], named: list[Model], data: EditedRecord) -> list[Model]:
         """A validator that makes a record fit another model, such as its next version, outweighs the record's name."""
-        if data == data.original and not place.is_ordered:
+        if data.is_traced and data == data.original and not place.is_ordered:
             return named
         taken = self._winner(place, None, data)
         if taken is not None and taken not in named and taken is not self._winner(place, models, data.original):
@@ -118,7 +118,7 @@ class Chooser:
     def _trial(self, place: Place, order: Sequence[Model] | None, data: dict[str, Any]) -> tuple[Model | None, Any]:
         validator = place.trial(None if order is None else tuple(order), self.is_json)
         model = instance = None
-        with suppress(PydanticSerializationError, ValueError):
+        with suppress(Exception):  # a validator may need `info.data`, which only the real validation has
             if self.is_json:
                 model, instance = validator.validate_json(to_json(data), by_alias=True, by_name=True)
             else:

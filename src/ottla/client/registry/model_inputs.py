@@ -2,6 +2,9 @@
 
 Such a validator may change its input, so each model that is tried gets a copy. It may also replace a `BranchRecord`
 with a plain dict, as in `{**event, "cents": 0}`. The new dict is then given the name of the record that it came from.
+
+That record is known if the dict has its key objects, as a copy does. Otherwise it is the record with the same values,
+or else the one at the same position. Unless values and position agree, `Chooser` warns wherever the name matters.
 """
 
 from __future__ import annotations
@@ -22,18 +25,15 @@ class EditedRecord(BranchRecord):
 
     Attributes:
         original: The record as it was read.
-        is_traced: Whether it is known to come from `original`, and does not merely have the same position.
+        is_traced: Whether it is known to come from `original`, and does not merely have its values or position.
     """
 
     original: dict[str, Any]
     is_traced = True
 
 
-class _Key(str):
-    """A field's name that knows its record. A copy of the record, such as `dict(event)`, has the same key objects."""
-
-    record: BranchRecord
-
+_Origins = dict[int, tuple[str, BranchRecord]]
+"""The record of each key object, by the key's `id`. Holding the key keeps its `id` from being reused."""
 
 _DICTS: Final = (dict, BranchRecord, EditedRecord)
 _SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
@@ -47,10 +47,10 @@ def edited(fields: dict[str, Any], source: BranchRecord, *, is_traced: bool = Tr
     return record
 
 
-def copied(value: Any, *, with_instances: bool = False, with_marks: bool = False) -> Any:
+def copied(value: Any, *, with_instances: bool = False, origins: _Origins | None = None) -> Any:
     """Copy nested dicts, lists and tuples, and make lists of iterators.
 
-    `with_marks` makes a `_Key` of each field name of a `BranchRecord`.
+    With `origins`, each `BranchRecord` gets key objects of its own, which are added to `origins`.
     """
 
     def visit(item: Any) -> Any:
@@ -62,7 +62,7 @@ def copied(value: Any, *, with_instances: bool = False, with_marks: bool = False
         if kind in (list, tuple):
             return kind(map(visit, item))
         if kind in _DICTS:
-            record = kind({_marked(key, item) if with_marks else key: visit(each) for key, each in item.items()})
+            record = kind({_own_key(key, item, origins): visit(each) for key, each in item.items()})
             vars(record).update(vars(item))
             return record
         if kind in (OrderedDict, defaultdict):
@@ -78,11 +78,11 @@ def copied(value: Any, *, with_instances: bool = False, with_marks: bool = False
     return visit(value)
 
 
-def _marked(name: object, record: BranchRecord) -> Any:
-    if type(name) is not str:
+def _own_key(name: object, record: BranchRecord, origins: _Origins | None) -> object:
+    if origins is None or type(name) is not str or len(name) < 2:  # Python shares all strings of one character
         return name
-    key = _Key(name)
-    key.record = record
+    key = name[0] + name[1:]
+    origins[id(key)] = key, record
     return key
 
 
@@ -92,25 +92,30 @@ def keeping_names(validator: Callable[..., Any], *, is_wrap: bool) -> Callable[.
     def validate(data: Any, *arguments: Any) -> Any:
         if not _has_names(data):
             return validator(data, *arguments)
-        marked = copied(data, with_marks=True)
+        origins: _Origins = {}
+        given = copied(data, origins=origins)
         if not is_wrap:
-            return _renamed(validator(marked, *arguments), data)
+            return _renamed(validator(given, *arguments), data, origins)
         handler, *info = arguments
-        return validator(marked, lambda value, *more, **named: handler(_renamed(value, data), *more, **named), *info)
+
+        def handle(value: Any, *more: Any, **named: Any) -> Any:
+            return handler(_renamed(value, data, origins), *more, **named)
+
+        return validator(given, handle, *info)
 
     return validate
 
 
-def _renamed(value: Any, source: Any, is_traced: bool = True) -> Any:
+def _renamed(value: Any, source: Any, origins: _Origins, is_traced: bool = True) -> Any:
     """Give names to the dicts in a validator's output. `source` is the corresponding part of its input."""
     if type(value) in (list, tuple):
         sources, are_traced = _paired(value, source)
         pairs = zip(value, sources, strict=True)
-        return type(value)(_renamed(item, each, is_traced and are_traced) for item, each in pairs)
+        return type(value)(_renamed(item, each, origins, is_traced and are_traced) for item, each in pairs)
     if type(value) not in _DICTS:
         return value
-    if marks := [key.record for key in value if type(key) is _Key]:
-        source, is_traced = max(marks, key=lambda record: record.is_chosen), True
+    if owners := [origins[id(key)][1] for key in value if id(key) in origins]:
+        source, is_traced = max(owners, key=lambda record: record.is_chosen), True
     elif isinstance(value, BranchRecord):
         source, is_traced = value, True
     known = source if isinstance(source, dict) else {}
@@ -118,15 +123,15 @@ def _renamed(value: Any, source: Any, is_traced: bool = True) -> Any:
     removed = [item for key, item in known.items() if key not in value and _children(item)]
     sources, are_traced = _paired(added.values(), removed)
     by_key = known | dict(zip(added, sources, strict=True))
-    fields = {}
-    for key, item in value.items():
-        name = str(key) if type(key) is _Key else key
-        fields[name] = _renamed(item, by_key.get(key), is_traced and (are_traced or key in known))
+    fields = {
+        key: _renamed(item, by_key.get(key), origins, is_traced and (are_traced or key in known))
+        for key, item in value.items()
+    }
     return edited(fields, source, is_traced=is_traced) if isinstance(source, BranchRecord) else fields
 
 
 def _paired(items: Collection[Any], source: Any) -> tuple[list[Any], bool]:
-    """Find the source of each item by its values, or else by its position. Also return whether that is certain."""
+    """Find the source of each item by its values, or else by its position. Also return whether both agree."""
     if all(isinstance(item, BranchRecord) for item in items) or not _has_names(source):
         return [None] * len(items), True
     sources = list(_children(source))
@@ -136,9 +141,10 @@ def _paired(items: Collection[Any], source: Any) -> tuple[list[Any], bool]:
     for each in sources:
         by_values[_values(each)].append(each)
     try:
-        return [by_values[_values(item)].popleft() for item in items], True
+        found = [by_values[_values(item)].popleft() for item in items]
     except IndexError:
         return sources if len(sources) == len(items) else [BranchRecord()] * len(items), False
+    return found, found == sources
 
 
 def _values(value: Any) -> object:

@@ -314,6 +314,8 @@ class Model:
 class Outline:
     """All places of one core schema. They are made on demand and shared, because a model may contain itself.
 
+    Places are found by the `id` of their schemas, so a copied or unpickled outline would return wrong ones.
+
     Attributes:
         config: The configuration of the model, if the schema is that of one model.
         may_edit_input: Whether some of the program's code gets the input before Pydantic has validated it.

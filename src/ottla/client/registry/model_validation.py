@@ -25,13 +25,12 @@ from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue
 from ottla.schemas.named import branch_record
 
-BUILDING: Final = threading.RLock()
-"""Held while a model is marked as incomplete, and by code that would rebuild such a model."""
-
+_BUILDING: Final = threading.RLock()
 _TAG: Final = "ottla choice "
 """Begins the tags of the added discriminators, which Pydantic also puts in the path of an error."""
 _UNDECIDED, _TIE = f"{_TAG}undecided", f"{_TAG}tie"
 _WRAPPED: Final = ("schema", "json_schema", "python_schema", "lax_schema", "strict_schema", "arguments_schema")
+_CONTAINED: Final = ("choices", "steps", "items_schema", "keys_schema", "values_schema")
 _DOCUMENT: Final[ContextVar[tuple[str | None, bytes]]] = ContextVar("title and payload of the JSON being read")
 
 
@@ -49,9 +48,6 @@ class ModelValidator:
         self._doubts = Doubts()
         self._copies: dict[bool, SchemaValidator] = {}
 
-    def __getstate__(self) -> dict[str, Any]:
-        return vars(self) | {"_copies": {}}  # they hold closures, which cannot be pickled
-
     def _choosing(self, *, is_json: bool) -> SchemaValidator:
         if is_json not in self._copies:
             chooser = Chooser(self._doubts, is_json=is_json, is_writing=self._is_writing)
@@ -67,7 +63,7 @@ class ModelValidator:
                 self._raise_unless_tag_is_missing(error)
         token = _DOCUMENT.set((title, payload))
         try:
-            return self._validated(self._choosing(is_json=True).validate_json, payload)
+            return self._with_chosen_models(payload, is_json=True)
         finally:
             _DOCUMENT.reset(token)
 
@@ -80,7 +76,7 @@ class ModelValidator:
                 return (validate or self._plain.validate_python)(data, by_alias=True, by_name=True)
             except ValidationError as error:
                 self._raise_unless_tag_is_missing(error)
-        return self._validated(self._choosing(is_json=False).validate_python, data)
+        return self._with_chosen_models(data, is_json=False)
 
     def _pydantic_agrees(self, data: Any) -> bool:
         """Return whether Pydantic alone chooses the right models. A model's own `validate` cannot be told them."""
@@ -97,13 +93,35 @@ class ModelValidator:
         if not any(each["type"].startswith("union_tag") for each in error.errors(include_input=False)):
             raise _mismatch(error).public(self._label) from error
 
-    def _validated(self, validate: Callable[..., Any], data: Any) -> Any:
+    def _with_chosen_models(self, data: Any, *, is_json: bool) -> Any:
+        """Validate with the copy of the schema. If Pydantic alone refuses the record too, report Pydantic's error."""
+
+        def validate(validator: SchemaValidator) -> Any:
+            if is_json:
+                return validator.validate_json(data, by_alias=True, by_name=True)
+            given = copied(data) if self._outline.may_edit_input else data
+            return validator.validate_python(given, by_alias=True, by_name=True)
+
         try:
-            return validate(data, by_alias=True, by_name=True)
+            try:
+                return validate(self._choosing(is_json=is_json))
+            except ValidationError:
+                validate(self._plain)
+                raise
         except ValidationError as error:
             raise _mismatch(error).public(self._label) from error
         except RecursionError:
             raise InvalidValue(f"the {self._label} is nested too deeply") from None
+
+
+class _TrueInOtherThreads:
+    """Marks a class as incomplete for one thread, so that no other thread begins to rebuild it."""
+
+    def __init__(self) -> None:
+        self._thread = threading.get_ident()
+
+    def __bool__(self) -> bool:
+        return threading.get_ident() != self._thread
 
 
 class _Copy:
@@ -119,17 +137,18 @@ class _Copy:
         self._is_fallback = False
         self._definitions: dict[str, Any] = dict(outline.definitions)
         self._classes: set[Any] = set()
+        self._open_aliases: set[int] = set()
 
     def validator(self) -> SchemaValidator:
         root = self._part(self._outline.schema, self._outline.root)
         schema = core_schema.definitions_schema(root, list(self._definitions.values()))
-        # For a complete class, Pydantic would ignore the copy and reuse the class's validator. 2.11 has no other way
-        # to prevent that. Instances of the class can still be made meanwhile.
-        with BUILDING:
+        # For a complete class, Pydantic would ignore the copy and reuse the class's validator. `_use_prebuilt=False`
+        # would also rebuild all other models, and give the enums and aliases that they share the root's configuration.
+        with _BUILDING:
             complete = [cls for cls in self._classes if vars(cls).get("__pydantic_complete__")]
             try:
                 for cls in complete:
-                    cls.__pydantic_complete__ = False
+                    cls.__pydantic_complete__ = _TrueInOtherThreads()
                 return SchemaValidator(schema, self._outline.config)
             finally:
                 for cls in complete:
@@ -140,7 +159,7 @@ class _Copy:
         if kind == "definitions":
             return self._part(part["schema"], place, tag)
         if not place.unions or kind == "json":
-            return part
+            return self._inlined(part)
         if kind == "definition-ref":
             return self._definition(self._outline.definitions[part["schema_ref"]], place, tag)
         model = place.by_class.get(part.get("cls")) if kind in ("model", "dataclass") else None
@@ -151,13 +170,28 @@ class _Copy:
             return self._shared(f"{id(part)} {id(model)}", lambda: self._model(part, model, place))
         return self._union(part, place, tag) if is_union else self._container(part, place, tag)
 
+    def _inlined(self, part: Any, above: tuple[str, ...] = ()) -> Any:
+        """Resolve references to enums and aliases. They must get their model's configuration, and not the root's."""
+        if isinstance(part, list | tuple):
+            return type(part)(self._inlined(each, above) for each in part)
+        if not isinstance(part, dict) or part.get("type") in ("model", "dataclass"):
+            return part
+        if part.get("type") == "definition-ref" and (name := part["schema_ref"]) not in above:
+            return self._inlined(self._outline.definitions[name], (*above, name))
+        return part | {key: self._inlined(part[key], above) for key in part.keys() & {*_WRAPPED, *_CONTAINED}}
+
     def _definition(self, part: Part, place: Place, tag: str | None) -> Any:
         inner = part
         while inner["type"].startswith("function-") and "schema" in inner:
             inner = inner["schema"]
         if inner.get("cls") in place.by_class:  # a model is shared anyway, and Pydantic limits nested references
             return self._part(part, place, tag)
-        return self._shared(f"{id(part)} {id(place)} {tag}", lambda: self._part(part, place, tag))
+        if id(part) in self._open_aliases:
+            return self._shared(f"{id(part)} {id(place)} {tag}", lambda: self._part(part, place, tag))
+        self._open_aliases.add(id(part))
+        copy = self._part(part, place, tag)  # in place, for the same reason as `_inlined`
+        self._open_aliases.remove(id(part))
+        return copy
 
     def _shared(self, name: str, make: Callable[[], Part]) -> Part:
         """Copy a part only once, because it may contain itself."""
@@ -214,13 +248,12 @@ class _Copy:
         return not own.models and any(place.models for place in inner)
 
     def _alternative(self, part: Part, place: Place, tag: str | None) -> tuple[Part, str]:
-        """Return a choice that Pydantic will try, with the label that it has in an error's path."""
+        """Return a choice that Pydantic will try, with a label that is left out of an error's path."""
         copy = self._part(part, place, tag)
         shares_input = place.is_guarded or self._is_for_init or not self._chooser.is_json
         if shares_input and self._outline.may_edit_input:
             copy = core_schema.no_info_before_validator_function(copied, copy)
-        models = self._outline.place([(part, False)]).models
-        return copy, models[0].cls.__name__ if len(models) == 1 else part["type"]
+        return copy, _UNDECIDED
 
     def _container(self, part: Part, place: Place, tag: str | None) -> Part:
         copy = self._with_names(part)
@@ -229,6 +262,8 @@ class _Copy:
                 copy[key] = self._part(inner, place, tag)
             elif key == "steps":
                 copy[key] = [self._part(step, place, tag if tag in self._tags_in(step) else None) for step in inner]
+            elif key == "keys_schema":
+                copy[key] = self._inlined(inner)
             elif key == "values_schema":
                 copy[key] = self._part(inner, place.entry(None))
             elif key == "items_schema" and isinstance(inner, dict):
@@ -297,6 +332,12 @@ def _titled(data: dict[str, Any], root: Place) -> dict[str, Any]:
 
 def _mismatch(error: ValidationError) -> Mismatch:
     """Describe the first fault. Pydantic's own message quotes the input, which may be large or secret."""
-    first = error.errors(include_url=False, include_context=False, include_input=False)[0]
-    others = f" (and {error.error_count() - 1} more)" if error.error_count() > 1 else ""
+    faults = error.errors(include_url=False, include_context=False, include_input=False)
+    first = max(faults, key=lambda fault: sum(map(_is_decision, fault["loc"])))
+    others = f" (and {len(faults) - 1} more)" if len(faults) > 1 else ""
     return Mismatch(first["msg"] + others, tuple(step for step in first["loc"] if not str(step).startswith(_TAG)))
+
+
+def _is_decision(step: str | int) -> bool:
+    """Return whether a step of an error's path leads to a chosen model or a tie, and not to a type that was tried."""
+    return str(step).startswith(_TAG) and step != _UNDECIDED

@@ -26,7 +26,7 @@ from ottla.client.registry.model import Schema
 from ottla.client.registry.model_places import Outline, is_custom, parts_of
 from ottla.client.registry.model_records import RecordMaker
 from ottla.client.registry.model_types import models_of
-from ottla.client.registry.model_validation import BUILDING, ModelValidator
+from ottla.client.registry.model_validation import ModelValidator
 from ottla.inputs.doubts import Doubts, doubt
 from ottla.schemas.json_text import shortened
 from ottla.schemas.mismatch import Mismatch
@@ -98,6 +98,7 @@ class ModelWriter:
 
     def __init__(self, annotation: Any) -> None:
         models = models_of(annotation)
+        self._annotation = annotation
         self._label, self._outline, self._validator = _analysed(annotation, is_writing=True)
         self._members = {model: _MemberWriter(model, self._outline) for model in models}
         self.schemas = [Schema(text, SchemaType.JSON) for text in dict.fromkeys(_schema_texts(models))]
@@ -108,6 +109,9 @@ class ModelWriter:
         self._inner_tagged = {model.cls for place in inner_places for model in place.models if model.literals}
         self._doubts = Doubts()
         self._reads_back = len(models) > 1 and not self._outline.root.is_tagged
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return ModelWriter, (self._annotation,)  # an `Outline` cannot be pickled
 
     def as_json(self, value: Any) -> bytes:
         """Return the payload for one of `schemas`."""
@@ -240,6 +244,7 @@ class ModelReader:
     """Makes instances of a model, or of a union of models, from records. Its methods raise `InvalidValue`."""
 
     def __init__(self, annotation: Any) -> None:
+        self._annotation = annotation
         self._label, outline, self._validator = _analysed(annotation, is_writing=False)
         root = outline.root
         self._names = {name for model in root.models for name in model.names}
@@ -249,6 +254,9 @@ class ModelReader:
         for model in models_of(annotation):
             _check_aliases(model)
             _check_bytes(model)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return ModelReader, (self._annotation,)  # an `Outline` cannot be pickled
 
     def from_json(self, title: str | None, payload: bytes) -> Any:
         """Read the payload of a JSON Schema with this title."""
@@ -312,8 +320,7 @@ def _field_types(model: Any) -> dict[str, object]:
 def _make_ready(model: type[BaseModel]) -> None:
     if tuple(map(int, VERSION.split(".")[:2])) < OLDEST_PYDANTIC:
         raise ImportError(f"Pydantic is at version {VERSION}; models in a registry need 2.11 or later")
-    with BUILDING:
-        model.model_rebuild()  # does nothing unless the model has forward references or `defer_build`
+    model.model_rebuild()  # does nothing unless the model has forward references or `defer_build`
 
 
 def _may_break_schema(part: Mapping[str, Any]) -> bool:
