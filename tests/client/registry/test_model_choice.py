@@ -372,6 +372,12 @@ def test_a_tie_in_one_item_leaves_the_choice_of_a_list_to_the_others():
     assert result.event == [Administrator(id=1), Administrator(id=2, level=1)]
 
 
+def test_one_item_with_exactly_a_models_fields_decides_between_lists_that_pydantic_ranks_equally():
+    owner = create_model("Owner", __base__=Administrator, shares=(int, 0))
+    result = read(entry(list[owner] | list[Administrator]), {"event": [{"id": 1}, {"id": 2, "level": 1}]})
+    assert result.event == [Administrator(id=1), Administrator(id=2, level=1)]
+
+
 def test_a_models_own_model_validate_gets_a_dict_unless_it_would_choose_another_model():
     class Own(BaseModel):
         event: Paid | Refunded

@@ -37,10 +37,13 @@ class Chooser:
         self._is_writing = is_writing
         self._doubts = doubts
 
-    def choose(self, place: Place, data: dict[str, Any], *, follows_fit: bool) -> Model | None:
-        """Return an object's model, or None to leave the choice to Pydantic. A tie may raise `PydanticCustomError`."""
+    def choose(self, place: Place, data: dict[str, Any], *, follows_fit: bool) -> list[Model]:
+        """Return an object's model, several that tie, or none to leave the choice to Pydantic.
+
+        A tie that is refused raises `PydanticCustomError`.
+        """
         if place.has_discriminator and place.discriminates(data):
-            return None
+            return []
         models = place.models
         for tag in place.tags:
             if tag in data:
@@ -49,9 +52,9 @@ class Chooser:
             named = _allowed_by_name(place, models, data)
             models = self._after_edit(place, models, named, data) if isinstance(data, EditedRecord) else named
         if len(models) < 2:
-            return models[0] if models else None
-        best = None if place.has_discriminator else self._by_fit(place, models, data)
-        return best if follows_fit else None  # a tie has been reported either way
+            return models
+        best = [] if place.has_discriminator else self._by_fit(place, models, data)
+        return best if follows_fit else []  # a tie has been reported either way
 
     def _after_edit(self, place: Place, models: list[Model], named: list[Model], data: EditedRecord) -> list[Model]:
         """A validator that makes a record fit another model, such as its next version, outweighs the record's name."""
@@ -68,22 +71,22 @@ class Chooser:
             )
         return named
 
-    def _by_fit(self, place: Place, models: list[Model], data: dict[str, Any]) -> Model | None:
+    def _by_fit(self, place: Place, models: list[Model], data: dict[str, Any]) -> list[Model]:
         is_programs_choice = place.is_guarded or place.is_ordered
         if is_programs_choice and not any(model.has_unions for model in place.models):
-            return None  # with inner unions, a model that Pydantic only tries could report a tie
+            return []  # with inner unions, a model that Pydantic only tries could report a tie
         if place.has_inner_discriminator and (is_programs_choice or place.allows_dict):
-            return None  # a trial would not ask that discriminator
+            return []  # a trial would not ask that discriminator
         possible = [model for model in models if model.may_fit(data)]
         if len(possible) == 1 and not place.allows_dict:
-            return possible[0]
+            return possible
         taken = self._winner(place, None, data)
         if taken is None or is_programs_choice or [model for model in models if model.has_exactly(data)] == [taken]:
-            return taken
+            return [taken] if taken else []
         best = self._best_fits(place, models, data)
         if len(best) > 1:
             self._report_tie(place, best, data)
-        return best[0] if best else None
+        return best
 
     def _report_tie(self, place: Place, tied: list[Model], data: dict[str, Any]) -> None:
         remedy = f'{_REMEDY}, or set union_mode="left_to_right"'

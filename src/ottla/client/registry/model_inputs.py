@@ -78,7 +78,7 @@ def copied(value: Any, *, with_instances: bool = False, origins: _Origins | None
     return visit(value)
 
 
-def _own_key(name: object, record: BranchRecord, origins: _Origins | None) -> object:
+def _own_key(name: object, record: BranchRecord, origins: _Origins | None) -> Any:
     if origins is None or type(name) is not str or len(name) < 2:  # Python shares all strings of one character
         return name
     key = name[0] + name[1:]

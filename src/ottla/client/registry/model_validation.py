@@ -206,19 +206,20 @@ class _Copy:
             return self._part(part, place, _UNDECIDED)
         chooser = self._chooser
         has_title = chooser.is_json and place is self._outline.root
-        tags = {None: _UNDECIDED} | {model: _tag(model) for model in place.models}
-        follows_fit = not self._is_fallback or len(self._tags_in(part)) == len(place.models)
+        own_tags = self._tags_in(part)  # in `list[A] | list[B]`, the part has only one of the place's models
+        follows_fit = not self._is_fallback or len(own_tags) == len(place.models)
 
-        def choose(data: Any) -> Model | None:
+        def choose(data: Any) -> list[Model]:
             return chooser.choose(place, _titled(data, place) if has_title else data, follows_fit=follows_fit)
 
         def discriminator(data: Any) -> str:
             try:
-                return tags[choose(data)] if isinstance(data, dict) else _UNDECIDED
+                tags = [_tag(model) for model in choose(data)] if isinstance(data, dict) else []
             except PydanticCustomError:
                 return _TIE  # raised again by a validator, the error gets its path
+            return next((tag for tag in tags if tag in own_tags), tags[0]) if tags else _UNDECIDED
 
-        choices = {tag: self._part(part, place, tag) for tag in (_UNDECIDED, *self._tags_in(part))}
+        choices = {tag: self._part(part, place, tag) for tag in (_UNDECIDED, *own_tags)}
         choices[_TIE] = core_schema.no_info_plain_validator_function(choose)
         message = "Input should be of the same model as the other items"  # of `list[A] | list[B]`
         return core_schema.tagged_union_schema(
