@@ -200,7 +200,7 @@ def test_an_edited_row_with_an_error_does_not_send_its_stored_bytes(ottla, ottla
 
 
 UNHASHED = ["_raw_check", "_raw_key_check"]
-STOCK = {"item": "milk", "qty": "two", "note": "", "cost": "1.50", "at": "9:30", "size": "big", "tags": [{"n": "1"}]}
+STOCK = {"item": "milk", "qty": "two", "note": "", "cost": "1.50", "at": "9:30", "size": "+2", "tags": [{"n": "1"}]}
 STOCK |= {"made": "25.12.2026", "sold": "12/26/2026"}
 
 
@@ -231,7 +231,11 @@ def test_an_unedited_row_with_an_error_needs_no_hash_to_be_sent_as_it_was(ottla,
         ("item", pa.nulls(1, pa.float64()), []),
         ("cost", [None], []),
         ("cost", pa.nulls(1, pa.float64()), []),
+        ("made", pa.nulls(1, pa.float64()), []),
+        ("tags", pa.nulls(1, pa.int64()), []),
         ("qty", [2], []),
+        ("qty", pa.nulls(1, pa.string()), []),
+        ("qty", pa.nulls(1, pa.float64()), []),
         ("tags", [[]], []),
         ("tags", [[{"n": 0}]], []),
         ("item", ["milk"], ["cost"]),
@@ -245,14 +249,15 @@ def test_a_masked_row_with_an_error_needs_no_hash_to_keep_its_original_back(ottl
     assert (b"two" in value, "was edited" in result.err) == (False, True)
 
 
-def test_a_decimal_with_too_many_digits_before_the_named_misfit_is_no_edit(ottla, ottla_broker):
-    row = {"price": "1.255", **STOCK}
+def test_a_decimal_with_too_many_digits_is_no_edit(ottla, ottla_broker):
+    row = STOCK | {"price": "1.255", "qty": "2"}
     export_without_hashes(ottla, ottla_broker, row, "--type", "price=decimal(9,2)")
     assert copied(ottla, ottla_broker, "--strict") == ((0, "", ""), [(None, json.dumps(row).encode())])
 
 
-def test_a_null_that_may_be_a_mask_or_a_second_misfit_is_reported(ottla, ottla_broker):
-    export_without_hashes(ottla, ottla_broker, {"item": "milk", "qty": "two", "size": "1"})
+@pytest.mark.parametrize("size", ["1", "big"])
+def test_a_null_that_may_be_a_mask_or_a_second_misfit_is_reported(ottla, ottla_broker, size):
+    export_without_hashes(ottla, ottla_broker, {"item": "milk", "qty": "two", "size": size})
     edit("size", pa.nulls(1, pa.float64()))
     result, _ = copied(ottla, ottla_broker, "--strict")
     assert (result.code, "remove the column _raw" in result.err) == (0, True)
