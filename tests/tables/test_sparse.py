@@ -1,10 +1,14 @@
-"""The warning for a query that converts objects with differing names to JSON."""
+"""Objects with differing names: their marks in an export, and the warning for a query that converts one to JSON."""
 
 import json
 
+import pyarrow as pa
 import pytest
+from pyarrow import parquet
 
+from ottla.tables import decoding, sparse
 from ottla.tables.columns import JSON, MAP
+from ottla.tables.printing import json_texts
 from tests.tables.harness import Topic, hidden
 
 pytestmark = pytest.mark.slow
@@ -69,3 +73,38 @@ def test_a_name_that_is_absent_only_outside_the_sample_counts(ask, warned, types
     topic = hidden(["{}"], '{"a": 1}', '{"m": %s}')
     rows = ask(topic, "select count(*) from t where json_exists(m::json, '$.a')", types=types)
     assert (rows, len(warned)) == ([[count]], warnings)
+
+
+@pytest.fixture
+def reloaded(monkeypatch, tmp_path):
+    """Export three objects as the field `m`, and return them as they are loaded. The second is at neither end."""
+    monkeypatch.setattr(sparse, "_ROWS_AT_EACH_END", 1)
+
+    def reloaded(outer, middle, **options):
+        texts = [f'{{"m": {one}}}'.encode().decode("latin-1") for one in (outer, middle, outer)]
+        Topic(texts).table(**options).to_parquet(path := tmp_path / "t.parquet")
+        objects = parquet.read_table(path)["m"].chunk(0)
+        return list(map(json.loads, json_texts(objects, sparse.WithoutAbsentNames())))
+
+    return reloaded
+
+
+@pytest.mark.parametrize("name", ["a", "", "a (b)+", "é", r"\u00e9", r"\"", r"\\", r"a\nb", "long" * 6000], ids=len)
+def test_one_stored_null_among_absent_names_is_kept(reloaded, name):
+    stored = f'{{"{name}"\t:\n null}}'
+    assert reloaded("{}", stored)[1] == json.loads(stored)
+
+
+def test_a_string_that_is_read_as_null_is_no_absent_name(reloaded):
+    assert reloaded('{"a": 1}', '{"a": "NA"}', types={"m.a": pa.int64()})[1] == {"a": None}
+
+
+def test_the_objects_in_a_map_are_compared_with_their_own_records(reloaded):
+    assert reloaded('{"k": {"a": 1}}', '{"k": {}}', types={"m": MAP})[1] == {"k": {}}
+
+
+def test_an_export_does_not_parse_all_records_twice(reloaded, monkeypatch):
+    parsed, parse = [], decoding.outlines_of
+    monkeypatch.setattr(decoding, "outlines_of", lambda payloads: parsed.extend(payloads) or parse(payloads))
+    assert reloaded('{"a": null, "b": 1}', '{"a": null}')[1] == {"a": None}
+    assert len(parsed) == 2

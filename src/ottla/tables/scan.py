@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import closing
 from dataclasses import replace
-from functools import cache
 from itertools import compress
 from typing import Any, Final, Self, TypeVar
 
@@ -260,26 +259,23 @@ class TopicScan:
                 found = self._batch(chunk, raw)
                 columns = [self._converted(found[field.name], field) for field in schema]
                 rows = pa.record_batch(columns, schema.names)
-                if absent_names is not None:
+                if absent_names is not None and absent_names.watches_objects:
                     self._find_absent_names(rows, chunk.records, absent_names)
                 yield rows
 
     def _find_absent_names(self, rows: pa.RecordBatch, records: list[Record], absent_names: AbsentNames) -> None:
-        if self.options.keeps_errors:  # the nulls in such a row may be values that did not fit
-            fits = rows["_error"].is_null()
+        if self.options.keeps_errors and (fits := rows["_error"].is_null()).false_count:  # a misfit is null too
             rows, records = rows.filter(fits), list(compress(records, fits.to_pylist()))
+        is_verbatim = self.decoders["value"].format == "json" and not (self.given_paths or self.options.inferred)
+        absent_names.add(rows, records, self._stored_in, is_verbatim=is_verbatim)
 
-        @cache
-        def documents_of(part: str) -> list[Any]:
-            return self.decoders[part].json_documents(records)
-
-        def stored_in(column: str) -> list[Any]:
-            if column == "_key":
-                return documents_of("key")
-            values = documents_of("value")
-            return [value.get(column) for value in values if value] if self.has_fields else values
-
-        absent_names.add(rows, stored_in)
+    def _stored_in(self, records: list[Record], columns: set[str]) -> Iterator[tuple[str, list[Any]]]:
+        if "_key" in columns:
+            yield "_key", self.decoders["key"].json_documents(records)
+        if names := columns - {"_key"}:
+            values = self.decoders["value"].json_documents(records)
+            for name in names:
+                yield name, [value.get(name) for value in values if value] if self.has_fields else values
 
     def _converted(self, column: pa.Array, field: pa.Field) -> pa.Array:
         target = ReadAs(field.type, inferred=self.options.inferred)

@@ -7,15 +7,18 @@ An export keeps the result in the metadata of each field, where it stays through
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import pyarrow as pa
+import pyarrow.compute as pc
 from pyarrow import types
 
+from ottla.records.record import Record
 from ottla.tables.errors import Path
 from ottla.tables.printing import Spelling
 
@@ -24,32 +27,66 @@ _MARK: Final = b"ottla.null"
 _ABSENT: Final = b"absent"
 _ABSENT_OR_NULL: Final = b"absent or null"
 _MAX_OPTIONS: Final = 10
+_ROWS_AT_EACH_END: Final = 100
+_MAX_PATTERN_LENGTH: Final = 20_000
+
+StoredIn: TypeAlias = Callable[[list[Record], set[str]], Iterable[tuple[str, list[Any]]]]
+"""Takes records and the names of columns, and gives each name with the parsed JSON behind that column."""
 
 
 class AbsentNames:
     """Watches some objects, given by their paths, while their rows are read."""
 
     def __init__(self, objects: Iterable[Path]) -> None:
-        self._objects = list(objects)
+        self._objects = set(objects)
         self._absent: set[Path] = set()
         """The fields that some object lacks."""
         self._null: set[Path] = set()
         """The fields that are null in some object that has them."""
 
     @property
+    def watches_objects(self) -> bool:
+        return bool(self._objects)
+
+    @property
     def sparse_objects(self) -> set[Path]:
         return {path[:-1] for path in self._absent}
 
-    def add(self, rows: pa.RecordBatch, stored_in: Callable[[str], list[Any]]) -> None:
-        """`stored_in` parses the JSON behind a column. That is slow, so it is called only to explain a null."""
-        for column in {path[0] for path in self._objects}:
-            watched = {path for path in self._objects if path[0] == column}
-            nulls = {path: count for path, count in _null_counts(rows[column], (column,)) if path[:-1] in watched}
-            if not nulls:
-                continue
-            absences = dict(_absence_counts(stored_in(column), rows[column].type, (column,)))
-            self._absent.update(path for path in nulls if absences[path])
-            self._null.update(path for path in nulls if nulls[path] > absences[path])
+    def add(self, rows: pa.RecordBatch, records: list[Record], stored_in: StoredIn, *, is_verbatim: bool) -> None:
+        """Explain the nulls in some rows. Parsing all their records again would triple the time of an export.
+
+        A field with one stored null keeps all its nulls. Its absences then matter only for a warning, so they are
+        looked for only at both ends of the rows.
+
+        Args:
+            rows: The rows.
+            records: The record of each row.
+            stored_in: Parses records.
+            is_verbatim: Whether the values are plain JSON, and no option turns a string such as "NA" into null.
+        """
+        rows = rows.select(list({path[0] for path in self._objects}))
+        nulls = self._nulls_in(rows)
+        for end in (slice(_ROWS_AT_EACH_END), slice(-_ROWS_AT_EACH_END, None)):
+            self._compare(rows[end], records[end], stored_in)
+        if not (undecided := nulls.keys() - self._null):
+            return
+        if is_verbatim and "_key" not in rows.schema.names:
+            suspects = _may_store_null(records, {path[-1] for path in undecided})
+            rows, records = rows.take(suspects), [records[at] for at in suspects.to_pylist()]
+            self._absent |= undecided & (nulls - self._nulls_in(rows)).keys()
+        self._compare(rows, records, stored_in)
+
+    def _nulls_in(self, rows: pa.RecordBatch) -> Counter[Path]:
+        counts = chain.from_iterable(_null_counts(rows[name], (name,)) for name in rows.schema.names)
+        return Counter({path: count for path, count in counts if path[:-1] in self._objects})
+
+    def _compare(self, rows: pa.RecordBatch, records: list[Record], stored_in: StoredIn) -> None:
+        nulls = self._nulls_in(rows)
+        absences: dict[Path, int] = {}
+        for column, values in stored_in(records, {path[0] for path in nulls}):
+            absences.update(_absence_counts(values, rows[column].type, (column,)))
+        self._absent.update(path for path in nulls if absences[path])
+        self._null.update(path for path in nulls if nulls[path] > absences[path])
 
     def marked(self, schema: pa.Schema) -> pa.Schema:
         """Return the same columns, with a mark on each field that some object lacks."""
@@ -69,10 +106,19 @@ class AbsentNames:
         return field.with_metadata({_MARK: _ABSENT_OR_NULL if path in self._null else _ABSENT})
 
 
+def _may_store_null(records: list[Record], names: set[str]) -> pa.Array:
+    """Return the positions of the values in which `null` follows one of these names, or a name with an escape."""
+    pattern = rf'("({"|".join(map(re.escape, names))})|\\.[^"]*)"\s*:\s*null'
+    values = pa.array([record.value for record in records], pa.binary())
+    matches = pc.match_substring_regex(values, pattern if len(pattern) < _MAX_PATTERN_LENGTH else "null")
+    return pc.indices_nonzero(matches)
+
+
 def _null_counts(array: pa.Array, path: Path) -> Iterator[tuple[Path, int]]:
     """Yield each field that is null in some objects, with their number."""
     if types.is_map(array.type):
-        yield from _null_counts(array.items, path)
+        entries = pa.list_(array.type.field(0))  # `array.items` ignores the bounds of a slice
+        yield from _null_counts(array.cast(entries).flatten().field(1), path)
     elif types.is_list(array.type):
         yield from _null_counts(array.flatten(), path)
     elif types.is_struct(array.type):
