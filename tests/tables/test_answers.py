@@ -235,6 +235,8 @@ def test_numbers_among_a_few_words_draw_the_warning(ask, warned, topic, infer_ty
         (cells("tea", "cake", "7"), "from t order by x"),
         (cells("01234", "12345", "SW1"), "from t order by x"),
         (cells("12", "13", "12a"), "select count(distinct x) from t join t u using (x) where x = '12'"),
+        (cells("12", "13", "12a"), "select any_value(x), list(x), arg_max(x, _offset) from t"),
+        (cells("12", "13", "12a"), "select md5(x), lag(x) over (order by _offset) from t"),
         (cells("W", "99", "200"), "select max(try_cast(x as double)) from t"),
     ],
 )

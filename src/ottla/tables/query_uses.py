@@ -27,6 +27,7 @@ from ottla.tables.statements import Node
 from ottla.tables.treatments import ORDERED, Effect, Treatment, effect_of_function, effect_of_operator, literal_of
 
 _MEMBER_FUNCTIONS: Final = ("struct_extract", "list_extract", "array_extract", "map_extract_value")
+_PICKING_FUNCTIONS: Final = ("arg_max", "arg_min", "argmax", "argmin", "max_by", "min_by")
 _STRING_EXTRACTIONS: Final = ("->>", "json_extract_string", "json_extract_path_text")
 
 
@@ -201,6 +202,9 @@ class _Walk:
         match arguments:
             case [owner, key] if name in _MEMBER_FUNCTIONS:
                 return self._member(owner, key, scope)
+            case [value, key, *_] if name in _PICKING_FUNCTIONS:
+                self._note(self._expression(key, scope), ORDERED)
+                return self._apply(Effect(Treatment.VALUE, passes_on=True), self._expression(value, scope))
             case [owner, key] if name in _STRING_EXTRACTIONS:
                 # These give NULL for both a null and an absent name, so only the extracted member counts as JSON.
                 origins = self._expression(owner, scope)

@@ -47,6 +47,12 @@ _TEXT_FAMILIES: Final = ("regexp_", "split", "str_split", "string_split")
 _PASSING_FUNCTIONS: Final = frozenset(
     {"trim", "ltrim", "rtrim", "lower", "upper", "nullif", "if", "unnest", "list_value", "struct_pack", "row"}
 )
+_UNORDERED_FUNCTIONS: Final = frozenset(
+    {"first", "last", "any_value", "arbitrary", "lag", "lead", "first_value", "last_value", "nth_value", "mode"}
+    | {"list", "array_agg", "string_agg", "group_concat", "histogram", "approx_count_distinct"}
+    | {"list_contains", "list_distinct", "hash", "md5", "sha1", "sha256"}
+)
+"""They pick, collect or hash values, and at most test them for equality."""
 _EQUALITIES: Final = ("COMPARE_EQUAL", "COMPARE_NOTEQUAL", "COMPARE_DISTINCT_FROM", "COMPARE_NOT_DISTINCT_FROM")
 
 
@@ -60,6 +66,8 @@ def effect_of_function(name: str, *, is_distinct: bool) -> Effect:
         return Effect(Treatment.NULL | Treatment.VALUE if is_distinct else Treatment.NULL)
     if name == "date":
         return Effect(Treatment.CAST)
+    if name in _UNORDERED_FUNCTIONS:
+        return Effect(Treatment.VALUE, passes_on=True)
     return Effect(Treatment.NONE if name in _PASSING_FUNCTIONS else ORDERED, passes_on=True)
 
 
