@@ -417,6 +417,40 @@ def test_a_wheel_needs_no_compiler_and_uninstalling_leaves_the_data(tmp_path, wi
         assert orders(host, login="") == {"kept"}
 
 
+# ---- hosts that were set up for 0.9.0
+
+
+def test_a_production_host_of_0_9_0_is_upgraded_and_rebuilt_from_its_own_backup(tmp_path_factory, with_packages):
+    with (
+        booted(tmp_path_factory.mktemp("old"), with_packages) as old,
+        booted(tmp_path_factory.mktemp("new"), with_packages) as new,
+    ):
+        (clone := old.root / "root/0.9.0").mkdir()
+        extract("0.9.0", clone)
+        supply_what_the_reader_has(old, RESTIC_ENV)
+        _, *steps = blocks(clone / "docs/operations/production.md")
+        for step in steps:
+            old.run(step.text, "/root/0.9.0")
+        produce(old, "old")
+        old.run("systemctl start ottla-backup")
+        for path in ("srv/far-away", "usr/local/share/ca-certificates/test.crt"):
+            subprocess.run(["cp", "--archive", old.root / path, new.root / path], check=True)
+
+        old.run("contrib/install; ottla host backup")
+        assert (version(old), orders(old)) == (__version__, {"old"})
+        old.run(f"echo ottla.registry.tls=true >> {SETTINGS}")
+        assert "ignores ottla.registry.tls" in old.attempt("contrib/install --rollback").stderr
+        old.run(f"sed -i /^ottla.registry.tls/d {SETTINGS}; contrib/install --rollback")
+        assert (version(old), orders(old)) == ("0.9.0.dev0", {"old"})
+        old.power_off()
+
+        trust_and_resolve_the_names(new)
+        new.write("/root/restic.env", RESTIC_ENV)
+        for step in commands("lost-host.md", "test_a_lost_host_is_rebuilt_from_the_repository_alone"):
+            new.run(step)
+        assert orders(new) == {"old"}
+
+
 # ---- hosts that were set up for 0.8.0
 
 

@@ -138,6 +138,20 @@ def test_an_operators_own_mirror_unit_is_left_alone(host):
     assert (host.root / "etc/systemd/system/ottla-mirror.service").read_text() == "mine"
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("setting", ["ottla.registry.tls=true", " ottla.http.tls : TRUE\r", "ottla.console.mode=off"])
+def test_a_rollback_does_not_take_the_protection_from_a_port(host, setting):
+    host.install("1")
+    host.install("2")
+    host.write("etc/ottla/server.properties", setting)
+    refused = host.run("--rollback")
+    assert (refused.returncode, host.version(), (host.root / "running").exists()) == (1, "2", True)
+    assert setting.strip() in refused.stderr
+
+    host.write("opt/ottla-releases/1-sum/bin/python", "echo usage: --http-tls")
+    assert host.roll_back() == "1"
+
+
 def upgrade_from_a_unit_that_names_the_data(host, setting):
     host.install("1", flag="--data")
     host.install("2")
