@@ -46,6 +46,7 @@ class Host(Machine):
         super().__init__(root)
         self.ottla, self.is_running, self.steps_left, self.commands = ottla, False, -1, []
         self.saved = {SETTINGS: "log.retention.hours=-1", "/etc/prometheus/ottla-alerts.yml": "", PROMETHEUS: "saved"}
+        self.cluster_ids = {"aaaaaaaa": "old", "bbbbbbbb": "old"}
         for name in (SERVICE_UNIT, PROMETHEUS, "/opt/ottla/share/ottla/alerts.yml", "/var/lib/other"):
             self.put(name, "example")
 
@@ -83,8 +84,10 @@ class Host(Machine):
                 out = json.dumps(SNAPSHOTS).encode()
             case ("restic", "ls", *_):
                 out = b"/etc\n/var/lib/ottla-backup/ottla-backup.json\n"
-            case ("restic", "dump", *_, path):
-                out = pack(self.saved) if path == "/etc" else b'{"cluster_id": "old"}'
+            case ("restic", "dump", *_, "/etc"):
+                out = pack(self.saved)
+            case ("restic", "dump", *_, snapshot, _):
+                out = json.dumps({"cluster_id": self.cluster_ids[snapshot]}).encode()
             case ("restic", "restore", *_, target):
                 Path(target).mkdir(exist_ok=True)
             case (_, "backup", "restore", backup, *_):
@@ -114,7 +117,7 @@ def host(tmp_path, monkeypatch, capsys):
     Path("ca.key").write_text(authority.key)
     Path("fullchain.pem").write_text(pair.certificate)
     Path("privkey.pem").write_text(pair.key)
-    Path("restic.env").write_text("# mine\nRESTIC_REPOSITORY=/far$away\r\nexport RESTIC_PASSWORD='open $esame'\n")
+    Path("restic.env").write_text("# mine\nRESTIC_REPOSITORY=/far-away\r\nexport RESTIC_PASSWORD='open $esame'\n")
     return host
 
 
@@ -160,6 +163,14 @@ def test_a_new_broker_has_valid_settings_and_tls_for_its_registry(host, name):
     config = BrokerConfig.from_properties(read_properties(host.path(SETTINGS)))
     assert (config.warnings, config.boolean("ottla.registry.tls")) == ([], True)
     assert ClientProperties(read_properties(host.path("/etc/ottla/admin.properties"))).cluster_settings().connection.ssl
+
+
+def test_a_broker_at_its_default_size_cap_can_be_restored_on_a_disk_of_the_same_size(host, monkeypatch):
+    usage = shutil.disk_usage(".")._replace(free=100 * 10**9)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    host(INIT)
+    largest_backup = 1.1 * int(read_properties(host.path(SETTINGS))["ottla.log.max.total.bytes"])
+    assert 2 * largest_backup < usage.free
 
 
 @pytest.mark.parametrize("steps", range(2, 17, 2))
@@ -217,14 +228,47 @@ def test_another_clusters_repository_gets_no_backup(host):
     assert "ottla-backup.timer" not in str(host.commands)
 
 
+def test_the_backups_continue_after_a_restore_that_passed_over_an_empty_broker(host):
+    host.cluster_ids["bbbbbbbb"] = "empty"
+    assert host("restore restic.env --snapshot aaaaaaaa").code == 0
+    host.is_running = True
+    assert host("backup").code == 0
+
+
+@pytest.mark.parametrize("location", ["s3.example.com/without-a-scheme", "local:/mnt/not-mounted"])
+def test_a_repository_on_the_hosts_own_disk_draws_a_warning(host, location):
+    host.is_running = True
+    host.put(META, "cluster.id=old")
+    host.put(f"{location.removeprefix('local:')}/config", "")
+    Path("restic.env").write_text(f"RESTIC_REPOSITORY={location}\nRESTIC_PASSWORD=sesame")
+    assert "would be lost with" in host("backup restic.env").err
+
+
 def test_restic_gets_the_variables_as_the_nightly_job_does(host, monkeypatch):
     monkeypatch.setenv("ONLY_IN_THE_SHELL", "1")
     host("snapshots restic.env")
     ((_, variables),) = host.commands
-    assert (variables["RESTIC_REPOSITORY"], variables["RESTIC_PASSWORD"]) == ("/far$away", "open $esame")
+    assert (variables["RESTIC_REPOSITORY"], variables["RESTIC_PASSWORD"]) == ("/far-away", "open $esame")
     assert "ONLY_IN_THE_SHELL" not in variables
-    Path("restic.env").write_text("RESTIC_PASSWORD='sesame' # systemd would append this")
-    check_refused(host, "snapshots restic.env", "line 1")
+
+
+@pytest.mark.parametrize(("text", "value"), [(r""" "it's \$5 \"\\\a" """, "it's $5 \"\\\\a"), ("a#b=/+ü", "a#b=/+ü")])
+def test_a_password_may_have_any_character(host, text, value):
+    Path("restic.env").write_text(f"RESTIC_REPOSITORY=/far-away\nRESTIC_PASSWORD={text.strip()}", encoding="utf-8")
+    assert host("snapshots restic.env").code == 0
+    assert host.commands[0][1]["RESTIC_PASSWORD"] == value
+
+
+@pytest.mark.parametrize("text", [b"'sesame' # new", b"sesame # new", b'"$(cat sesame)"', b"$sesame", b"~/sesame"])
+def test_a_value_that_systemd_and_a_shell_read_differently_is_refused(host, text):
+    Path("restic.env").write_bytes(b"RESTIC_REPOSITORY=/far-away\nRESTIC_PASSWORD=" + text)
+    check_refused(host, "snapshots restic.env", "line 2")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "latin-1"])
+def test_an_encoding_that_systemd_cannot_read_is_named(host, encoding):
+    Path("restic.env").write_text("RESTIC_REPOSITORY=/far-away\nRESTIC_PASSWORD='sesame ü'", encoding=encoding)
+    check_refused(host, "snapshots restic.env", "UTF-8")
 
 
 @pytest.mark.parametrize("steps", range(0, 27, 2))

@@ -95,11 +95,11 @@ def _choose_password(machine: Machine) -> str:
 
 
 def _choose_size_cap(machine: Machine) -> int:
-    """Leave half of the free space for the journal, the nightly backup and the rest of the host."""
+    """Take less than half of the free space, because a restore on such a disk needs room for two copies."""
     if earlier := _read_earlier(machine, SETTINGS, _SIZE_CAP, "[0-9]+"):
         return int(earlier)
     directory = machine.path(STATE_DIRECTORY)
-    return shutil.disk_usage(directory if directory.exists() else directory.parent).free // 2
+    return shutil.disk_usage(directory if directory.exists() else directory.parent).free * 40 // 100
 
 
 def _read_earlier(machine: Machine, file: str, setting: str, pattern: str) -> str | None:

@@ -46,7 +46,7 @@ def host() -> None:
     "--max-bytes",
     type=click.IntRange(min=1_000_000_000),
     metavar="BYTES",
-    help="The size above which the oldest records are deleted. Default: half of the disk's free space.",
+    help="The size above which the oldest records are deleted. Default: 40% of the disk's free space.",
 )
 @json_option
 def init(name: str, tls_cert: Path, tls_key: Path, tls_ca: Path | None, max_bytes: int | None, as_json: bool) -> None:

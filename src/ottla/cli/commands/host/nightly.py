@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 from ottla.cli.commands.host.machine import Machine
 from ottla.cli.commands.host.repository import ENVIRONMENT_FILE, Repository
-from ottla.cli.common.output import Refused, say
+from ottla.cli.common.output import Refused, say, warn
 from ottla.config.properties import read_properties
 from ottla.storage.logdir.directory import META_PROPERTIES
 
@@ -23,17 +24,28 @@ def set_up_backup(machine: Machine, repository: Repository) -> None:
     say("taking a backup; to follow it, run: journalctl -f -u ottla-backup")
     machine.run("systemctl", "start", "ottla-backup")
     say(f"the nightly backup is on; keep a copy of {ENVIRONMENT_FILE} elsewhere, because no backup has it")
+    _warn_if_on_own_disk(machine, repository)
 
 
 def _check_same_cluster(machine: Machine, repository: Repository) -> None:
-    """The job prunes a repository as one series, so a new, empty broker would push out the backups of a lost one."""
+    """The job prunes a repository as one series, so a new, empty broker would push out the backups of a lost one.
+
+    Any backup counts, because a restore may have passed over the latest ones.
+    """
     snapshots = repository.snapshots()
-    if not snapshots:
-        return
-    theirs = repository.read_cluster_id(snapshots[-1])
-    ours = read_properties(str(Path(machine.data_directories()[0], META_PROPERTIES))).get("cluster.id")
-    if theirs != ours:
+    cluster_id = read_properties(str(Path(machine.data_directories()[0], META_PROPERTIES))).get("cluster.id")
+    if snapshots and cluster_id not in map(repository.read_cluster_id, reversed(snapshots)):
         raise Refused(
-            f"the latest backup in the repository is of cluster {theirs}, but this broker is of {ours}; "
-            "give it a repository of its own, or bring the other broker back with `ottla host restore`"
+            f"the repository has backups, but none of this broker's cluster {cluster_id}; "
+            "give this broker a repository of its own, or bring the other broker back with `ottla host restore`"
+        )
+
+
+def _warn_if_on_own_disk(machine: Machine, repository: Repository) -> None:
+    directory = repository.find_directory()
+    own_disks = {os.stat(path).st_dev for path in (machine.path("/"), *machine.used_data_directories())}
+    if directory is not None and directory.stat().st_dev in own_disks:
+        warn(
+            f"the repository is the directory {directory} on this host's own disk, and would be lost with that disk; "
+            f"mount remote storage there, or give RESTIC_REPOSITORY in {ENVIRONMENT_FILE} a prefix such as s3:"
         )

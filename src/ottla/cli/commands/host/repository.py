@@ -14,8 +14,15 @@ from ottla.cli.common.output import Refused, say
 from ottla.storage.backup.files import MANIFEST_FILE
 
 ENVIRONMENT_FILE: Final = "/etc/ottla/restic.env"
-_ASSIGNMENT: Final = r"""(?:export\s+)?(\w+)=(?:'([^']*)'|"([^"\\]*)"|([^'"\\]*))"""
-"""The forms that mean the same here and to systemd, which reads the file for the nightly job."""
+_ASSIGNMENT: Final = re.compile(
+    r"""(?:export\s+)? (\w+) =
+    (?: '([^']*)'
+      | "((?:[^"\\$`]|\\.)*)"
+      | ([^\s'"\\$`;&|<>()~]*)
+    )""",
+    re.ASCII | re.VERBOSE,
+)
+"""The forms that mean the same to systemd, which reads the file for the nightly job, and to the operator's shell."""
 
 
 class Snapshot(NamedTuple):
@@ -37,7 +44,7 @@ class Repository:
         self._environment = {
             "PATH": os.environ.get("PATH", os.defpath),
             "RESTIC_CACHE_DIR": str(machine.path("/var/cache/restic")),
-            **_parse_variables(file, os.fsdecode(self.environment_file.content)),
+            **_parse_variables(file, self.environment_file.content),
         }
 
     def run(self, *words: str) -> bytes:
@@ -55,6 +62,11 @@ class Repository:
         except Refused:
             reason = " ".join(os.fsdecode(created.stderr).split())
             raise Refused(f"restic can neither open the repository (see above) nor create it ({reason})") from None
+
+    def find_directory(self) -> Path | None:
+        """Return the directory of a local repository. restic takes any location without a prefix for a path."""
+        directory = self._machine.path(self._environment.get("RESTIC_REPOSITORY", "").removeprefix("local:"))
+        return directory if os.path.isfile(directory / "config") else None
 
     def snapshots(self) -> list[Snapshot]:
         """Return the successful backups, oldest first. Release 0.8.0 gave the tag `ottla` to failed ones too."""
@@ -78,16 +90,18 @@ class Repository:
         return str(json.loads(manifest)["cluster_id"])
 
 
-def _parse_variables(file: Path, text: str) -> dict[str, str]:
+def _parse_variables(file: Path, content: bytes) -> dict[str, str]:
+    if re.search(r"[\ufeff\ufffd\0]|\r[^\n]", content.decode(errors="replace")):
+        raise Refused(f"systemd would misread {file}; save it as UTF-8 without a BOM, with Unix line endings")
     variables = {}
-    for number, line in enumerate(map(str.strip, text.split("\n")), 1):
+    for number, line in enumerate((os.fsdecode(one.strip()) for one in content.splitlines()), 1):
         if not line or line.startswith("#"):
             continue
-        assignment = re.fullmatch(_ASSIGNMENT, line)
+        assignment = _ASSIGNMENT.fullmatch(line)
         if assignment is None:  # the line may have a secret, so it is not shown
-            raise Refused(f"{file}, line {number}: expected NAME='value'")
+            raise Refused(f"{file}, line {number}: expected NAME='value', without variables or a comment")
         name, single_quoted, double_quoted, bare = assignment.groups("")
-        variables[name] = single_quoted or double_quoted or bare.strip()
+        variables[name] = single_quoted or re.sub(r'\\(["\\$`])', r"\1", double_quoted) or bare
     for name in ("RESTIC_REPOSITORY", "RESTIC_PASSWORD"):
         if not any(variables.get(name + suffix) for suffix in ("", "_FILE", "_COMMAND")):
             raise Refused(f"{file} lacks {name}; add a line {name}='...'")
