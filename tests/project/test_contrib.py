@@ -107,7 +107,7 @@ def test_the_recipe_adds_a_disk_to_any_settings(tmp_path, settings) -> None:
     assert re.findall(r"(?m)^log.dirs=(.*)", changed) == ["/var/lib/ottla,/mnt/disk2/ottla"]
 
 
-@pytest.mark.parametrize(("page", "count"), [("production.md", 9), ("lost-host.md", 6)])
+@pytest.mark.parametrize(("page", "count"), [("production.md", 10), ("lost-host.md", 6)])
 def test_a_guide_has_as_few_commands_as_it_says(page, count) -> None:
     steps = re.findall(r"(?s)```sh\n(.*?)```", (ROOT / "docs/operations" / page).read_text(encoding="utf-8"))
     script = "".join(steps).replace("\\\n", "")
