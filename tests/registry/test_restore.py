@@ -5,6 +5,7 @@ import shutil
 import pytest
 
 from ottla.registry.ids import MIN_GAP
+from ottla.registry.model import MAX_NUMBER
 from ottla.storage.backup.files import LocalBackupFiles
 from ottla.storage.backup.restore import adopt_snapshot
 from ottla.testing import EmbeddedBroker
@@ -57,6 +58,16 @@ def test_a_backup_from_before_the_first_schema_leaves_a_gap_too(broker):
     back_up(broker)
     restore(broker)
     assert register(broker, "first") > MIN_GAP
+
+
+def test_imported_ids_are_kept_and_the_gap_leaves_room_above_them(broker):
+    back_up(broker)
+    restore(broker)
+    api, high = Api(broker.registry_url), MAX_NUMBER - 1000
+    for name, schema_id in {"lost": 2, "high": high}.items():
+        api.send("PUT", f"/mode/{name}", {"mode": "IMPORT"})
+        assert api.register(name, avro(name) | {"id": schema_id, "version": 1}) == schema_id
+    assert register(broker, "first") == high + 501
 
 
 def test_a_standalone_registry_notices_a_restore_that_leaves_its_position_valid(broker):

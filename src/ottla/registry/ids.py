@@ -23,7 +23,8 @@ def allocate_id(state: State, context: str) -> Decision[int]:
     """Return an unused id, and the records to store with its schema. Raises `ApiError`."""
     schema_id, changes = state.highest_ids.get(context, 0) + 1, []
     if state.restored_ms and state.gaps.get(context) != state.restored_ms:
-        schema_id += _gap_after(state.restored_ms)
+        unused = MAX_NUMBER + 1 - schema_id  # few, if high ids were imported
+        schema_id += min(_gap_after(state.restored_ms), unused // 2)
         changes.append(records.note_gap(context, state.restored_ms))
     if schema_id > MAX_NUMBER:
         raise ApiError(Code.NOT_PERMITTED, f"Context {context!r} has used the highest id; use another context")
