@@ -147,10 +147,10 @@ async def test_a_broker_that_keeps_failing_to_start_skips_ids_once(nodes):
     assert await newest_epoch(nodes) // EPOCH_MARGIN == 1
 
 
-@pytest.mark.parametrize("event", ["dump", "accept-loss", pytest.param("failover", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("event", ["dump", "accept-loss", "move", pytest.param("failover", marks=pytest.mark.soak)])
 @pytest.mark.usefixtures("database_store")
 @clustered
-async def test_a_restore_fences_members_and_transactions_but_a_failover_does_not(nodes, event):
+async def test_a_restore_fences_members_and_transactions_but_a_move_or_failover_does_not(nodes, event):
     settings = {
         "group.initial.rebalance.delay.ms": "0",
         "offsets.topic.num.partitions": "1",
@@ -169,16 +169,17 @@ async def test_a_restore_fences_members_and_transactions_but_a_failover_does_not
         await nodes.accept_loss()
         await until(lambda: node.control.metadata.lease_id != lease_id and node.led("t"))
     else:
-        await nodes.stop(node)
-        copy = await asyncio.to_thread(dump if event == "dump" else physical_copy, nodes)
+        await (nodes.stop(node) if event == "move" else nodes.crash(node))  # a backup has the leases of running brokers
+        copy = await asyncio.to_thread(physical_copy if event == "failover" else dump, nodes)
         nodes.services = nodes.services | {DATABASE: copy}
+        await nodes.sql("update ottla.lease set timeout_ms = 200")
         node = await nodes.start(1, settings)
     member.peer = producer.connection = await node.wire.connect()
 
     async def commit_offset():
         check(await member.commit("t", 0, 1))
 
-    if event == "failover":
+    if event in ("move", "failover"):
         await retrying(commit_offset)
         await retrying(producer.end, commit=True)
         return
@@ -188,6 +189,13 @@ async def test_a_restore_fences_members_and_transactions_but_a_failover_does_not
         await retrying(producer.end, commit=True)
     successor = await retrying(WireProducer(member.peer, KIP_890).init)
     await retrying(successor.write, b"new")
+    member = await Member.connect(node.wire, session_timeout_ms=600_000)
+    check(await member.join())
+    await member.sync()
+    await nodes.stop(node)
+    node = await nodes.start(2, settings)  # the next leader keeps the clients that came after the restore
+    member.peer = successor.connection = await node.wire.connect()
+    await retrying(commit_offset)
     await retrying(successor.end, commit=True)
 
 

@@ -50,7 +50,8 @@ async def rule_out_copy(services: Services, session: DatabaseSession) -> None:
     silent = list(await find_silent_leases(session))
     is_restored = claim is not None and claim.origin.tables != origin.tables
     if services.store.is_in_database:
-        return await _adopt_possible_backup(services, session, silent, is_restored=is_restored)
+        is_backup = is_restored and bool(silent)  # for a move, the brokers are stopped before the dump
+        return await _adopt_possible_backup(services, session, silent, is_restored=is_backup)
     await verify_owner(services, session)
     async with session.use() as connection:
         if await connection.fetchval(_RUNNING, silent):
@@ -71,7 +72,7 @@ async def _adopt_possible_backup(
     """A copy that contains its store is complete, but clients may hold ids that its original handed out later.
 
     A restored snapshot of the server's disk looks like a restart, so the first broker skips ids after either. Clients
-    must outlive a restart, so they are fenced only if the tables were certainly restored (`is_restored`).
+    must outlive a restart or a move, so they are fenced only after a dump of a running cluster (`is_restored`).
     """
     async with session.transaction(services.database.limits.long_query_seconds) as connection:
         has_metadata = await connection.fetchval("select metadata_end > 0 from cluster for update")
@@ -84,7 +85,7 @@ async def _adopt_possible_backup(
     # At once, or a broker that keeps failing later in its startup would use up the epochs.
     await Claimant(services, session, valid_ms=0).claim()
     if is_restored:
-        _log.info("the database has new tables, as from a dump: earlier group members and transactions are fenced")
+        _log.info("the database is a dump of a running cluster: earlier group members and transactions are fenced")
     _log.info("the database may be a restored backup, so some producer ids and leader epochs were skipped")
 
 
