@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 from ottla.cli.commands.host.machine import Machine
@@ -33,7 +32,7 @@ def _check_same_cluster(machine: Machine, repository: Repository) -> None:
     Any backup counts, because a restore may have passed over the latest ones.
     """
     snapshots = repository.snapshots()
-    cluster_id = read_properties(str(Path(machine.data_directories()[0], META_PROPERTIES))).get("cluster.id")
+    cluster_id = read_properties(str(Path(machine.data_directories()[0], META_PROPERTIES))).get("cluster.id", "")
     if snapshots and cluster_id not in map(repository.read_cluster_id, reversed(snapshots)):
         raise Refused(
             f"the repository has backups, but none of this broker's cluster {cluster_id}; "
@@ -43,7 +42,7 @@ def _check_same_cluster(machine: Machine, repository: Repository) -> None:
 
 def _warn_if_on_own_disk(machine: Machine, repository: Repository) -> None:
     directory = repository.find_directory()
-    own_disks = {os.stat(path).st_dev for path in (machine.path("/"), *machine.used_data_directories())}
+    own_disks = {path.stat().st_dev for path in (machine.path("/"), *map(Path, machine.used_data_directories()))}
     if directory is not None and directory.stat().st_dev in own_disks:
         warn(
             f"the repository is the directory {directory} on this host's own disk, and would be lost with that disk; "
