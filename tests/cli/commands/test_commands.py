@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from ottla.client import ProducerSettings, sync
 from ottla.testing.cluster import broker_in_thread
 from tests.cli.harness import DEAD, Ottla
 from tests.storage.logdir.golden import KEEP_TRANSACTIONS_OPEN, expectation, unpack
@@ -377,6 +378,19 @@ def test_an_interrupted_consume_prints_its_positions(ottla: Ottla, address: str)
         _, err = process.communicate(timeout=TIMEOUT_SECONDS)
         assert process.returncode == 130
         assert err.strip() == b"stopped after 1 record: live-0 at 1"
+
+
+def test_a_committed_read_says_that_an_open_transaction_ends_it_early(ottla: Ottla, address: str) -> None:
+    ottla("topics", "create", "blocked", "-p", "1")
+    words = ("consume", "blocked", "--until", "end", "--committed")
+    with sync.Producer(address, settings=ProducerSettings(transactional_id="slow")) as producer:
+        with producer.transaction():
+            producer.send("blocked", "open")
+            ottla("produce", "blocked", stdin=b"behind\n")
+            code, out, err = ottla(*words)
+            assert "transaction" not in ottla(*words[:-1]).err
+        assert (code, out) == (0, "")
+        assert err.startswith("blocked-0 has an open transaction at offset 0")
 
 
 @pytest.mark.slow

@@ -1031,6 +1031,17 @@ async def partitions_of_topics(consumer: Consumer, topics: Iterable[Topics]) -> 
     return [partition for topic in names for partition in await consumer.partitions_of(topic)]
 
 
+async def open_transactions(consumer: Consumer) -> dict[TopicPartition, int]:
+    """Return the offsets at which open transactions keep the consumer from reading on in its partitions."""
+    if consumer._settings.isolation_level is not IsolationLevel.READ_COMMITTED:
+        return {}
+    latest = dict.fromkeys(consumer.assignment, LATEST_TIMESTAMP)
+    # In this order, a record that is written between the lookups is not taken for a transaction.
+    written = await require_offsets(consumer._cluster, latest, IsolationLevel.READ_UNCOMMITTED)
+    stable = await consumer.end_offsets(list(latest))
+    return {partition: offset for partition, offset in stable.items() if offset < written[partition].offset}
+
+
 def _group_id_of(consumer: Consumer) -> str | None:
     """This is no property, which would keep a subclass from setting its own `_group_id`."""
     return None if consumer._group_settings is None else consumer._group_settings.group_id
