@@ -7,6 +7,7 @@ import contextlib
 import json
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from functools import partial
 
@@ -287,6 +288,14 @@ def test_a_reset_outside_the_log_uses_the_nearest_offset_and_warns(ottla: Ottla,
     future = ottla("groups", "reset", "far", "--to", "@2099-01-01").err
     assert future.endswith("shared-0 has no record at or after that time: using 3\n")
     assert ottla("groups", "reset", "far", "--to", "2").err == ""
+
+
+def test_a_reset_to_a_time_warns_where_it_moves_the_group_forward(ottla: Ottla, address: str) -> None:
+    commit(address, "lagging", p0=1, p1=3)
+    code, _, err = ottla("groups", "reset", "lagging", "--to", f"@{int(time.time() + 1) * 1000}", "--strict")
+    assert code == 0
+    assert "has not reached that time in shared-0, so" in err
+    assert ottla("groups", "reset", "lagging", "--to", "@-1d", "--strict").err == ""
 
 
 def test_a_relative_reset_needs_a_committed_offset_in_every_partition(ottla: Ottla, address: str) -> None:

@@ -71,6 +71,13 @@ async def plan_reset(
             doubt(f"{key} {remark}, so {RESET.harm}", RESET.harm, option=RESET.option)
     moves = {key: range(max(committed.get(key, 0), logs[key].start), one.offset) for key, one in resolved.items()}
     check_one_offset(to, moves, names_topics=bool(topics), names_partitions=bool(partitions))
+    if to.kind is Anchor.TIME and (skipping := [key for key in committed if moves[key]]):
+        with only_warning():  # released scripts may skip to a time on purpose
+            doubt(
+                f"the group has not reached that time in {', '.join(map(str, skipping))}, so the reset moves it "
+                "forward there and skips unread records",
+                RESET.harm,
+            )
     return ResetPlan([PlannedOffset(rows[key], *one) for key, one in resolved.items()], is_new=group is None)
 
 
