@@ -14,6 +14,7 @@ last record left by a crash. `read_log` and `check_log` never modify the file.
 
 from __future__ import annotations
 
+import logging
 import os
 import struct
 import sys
@@ -27,6 +28,8 @@ from typing import Final, NamedTuple, Self
 
 from ottla.errors import CorruptMessage, KafkaStorageError, MessageTooLarge
 from ottla.storage.fs.files import File, FileSystem, LocalFileSystem
+
+_log = logging.getLogger(__name__)
 
 _HEADER: Final = struct.Struct(">QI")
 _INDEX_ENTRY: Final = struct.Struct(">QQ")
@@ -261,6 +264,12 @@ class CommitLog:
         scan = _Scan(index_interval_bytes)
         scan.run(self._file)
         if isinstance(scan.problem, TornTail):
+            _log.warning(
+                "%s: removing the last %d bytes, because the record at offset %d is incomplete or has a corrupt size",
+                self._path,
+                self._file.size() - scan.valid_bytes,
+                scan.next_offset,
+            )
             self._file.truncate(scan.valid_bytes)
             self._file.sync()
         self._append_error = scan.problem if isinstance(scan.problem, WrongOffset) else None

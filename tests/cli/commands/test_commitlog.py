@@ -67,6 +67,19 @@ def test_a_torn_tail_is_reported_after_the_intact_records(run: Run, file: str) -
     assert (code, json.loads(out)["records"], json.loads(out)["valid_bytes"]) == (1, 1, 16)
 
 
+def test_opening_a_log_warns_of_what_it_truncates(file: str, caplog: pytest.LogCaptureFixture) -> None:
+    with CommitLog(file) as log:
+        log.append_many([b"one", b"two", b"six"])
+    data = bytearray(Path(file).read_bytes())
+    data[24] = 1  # in the second record's size
+    Path(file).write_bytes(data)
+
+    CommitLog(file).close()
+
+    (warning,) = caplog.messages
+    assert "removing the last 30 bytes, because the record at offset 1 " in warning
+
+
 def test_import_and_export_round_trip_a_file(run: Run, file: str, tmp_path: Path, address: str) -> None:
     values = [b"value %d" % number for number in range(2500)]
     with CommitLog(file) as log:
