@@ -1,4 +1,8 @@
-"""Sums the charges of each customer."""
+"""Sums the charges of each customer.
+
+The totals are only in memory, so a restart of this program loses them, while its group continues after those charges.
+A real service would store each charge before it commits.
+"""
 
 from aiokafka import AIOKafkaConsumer
 
