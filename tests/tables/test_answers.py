@@ -224,7 +224,7 @@ def cells(*texts):
 )
 def test_numbers_among_a_few_words_draw_the_warning(ask, warned, topic, infer_types):
     ask(topic, "select max(x) from t", infer_types=infer_types)
-    assert ["'W'" in one and "add --on-error column --type x=double" in one for one in warned] == [True]
+    assert ["'W'" in one and "add --on-error column --sample all --type x=double" in one for one in warned] == [True]
     rows = ask(topic, "select max(x) from t", infer_types=infer_types, keeps_errors=True, types={"x": pa.float64()})
     assert (rows, warned) == ([[200]], [])
 

@@ -82,7 +82,7 @@ class TextAdvice:
             example = self._numerals[mostly_numbers[0]].first_other
             yield (
                 f"the query uses the numbers in {listed(mostly_numbers)} of {topic!r} as text, because of other "
-                f"values such as {example!r}; to read those as null, add --on-error column "
+                f"values such as {example!r}; to read those as null, add --on-error column --sample all "
                 f"{self._options_for_doubles(mostly_numbers)}"
             )
 

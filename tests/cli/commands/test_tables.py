@@ -1,6 +1,7 @@
 """`ottla sql` and `ottla export`."""
 
 import json
+import re
 import signal
 import subprocess
 import sys
@@ -290,6 +291,17 @@ def test_a_record_that_does_not_fit_fails_the_query_unless_it_is_kept(ottla, ott
     assert result.err.startswith("ottla: orders-0 at offset 3: the value does not fit: invalid JSON")
     kept = ottla("sql", "select decode(_raw) raw from orders where _error is not null", "--on-error", "column")
     assert kept == (0, "raw\noops\n", "")
+
+
+@pytest.mark.parametrize("given", [(), ("--type", "power=double")], ids=["warning", "error"])
+def test_the_advice_on_a_row_of_units_keeps_the_values_of_other_fields(ottla, ottla_broker, given):
+    """The only fraction is outside the sample, so `--on-error column` alone would read it as null."""
+    usual = [("99", 1)] * 20
+    for power, price in [("W", 1), *usual, ("200", 1.5), *usual]:
+        ottla_broker.produce("panels", json.dumps({"power": power, "price": price}))
+    command = ("sql", "select max(power) a, sum(price) b from panels", "--csv", "--strict", "--sample", "1", *given)
+    advice = re.search(r"--on-error column( --\S+ \S+)*", ottla(*command).err)[0]
+    assert ottla(*command, *advice.split()) == (0, "a,b\n200.0,42.5\n", "")
 
 
 def test_an_export_is_read_by_duckdb_and_replaces_a_file_only_on_request(ottla):

@@ -241,7 +241,10 @@ def table_errors() -> Iterator[None]:
     try:
         yield
     except RecordMismatch as error:
-        hint = "--on-error column keeps such records, with null for what does not fit, and --column leaves out fields"
+        hint = (
+            "--on-error column --sample all keeps such records, with null for what does not fit, "
+            "and --column leaves out fields"
+        )
         if _UNPARSED_STRING.search(error.problem):
             hint = f"--decimal-mark and --time-format read other spellings, {hint}"
         raise Refused(f"{error.topic}-{error.partition} at offset {error.offset}: {error.problem}; {hint}") from None
