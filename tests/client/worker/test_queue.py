@@ -451,3 +451,29 @@ async def test_a_job_runs_alone_for_ten_seconds_in_its_fourth_delivery_and_to_it
         assert handler.finished == ([1] if delivery == 4 else [])
         await asyncio.sleep(10)
     assert (sorted(handler.finished), len(script.warnings)) == ([0, 1], delivery - 4 + needs_schema)
+
+
+@pytest.mark.parametrize(("delivery", "held"), [(4, {0, 1}), (5, {0})])
+@staged
+async def test_a_job_in_its_last_delivery_stays_alone_through_an_outage(script, delivery, held):
+    """The next job may end the worker, and the broker would then give up both."""
+
+    async def handle(job):
+        tried.add(job.offset)
+        if is_down:
+            raise ConnectionError
+
+    await prepare(script, 1)
+    async with worker() as peer:
+        await peer.subscribe("t")
+        for _ in range(delivery - 1):
+            await peer.release(await peer.next_record())
+    tried, is_down = set(), True
+    async with working(handle, on_error=lambda _: Retry(1000)):
+        await script.append("t", 1)
+        await asyncio.sleep(16)
+        assert tried == held
+        is_down = False
+        await asyncio.sleep(3)
+    assert await lag() == 0
+    assert any("no job is acquired" in warning for warning in script.warnings) == (delivery == 5)

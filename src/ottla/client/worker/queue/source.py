@@ -41,7 +41,8 @@ the attempts of others. A worker would defeat that by fetching more. So it acqui
 SUSPECT_SECONDS: Final = 10.0
 """In its fourth delivery, a job keeps the worker from acquiring others only this long, since it may just be a long one.
 
-A later delivery may be the last of its neighbours too, so it runs alone to its end. It is logged after this time.
+A later delivery may be the last, for the job and for its neighbours. So the job stays alone until it is finished, also
+while it waits for a retry. It is logged after this time.
 """
 
 
@@ -193,16 +194,17 @@ class QueueSource:
         self._member.wake_sessions()
 
     def _is_still_suspect(self, job: Job) -> bool:
-        if job.is_finished or job.outage is not None:  # it has been tried
+        if job.is_finished:
             return False
-        if self._loop.time() - job.intake.read_at < SUSPECT_SECONDS:
-            return True
+        is_recent = self._loop.time() - job.intake.read_at < SUSPECT_SECONDS
         deliveries = cast(ShareRecord, job.record).delivery_count
-        if deliveries > SUSPECT_DELIVERIES and job.window.reported_at < job.intake.read_at:
+        if deliveries == SUSPECT_DELIVERIES:
+            return is_recent and job.outage is None  # a job that has failed has been tried
+        if not is_recent and job.window.reported_at < job.intake.read_at:
             job.window.reported_at = self._loop.time()
             message = "no job is acquired until %s has ended, because it is in delivery %d and may end this worker"
             _log.warning(message, describe(job), deliveries)
-        return deliveries > SUSPECT_DELIVERIES
+        return True
 
     # ---- finishing jobs
 
