@@ -8,6 +8,8 @@ import pytest
 
 from ottla.acls import ANONYMOUS, CLUSTER_NAME, Acl, Operation, Resource
 from ottla.client import sync
+from ottla.client.admin.admin import Admin
+from ottla.client.admin.configs import ConfigEntry, ConfigSource
 from ottla.testing import EmbeddedBroker
 from tests.cli.json_shapes import misfit
 from tests.mirror.harness import Pair, values
@@ -62,6 +64,19 @@ def test_no_grant_opens_a_cluster_to_everyone_or_locks_everyone_out(ottla):
     with EmbeddedBroker(OPEN) as target, sync.Admin(target.address) as admin:
         codes = [ottla("mirror", "grant", one, "--only", "target", "-b", target.address).code for one in ("*", "", "m")]
         assert (codes, admin.describe_acls()) == ([2, 2, 1], [])
+
+
+def test_a_grant_needs_force_if_the_broker_hides_whether_it_allows_everyone(ottla, monkeypatch):
+    async def describe_as_kafka_does(_, resources, names):
+        entry = ConfigEntry(names[0], None, ConfigSource.FILE, is_read_only=True, is_sensitive=True, synonyms=())
+        return {resources[0]: {entry.name: entry}}
+
+    monkeypatch.setattr(Admin, "describe_configs", describe_as_kafka_does)
+    with EmbeddedBroker(AS_SUPER_USER) as source, sync.Admin(source.address) as admin:
+        words = ("mirror", "grant", "mirror", "--only", "source", "--source", source.address)
+        assert (ottla(*words).code, admin.describe_acls()) == (1, [])
+        assert ottla(*words, "--force").code == 0
+        assert admin.describe_acls()
 
 
 def test_status_and_promote_name_the_missing_users(orders):

@@ -24,9 +24,10 @@ from ottla.mirror.side import Side
 @click.argument("user")
 @source_options
 @click.option("--only", type=click.Choice([SOURCE, TARGET]), help="Leave the other side as it is.")
+@click.option("--force", is_flag=True, help="Add the ACLs even if they may lock out the users who have none.")
 @json_option
 @bootstrap_option
-def grant(*, user: str, source: SourceOptions, only: str | None, as_json: bool, bootstrap: str) -> None:
+def grant(*, user: str, source: SourceOptions, only: str | None, force: bool, as_json: bool, bootstrap: str) -> None:
     """Add the ACLs that USER needs to run, check and promote a mirror.
 
     Connect to each side as an administrator. On the source, USER may then read everything. On the target, USER may also
@@ -42,6 +43,8 @@ def grant(*, user: str, source: SourceOptions, only: str | None, as_json: bool, 
         rows = []
         for role in [only] if only else [SOURCE, TARGET]:
             async with aclosing(source.side() if role == SOURCE else Side(bootstrap, cluster_settings())) as side:
+                if not force:
+                    await _check_for_lockout(side, role, principal)
                 results = await _grant(side, role, principal)
             for acl, error in results.items():
                 rows.append((role, acl, error))
@@ -55,11 +58,6 @@ def grant(*, user: str, source: SourceOptions, only: str | None, as_json: bool, 
 
 
 async def _grant(side: Side, role: str, principal: str) -> dict[Acl, KafkaError | None]:
-    if await _allows_everyone(side):
-        raise Refused(
-            f"the {role} has {ALLOW_EVERYONE}=true, so ACLs for all topics and groups would lock out the users who "
-            f"have none; add {principal} to its super.users, and grant the other side with --only"
-        )
     results = await side.admin.acls.create(needed_acls(role, principal))
     if any(isinstance(error, SecurityDisabled) for error in results.values()):
         say(f"the {role} has no authorizer, so there is nothing to grant")
@@ -67,9 +65,14 @@ async def _grant(side: Side, role: str, principal: str) -> dict[Acl, KafkaError 
     return results
 
 
-async def _allows_everyone(side: Side) -> bool:
-    """False if the cluster does not reveal the setting, as Apache Kafka never does."""
+async def _check_for_lockout(side: Side, role: str, principal: str) -> None:
+    """Refuse a side that may allow everyone. Kafka reveals whether that setting is present, but not its value."""
     broker = ConfigResource.broker((await side.admin.describe_cluster()).brokers[0].node_id)
     settings = (await side.admin.describe_configs([broker], [ALLOW_EVERYONE]))[broker]
     entry = None if isinstance(settings, KafkaError) else settings.get(ALLOW_EVERYONE)
-    return entry is not None and (entry.value or "").lower() == "true"
+    if entry is None or entry.is_default or (entry.value or "").lower() == "false":
+        return
+    raise Refused(
+        f"the {role} sets {ALLOW_EVERYONE}. If that is true, ACLs for all topics and groups would lock out the users "
+        f"who have none: add {principal} to super.users, and grant the other side with --only. Otherwise use --force"
+    )
