@@ -50,7 +50,8 @@ class Source:
     def _write(self, world, producer_id):
         values = {offset: b"%d" % offset * 60 for offset in range(self.end, self.end + world.random.randint(1, 3))}
         options = {} if producer_id is None else {"producer": (producer_id, 0, 0), "is_transactional": True}
-        self._add(batch(*values.values(), timestamp_ms=world.loop.wall_ms(), **options))
+        keys = [b"%d" % offset for offset in values]  # distinct, so that compaction keeps every committed value
+        self._add(batch(*values.values(), keys=keys, timestamp_ms=world.loop.wall_ms(), **options))
         (self.committed if producer_id is None else self.open.setdefault(producer_id, {})).update(values)
 
     def _end_transaction(self, world, producer_id):
@@ -147,6 +148,8 @@ async def mirror(world, auditor):
     """The copy has the source's committed records at their offsets, and new producers get ids above the source's."""
     source = Source(world)
     settings = {"ottla.mirror": MARK.format(), "segment.ms": world.random.choice((1, 2**40))}
+    if source.end % 2:  # as during an erasure
+        settings |= {"cleanup.policy": "compact", "ottla.mirror.eager.compaction": "true"}
     topic = await auditor.must(auditor.create, "mirror", 1, settings)
     first, second = (Copier(world, f"copier{number}", source, topic.partitions[0]) for number in range(2))
     above = MirrorRequest(producer_ids_above=FIRST_ID)
