@@ -51,7 +51,7 @@ class Selection:
         return (not self.topics or _matches(name, self.topics)) and not _matches(name, self.excluded_topics)
 
     def has_group(self, group_id: str) -> bool:
-        if group_id.startswith(erasure_mark.GROUP_PREFIX):  # its copy would outlive it, and raise alerts for its lag
+        if group_id.startswith(erasure_mark.GROUP_PREFIX):  # it only holds settings of the source
             return False
         return GROUPS not in self.skipped and not _matches(group_id, self.excluded_groups)
 

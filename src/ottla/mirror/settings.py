@@ -8,7 +8,7 @@ from typing import Final
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.requests.chunks import chunks
 from ottla.config import erasure_mark
-from ottla.config.topic_settings import KAFKA_TOPIC_SETTINGS, MIRROR
+from ottla.config.topic_settings import EAGER_COMPACTION, KAFKA_TOPIC_SETTINGS, MIRROR
 from ottla.errors import KafkaError
 from ottla.mirror.model import Messages, some
 from ottla.mirror.side import TOPICS_PER_REQUEST, Side
@@ -48,7 +48,7 @@ def _changes(original: Mapping[str, ConfigEntry], copy: Mapping[str, ConfigEntry
     """A chosen value is set even if the target inherits the same, since its brokers' settings may change."""
     overrides = {name: entry.value for name, entry in original.items() if entry.source is ConfigSource.TOPIC}
     temporary = erasure_mark.NAMES if erasure_mark.is_temporary(overrides) else ()
-    return {
+    changes = {
         name: entry.value
         for name, entry in original.items()
         if is_copied(entry)
@@ -59,6 +59,9 @@ def _changes(original: Mapping[str, ConfigEntry], copy: Mapping[str, ConfigEntry
         )
         and name not in temporary
     }
+    if EAGER_COMPACTION in copy:  # a killed erasure leaves it behind, and a running one sets it again
+        changes[EAGER_COMPACTION] = None
+    return changes
 
 
 async def copy_settings(source: Side, target: Side, topics: Sequence[str]) -> dict[str, list[str] | KafkaError]:

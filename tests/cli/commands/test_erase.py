@@ -7,6 +7,7 @@ import pytest
 from ottla.acls import ANONYMOUS, Acl, Operation, Permission, Resource
 from ottla.cli.commands.erase import erasure
 from ottla.cli.commands.erase.erasure import Erasure
+from ottla.cli.commands.erase.keys import Keys
 from ottla.cli.commands.erase.settings import TemporarySettings
 from ottla.client import ProducerSettings, sync
 from ottla.client.admin.configs import ConfigResource, ConfigSource
@@ -15,6 +16,7 @@ from ottla.testing import EmbeddedBroker
 from tests.cli.harness import Ottla
 from tests.mirror.harness import Pair, committed, values
 from tests.support.acls import AUTHORIZER
+from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -60,6 +62,11 @@ def overrides(broker):
     with sync.Admin(broker.address) as admin:
         entries = admin.describe_configs([TOPIC])[TOPIC].values()
     return {one.name: one.value for one in entries if one.source is ConfigSource.TOPIC and one.name != "ottla.mirror"}
+
+
+def groups(broker):
+    with sync.Admin(broker.address) as admin:
+        return [group.group_id for group in admin.groups.list_groups()]
 
 
 def alter(broker, changes):
@@ -108,9 +115,17 @@ def test_a_repeat_restores_the_settings_that_killed_runs_replaced(broker, erase,
     broker.produce("orders", "secret", key="ann", partition=1)
     kill_while_waiting(erase)
     assert overrides(broker) != configs
+    assert committed(broker, "ottla-erase-orders") is None  # so it has no lag
+    broker.restart(crash=True)
     assert (erase("--key", "ann").code, stored(broker), overrides(broker)) == (0, [b"kept"], configs)
-    with sync.Admin(broker.address) as admin:
-        assert not admin.groups.committed("ottla-erase-orders")
+    assert not groups(broker)
+
+
+def test_a_repeat_deletes_the_group_of_a_run_that_was_killed_after_restoring(broker, erase):
+    fill(broker, OWN)
+    kill_while_waiting(erase)
+    alter(broker, OWN)
+    assert (erase("--key", "bob").code, groups(broker)) == (0, [])
 
 
 def test_a_run_that_finds_no_value_restores_the_settings_except_one_changed_since(broker, erase):
@@ -202,8 +217,26 @@ def test_a_key_with_a_schema_id_needs_its_stored_bytes(broker, erase):
     assert result.code == 1
     assert f"--key-hex {old.hex()} --key-hex {new.hex()}" in result.err
     result = erase("--key-hex", new.hex())
-    assert (result.code, stored(broker)) == (0, [b"old"])
+    assert (result.code, stored(broker)) == (1, [b"old"])
     assert f"--key-hex {old.hex()}" in result.err
+
+
+@pytest.mark.parametrize(
+    ("key", "other", "is_similar"),
+    [
+        (frame(1, b"\x0e"), frame(2, b"\x0e\x04eu"), True),
+        (frame(2, b"\x0e\x04eu"), frame(1, b"\x0e"), True),
+        (b"ann", frame(1, b"\x06ann"), True),
+        (frame(1, b"7"), frame(1, b"70"), False),
+        (frame(1, b"\x0e"), frame(2, b"\x80\x0e"), False),
+        ((7).to_bytes(8), (2**24 + 7).to_bytes(8), False),
+    ],
+    ids=["added field", "older schema", "text", "same schema", "other number", "long"],
+)
+def test_which_other_keys_may_be_the_same_one(key, other, is_similar):
+    keys = Keys([key])
+    keys.note_other(other)
+    assert bool(keys.similar) == is_similar
 
 
 def test_a_standby_waits_for_the_tombstones_and_compacts_its_active_segment(broker, erase, ottla):
@@ -219,7 +252,7 @@ def test_a_standby_waits_for_the_tombstones_and_compacts_its_active_segment(brok
 
         kill_while_waiting(erase)  # after the tombstone, with temporary settings
         pair.copy()
-        assert committed(standby, "ottla-erase-orders") is None
+        assert (groups(standby), overrides(standby)) == ([], before)
         assert (erase("--key", "ann", on=standby).code, stored(standby), overrides(standby)) == (0, [b"kept"], before)
 
         standby.restart(crash=True)
@@ -227,6 +260,29 @@ def test_a_standby_waits_for_the_tombstones_and_compacts_its_active_segment(brok
         pair.copy()
         pair.promote()
         assert stored(standby) == [b"kept", b"later"]
+
+
+def test_a_standby_keeps_waiting_for_one_key_after_another_is_gone(broker, erase, ottla, monkeypatch):
+    follow, later = Erasure._follow_copier, ["ann"]
+
+    async def follow_slow_copier(self, scans):
+        if later and b"first" not in stored(standby):
+            broker.produce("orders", None, key=later.pop(), partition=0)
+        await follow(self, scans)
+
+    monkeypatch.setattr(Erasure, "_follow_copier", follow_slow_copier)
+    fill(broker, COMPACT | {"delete.retention.ms": "0"})
+    for value in ("first", None):
+        broker.produce("orders", value, key="bob", partition=0)
+    with EmbeddedBroker(QUICK) as standby:
+        pair = Pair(broker, standby, ottla)
+        with pair.following():
+            pair.wait_until_identical()
+            result = erase("--key", "ann", "--key", "bob", on=standby)
+        assert (result.code, result.out.count("erased 1 value,"), "warning" in result.err) == (0, 2, False)
+        wait_until(lambda: values(standby) == [b"kept"], "the tombstones have expired")
+        pair.copy()
+        pair.promote()
 
 
 def test_an_ordinary_topic_keeps_its_active_segment(broker):

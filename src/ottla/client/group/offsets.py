@@ -207,6 +207,14 @@ async def fetch_committed(
 
     `require_stable` waits for pending transactional commits (KIP-447). Raises group and partition errors.
     """
+    found = await fetch_offsets(link, partitions, require_stable=require_stable)
+    return {partition: one for partition, one in found.items() if one.offset >= 0}
+
+
+async def fetch_offsets(
+    link: CoordinatorLink, partitions: Iterable[TopicPartition] | None, *, require_stable: bool
+) -> dict[TopicPartition, OffsetAndMetadata]:
+    """Like `fetch_committed`, but include the offset -1, which can have metadata too."""
     wanted = None if partitions is None else list(partitions)
     attempt = 0
     async with link.cluster.time_limit() as deadline:
@@ -280,7 +288,7 @@ def _take(
     error = error_for_code(error_code)
     if error is not None and not isinstance(error, UnknownTopicOrPartition):
         raise error
-    if error is None and committed.offset >= 0:
+    if error is None:
         found[partition] = committed
 
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from ottla.cli.common.options import MAX_SECONDS, Amount, bootstrap_option, cluster_settings, examples, json_option
-from ottla.cli.common.output import DONE, FAILED, Refused, count_text, print_json, print_line, run, say, say_error, warn
+from ottla.cli.common.output import DONE, FAILED, Refused, count_text, print_json, print_line, run, say, say_error
 from ottla.client.admin.rules import UnsafeChange, check_not_internal
 
 if TYPE_CHECKING:
@@ -115,17 +115,18 @@ def _report(topic: str, keys: Keys, erasure: Erasure, *, as_json: bool) -> int:
         if key not in keys.found:
             say(f"{key_name(key)} has no record in {topic}; check the key, unless it was erased before")
         elif not as_json:
-            print_line(f"{key_name(key)}: erased {count_text(erasure.erased[key], 'value')}, and none is left")
+            verdict = "" if key in keys.similar else ", and none is left"
+            print_line(f"{key_name(key)}: erased {count_text(erasure.erased[key], 'value')}{verdict}")
     for key, similar in keys.similar.items():
         options = " ".join(f"--key-hex {one.hex()}" for one in sorted(similar))
-        warn(f"keys that contain {key_name(key)} after a schema id were not erased; check whose they are: {options}")
-    if doubtful := [key for key in keys.wanted if keys.may_have_another_form(key)]:
+        say_error(f"{key_name(key)} may have values in another form; if these are the same key, erase them: {options}")
+    if doubtful := [key for key in keys.wanted if keys.lacks_schema_id(key)]:
         names = ", ".join(map(key_name, doubtful))
         say_error(f"{topic} has keys with a schema id, or binary ones; give the stored bytes of {names} with --key-hex")
     say("copies may remain in:")
     for copy in copies:
         say(f"  {copy}")
-    return FAILED if doubtful else DONE
+    return FAILED if doubtful or keys.similar else DONE
 
 
 def _remaining_copies(erasure: Erasure) -> list[str]:

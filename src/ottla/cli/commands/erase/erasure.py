@@ -56,7 +56,7 @@ class Erasure:
         self._topic = topic
         self._keys = keys
         self._timeout_seconds = timeout_seconds
-        self._settings = TemporarySettings(side.admin, topic)
+        self._settings = TemporarySettings(side, topic)
         self._out_of_sync: list[str] = []
         self._too_far_ahead: set[TopicPartition] = set()
 
@@ -107,6 +107,7 @@ class Erasure:
                 warn(f"{names} was written again meanwhile; erasing the new values too")
             rounds += 1
             await self._require(Operation.ALTER_CONFIGS)
+            await self._settings.mention_early_removal()
             if self.source is None:
                 await self._write_tombstones(scans)
             await self._wait_for_compaction(scans)
@@ -194,7 +195,7 @@ class Erasure:
     async def _wait_for_compaction(self, scans: Sequence[Scan]) -> None:
         began = rolled_at = time.monotonic()
         shown = None
-        while scans := [scan for scan in scans if await scan.has_last_value()]:
+        while scans := [scan for scan in scans if await scan.has_values()]:
             if self.source is not None:
                 await self._follow_copier(scans)
             elif time.monotonic() - rolled_at >= ROLL_AGAIN_SECONDS:

@@ -6,11 +6,10 @@ that its user knows. Such a stored key is reported and never erased on a guess, 
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from typing import Final
 
-from ottla.schemas.wire import unframe
+from ottla.schemas.wire import Framed, unframe
 
 MAX_SIMILAR: Final = 5
 
@@ -19,37 +18,43 @@ class Keys:
     """The wanted keys, and what the scans have seen of them."""
 
     def __init__(self, wanted: Iterable[bytes]) -> None:
-        self.wanted = dict.fromkeys(wanted)
+        self.wanted = {key: _split_schema_id(key) for key in wanted}
         self.found: set[bytes] = set()
         """The wanted keys that have had a record, if only a tombstone."""
         self.similar: dict[bytes, set[bytes]] = {}
-        """For a wanted key, some other keys that have a value, and that contain it after a schema id."""
-        self._by_content = {_after_schema_id(key) or key: key for key in self.wanted if key}
-        self._contents = re.compile(b"|".join(map(re.escape, sorted(self._by_content, key=len, reverse=True))))
+        """For a wanted key, some other keys that have a value, and may be the same key under a schema id."""
         self._has_plain_keys = False
         self._has_schema_ids = False
 
     def note_other(self, stored: bytes) -> None:
         """Examine the key of a value that is not to be erased."""
-        content = _after_schema_id(stored)
-        if content is None:
+        other = _split_schema_id(stored)
+        if other is None:
             self._has_plain_keys = True
             return
         self._has_schema_ids = True
-        if self._by_content and (match := self._contents.search(content)):
-            similar = self.similar.setdefault(self._by_content[match[0]], set())
-            if len(similar) < MAX_SIMILAR:
-                similar.add(stored)
+        for key, framed in self.wanted.items():
+            if key and (key in other.payload if framed is None else _may_be_same(framed, other)):
+                similar = self.similar.setdefault(key, set())
+                if len(similar) < MAX_SIMILAR:
+                    similar.add(stored)
 
-    def may_have_another_form(self, key: bytes) -> bool:
-        """Whether a key without records was probably given in another form than the topic stores."""
-        lacks_schema_id = self._has_schema_ids and not self._has_plain_keys and _after_schema_id(key) is None
-        return key not in self.found and (key in self.similar or lacks_schema_id)
+    def lacks_schema_id(self, key: bytes) -> bool:
+        """Whether a key has neither a record nor a schema id, although all of the topic's keys have an id."""
+        return key not in self.found and self.wanted[key] is None and self._has_schema_ids and not self._has_plain_keys
 
 
-def _after_schema_id(key: bytes) -> bytes | None:
+def _split_schema_id(key: bytes) -> Framed | None:
     framed = unframe(key)
-    return None if framed is None else framed.payload
+    # Schema ids start at 1. A key that begins with five zero bytes is rather a binary number.
+    return None if framed is None or framed.id == 0 else framed
+
+
+def _may_be_same(one: Framed, other: Framed) -> bool:
+    """Whether two keys differ only in their schemas, and in fields that one of those adds at the end."""
+    if (one.id, one.guid) == (other.id, other.guid) or not (one.payload and other.payload):
+        return False
+    return one.payload.startswith(other.payload) or other.payload.startswith(one.payload)
 
 
 def key_text(key: bytes) -> str | None:

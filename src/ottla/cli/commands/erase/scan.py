@@ -14,7 +14,7 @@ from ottla.client.consumer.single_fetch import records_of
 from ottla.client.requests.results import or_raise
 from ottla.errors import CorruptMessage, OffsetOutOfRange
 from ottla.mirror.side import Side
-from ottla.model import EARLIEST_TIMESTAMP, NO_OFFSET, IsolationLevel, TopicId, TopicPartition
+from ottla.model import EARLIEST_TIMESTAMP, IsolationLevel, TopicId, TopicPartition
 from ottla.records.batch import RecordBatch
 from ottla.records.legacy import LegacyBatch, split_any
 
@@ -33,8 +33,8 @@ class Scan:
         """The number of values of each wanted key that has any."""
         self.without_tombstone: set[bytes] = set()
         """The keys whose last record is a value."""
-        self.last_value_offset = NO_OFFSET
         self.max_timestamp_ms = 0
+        self._last_value_offsets: dict[bytes, int] = {}
         self._side = side
         self._topic_id = topic_id
 
@@ -65,13 +65,15 @@ class Scan:
             else:
                 self.values[key] += 1
                 self.without_tombstone.add(key)
-                self.last_value_offset = record.offset
+                self._last_value_offsets[key] = record.offset
 
-    async def has_last_value(self) -> bool:
-        """Whether the last value found is still there. Compaction works from the oldest segment to the newest."""
-        offset = self.last_value_offset
-        batches = [batch async for batch in self._batches(offset, offset + 1)]
-        return any(record.offset == offset for batch in batches for record in batch.records())
+    async def has_values(self) -> bool:
+        """Whether any key's last value is still there. Compaction works from the oldest segment to the newest."""
+        for offset in sorted(self._last_value_offsets.values(), reverse=True):
+            batches = [batch async for batch in self._batches(offset, offset + 1)]
+            if any(record.offset == offset for batch in batches for record in batch.records()):
+                return True
+        return False
 
     async def _batches(self, offset: int, end: int) -> AsyncIterator[RecordBatch | LegacyBatch]:
         side, partition = self._side, self.partition

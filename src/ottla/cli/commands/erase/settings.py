@@ -3,6 +3,7 @@
 A killed command leaves the temporary settings behind, and the next run may be on another host. So the cluster stores
 all that is needed to restore the topic. An unusual `max.compaction.lag.ms` marks the settings as temporary. If they
 replace values of the topic's own, those are first saved in the metadata of a committed offset, which Kafka has too.
+That offset is -1, which means none, so that the group has no lag to raise an alert.
 
 The copier would overwrite these settings on a mirror, so a mirror gets one setting of Ottla's instead.
 """
@@ -13,21 +14,23 @@ import json
 from collections.abc import Mapping
 
 from ottla.cli.common.output import Refused, say
-from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.controller import only
-from ottla.client.group.offsets import OffsetAndMetadata
+from ottla.client.group.coordinator import CoordinatorLink
+from ottla.client.group.offsets import OffsetAndMetadata, fetch_offsets
 from ottla.config.erasure_mark import GROUP_PREFIX, MAX_LAG, MIN_LAG, NAMES, NOTHING_SAVED, OWN_SAVED, is_temporary
 from ottla.config.topic_settings import EAGER_COMPACTION
 from ottla.errors import GroupAuthorizationFailed, GroupIdNotFound, InvalidConfig
-from ottla.model import TopicPartition
+from ottla.mirror.side import Side
+from ottla.model import NO_OFFSET, TopicPartition
 
 
 class TemporarySettings:
     """Each method can be repeated, and raises `KafkaError` or `Refused`."""
 
-    def __init__(self, admin: Admin, topic: str) -> None:
-        self._admin = admin
+    def __init__(self, side: Side, topic: str) -> None:
+        self._admin = side.admin
+        self._cluster = side.cluster
         self._resource = ConfigResource.topic(topic)
         self._group = GROUP_PREFIX + topic
         self._partition = TopicPartition(topic, 0)
@@ -38,10 +41,15 @@ class TemporarySettings:
         """Return the topic's effective settings."""
         return only(await self._admin.describe_configs([self._resource]))
 
+    async def mention_early_removal(self) -> None:
+        """Say so if the temporary settings will override a minimum lag."""
+        entry = (await self.read()).get(MIN_LAG)
+        if entry is not None and entry.value != "0":
+            say(f"suspending {MIN_LAG}, so the replaced values of other keys are removed early too")
+
     async def apply(self) -> None:
         """Have an ordinary topic compacted at once."""
-        settings = await self.read()
-        current = _overrides(settings)
+        current = _overrides(await self.read())
         if is_temporary(current):
             await self._recall(current)
             return
@@ -49,17 +57,14 @@ class TemporarySettings:
             await self._save(current)
         self._own = current
         await self._alter(OWN_SAVED if current else NOTHING_SAVED)
-        _mention_early_removal(settings)
 
     async def apply_to_mirror(self) -> None:
-        """Have a mirror compacted at once."""
-        settings = await self.read()
-        if EAGER_COMPACTION not in settings:
+        """Have a mirror compacted at once. Repeat it, because the copier removes the setting."""
+        if EAGER_COMPACTION not in await self.read():
             try:
                 await self._alter({EAGER_COMPACTION: "true"})
             except InvalidConfig as error:
                 raise Refused(f"erasing on a standby needs a broker later than 0.9.0: {error}") from None
-            _mention_early_removal(settings)
 
     async def restore(self, *, is_mirror: bool) -> None:
         """Undo this run's changes or an earlier run's. A value that an operator has changed since then is kept."""
@@ -71,20 +76,23 @@ class TemporarySettings:
         current = _overrides(settings)
         if is_temporary(current):
             await self._recall(current)
-        if (own := self._own) is None:
-            return
-        # Kafka describes a change a little later than it makes it, so a value that looks restored is restored too.
-        names = [name for name in NAMES if current.get(name) in (NOTHING_SAVED[name], OWN_SAVED[name], own.get(name))]
-        await self._alter({name: own.get(name) for name in names})
-        error = (await self._admin.groups.delete([self._group]))[self._group] if own else None
-        if error is not None and not isinstance(error, GroupIdNotFound):  # a concurrent run may have deleted it
+        if (own := self._own) is not None:
+            # Kafka describes a change a little after it makes it, so a value that looks restored is restored too.
+            names = [one for one in NAMES if current.get(one) in (NOTHING_SAVED[one], OWN_SAVED[one], own.get(one))]
+            await self._alter({name: own.get(name) for name in names})
+        if own or (own is None and current):  # an earlier run may have been killed just before this step
+            await self._delete_group()
+
+    async def _delete_group(self) -> None:
+        error = (await self._admin.groups.delete([self._group]))[self._group]
+        if self._own and error is not None and not isinstance(error, GroupIdNotFound):
             say(f"group {self._group!r} is no longer needed, but could not be deleted")
 
     async def _alter(self, changes: Mapping[str, str | None]) -> None:
         only(await self._admin.alter_configs({self._resource: changes}))
 
     async def _save(self, own: Mapping[str, str]) -> None:
-        saved = OffsetAndMetadata(0, metadata=json.dumps(own))
+        saved = OffsetAndMetadata(NO_OFFSET, metadata=json.dumps(own))
         try:
             only(await self._admin.groups.commit(self._group, {self._partition: saved}))
         except GroupAuthorizationFailed:
@@ -99,7 +107,8 @@ class TemporarySettings:
         if current[MAX_LAG] == NOTHING_SAVED[MAX_LAG]:
             self._own = {}
             return
-        committed = await self._admin.groups.committed(self._group, [self._partition])
+        link = CoordinatorLink(self._cluster, self._group)
+        committed = await fetch_offsets(link, [self._partition], require_stable=False)
         try:
             self._own = dict(json.loads(committed[self._partition].metadata))
         except (KeyError, TypeError, ValueError):
@@ -107,11 +116,6 @@ class TemporarySettings:
                 f"an interrupted erasure has replaced the topic's own settings, and group {self._group!r} no longer "
                 f"has them; set or unset {', '.join(NAMES)} with `ottla configs`, and run this again"
             ) from None
-
-
-def _mention_early_removal(settings: Mapping[str, ConfigEntry]) -> None:
-    if MIN_LAG in settings and settings[MIN_LAG].value != "0":
-        say(f"{MIN_LAG} is suspended, so the replaced values of other keys are removed early too")
 
 
 def _overrides(settings: Mapping[str, ConfigEntry]) -> dict[str, str]:
