@@ -692,6 +692,37 @@ async def test_nothing_of_a_batch_with_the_wrong_number_of_entries_is_written(sc
     assert (await numbers(isolation_level="read_uncommitted"), await committed()) == ([], [3])
 
 
+def sort_and_copy(records):
+    records.sort(key=lambda record: -record.offset)
+    return [NewRecord("out", record.value) for record in records]
+
+
+def pop_and_copy(records):
+    while records:
+        yield NewRecord("out", records.pop().value)
+
+
+@pytest.mark.parametrize("handler", [sort_and_copy, pop_and_copy])
+@staged
+async def test_nothing_is_written_for_a_handler_that_changes_its_list(script, handler):
+    """Its entries would be committed with other records than their own."""
+    await prepare(script, 3)
+    with pytest.raises(ValueError, match="has changed its list"):
+        await transform(script, Batched(handler))
+    assert (await numbers(isolation_level="read_uncommitted"), await committed()) == ([], [])
+
+
+@staged
+async def test_a_replay_notices_that_the_handler_has_changed_its_list(script):
+    """The error is listed as bad, so the batch is split until sorting changes nothing."""
+    await prepare(script, 3)
+    policy = DeadLetters("dead", bad=ValueError)
+    await transform(script, Copier(errors=dict.fromkeys(range(3), ValueError())), on_error=policy)
+    async with new_producer(script) as producer, new_consumer() as consumer:
+        assert await consumer.replay(Batched(sort_and_copy), policy, producer=producer) == (3, 0)
+    assert await numbers() == [0, 1, 2]
+
+
 @pytest.mark.parametrize("value", [object(), b"x" * 5000], ids=["unserializable", "too-large"])
 @staged
 async def test_a_refused_output_of_a_batch_costs_only_its_record(script, value):

@@ -96,7 +96,7 @@ class Attempts:
         CURRENT.set(work)
         if isinstance(work, Batch):
             records = self._records_of(work)
-            return self._handler(records) if records else None
+            return self._handler(work.lend(records)) if records else None
         return self._handler(self._record_of(work)) if self._is_admitted(work) else None
 
     def _is_admitted(self, job: Job) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import operator
 from collections import deque
 from collections.abc import Sequence
 from typing import Final, NamedTuple, cast
@@ -113,7 +114,7 @@ class Job:
 class Batch:
     """The records of one call of a `Batched` handler, in the order in which they were read."""
 
-    __slots__ = ("handled", "jobs", "rest")
+    __slots__ = ("_lent", "_original", "handled", "jobs", "rest")
 
     def __init__(self, jobs: list[Job], rest: Batch | None = None) -> None:
         self.jobs = jobs
@@ -121,8 +122,20 @@ class Batch:
         """Those that the handler has got. The others are finished without it, as receipts are."""
         self.rest = rest
         """After a split, the part that runs when this one has ended."""
+        self._original: list[ConsumerRecord] = []
+        self._lent = self._original
         for job in jobs:
             job.batch = self
+
+    def lend(self, records: list[ConsumerRecord]) -> list[ConsumerRecord]:
+        """Return the list for the handler: a copy, so that `is_list_changed` can compare them."""
+        self._original, self._lent = records, records.copy()
+        return self._lent
+
+    @property
+    def is_list_changed(self) -> bool:
+        """Records are compared by identity, because values such as arrays have no plain equality."""
+        return len(self._lent) != len(self._original) or any(map(operator.is_not, self._lent, self._original))
 
     @property
     def is_abandoned(self) -> bool:

@@ -27,7 +27,8 @@ from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.outputs import check_transactional
 from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.client.runtime.logs import client_logger
-from ottla.client.worker.attempts import is_undone
+from ottla.client.worker.attempts import current_work, is_undone
+from ottla.client.worker.jobs import Batch
 from ottla.client.worker.letters import letter_format
 from ottla.client.worker.letters.policy import DeadLetters, ReplayResult
 from ottla.client.worker.options import ProcessOptions
@@ -255,7 +256,9 @@ class Replay:
 
     def _call(self, given: Given) -> object:
         if isinstance(given, list):
-            return self._options.function([letter_format.as_original(letter) for letter in given])
+            batch = current_work()
+            assert isinstance(batch, Batch)
+            return self._options.function(batch.lend([letter_format.as_original(letter) for letter in given]))
         return self._options.function(letter_format.as_original(given))
 
     async def _handle(self, given: Given) -> object:

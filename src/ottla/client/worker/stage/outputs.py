@@ -15,7 +15,7 @@ from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.output_serializer import Output, OutputSerializer
 from ottla.client.registry.errors import RegistryError
 from ottla.client.runtime.logs import records_text
-from ottla.client.worker.jobs import Job, Work
+from ottla.client.worker.jobs import Batch, Job, Work
 from ottla.client.worker.letters.outside_failures import causes, is_outside_failure
 from ottla.errors import KafkaError
 
@@ -51,10 +51,11 @@ class OutputSteps:
             yield from self._serialize(work, result, outputs)
             work.outputs = tuple(outputs)
         else:
-            yield from self._keep_entries(work.handled, result)
+            yield from self._keep_entries(work, result)
 
-    def _keep_entries(self, jobs: list[Job], result: object) -> Iterator[Preparation]:
+    def _keep_entries(self, batch: Batch, result: object) -> Iterator[Preparation]:
         """The error of one entry becomes the refusal of its record, so that the other records need no further call."""
+        jobs = batch.handled
         if isinstance(result, NewRecord) or not _is_listing(result):
             raise _wrong_entries("None" if result is None else f"a {type(result).__name__}", len(jobs))
         outputs: list[tuple[Output, ...]] = []
@@ -76,6 +77,11 @@ class OutputSteps:
             outputs.append(tuple(own))
         if len(outputs) < len(jobs):
             raise _wrong_entries(f"{len(outputs)} entries", len(jobs))
+        if batch.is_list_changed:  # checked last, because a generator has only now run
+            raise ValueError(
+                "the handler has changed its list of records, so its entries cannot be matched with them; "
+                "work on a copy, and return the entries in the order of the original list"
+            )
         for index, job in enumerate(jobs):
             job.outputs, job.refusal = outputs[index], refusals.get(job)
 
