@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import date
 from enum import Enum
-from typing import Annotated, Generic, Literal, TypeVar
+from typing import Annotated, Generic, Literal, NamedTuple, TypeVar
 
 import pytest
 from pydantic import (
@@ -358,6 +358,62 @@ def test_a_type_that_models_share_has_the_configuration_of_each(shared, event, o
     model = create_model("Outer", __config__={"strict": True}, a=(plain, ...), b=(special | User, ...))
     inner = {"first": "eur", "others": ["eur"], "event": {"kind": "paid", "cents": 5}}
     assert read(model, {"a": inner, "b": inner}) == model(a=inner, b=inner)
+
+
+Code = TypeAliasType("Code", str)
+Codes = TypeAliasType("Codes", "list[Codes] | Charge | Repayment | str")
+PRICE_FIELDS = [("currency", Currency), ("code", Code), ("last_code", Code), ("event", Charge | Repayment)]
+PRICE = {"currency": "eur", "code": " a ", "last_code": " b ", "event": {"kind": "refunded", "cents": 5}}
+WITHOUT_CONFIGURATION = {
+    "typed dict": (TypedDict("Price", dict(PRICE_FIELDS)), PRICE | {"note": 1}),
+    "dataclass": (dataclasses.make_dataclass("Price", PRICE_FIELDS), PRICE),
+    "named tuple": (NamedTuple("Price", PRICE_FIELDS), list(PRICE.values())),
+    "recursive alias": (Codes, [" a ", [" b ", [" c ", PRICE["event"]]]]),
+}
+
+
+@pytest.mark.parametrize("kind", WITHOUT_CONFIGURATION)
+@pytest.mark.parametrize("is_root_model", [False, True])
+def test_a_type_without_a_configuration_has_that_of_its_model(kind, is_root_model):
+    shared, value = WITHOUT_CONFIGURATION[kind]
+    base = RootModel[tuple[shared, shared]] if is_root_model else entry(tuple[shared, shared])
+
+    class Trimmed(base, use_enum_values=True, str_strip_whitespace=True):
+        pass
+
+    class Strict(base, strict=True, alias_generator=str.upper):
+        pass
+
+    class Outer(BaseModel, str_to_upper=True, extra="forbid"):
+        plain: base
+        trimmed: Trimmed
+        strict: Strict | None = None
+
+    data = dict.fromkeys(("plain", "trimmed"), [value, value] if is_root_model else {"event": [value, value]})
+    assert read(Outer, data) == ModelWriter(Outer).member_of(data)[1] == Outer(**data)
+    assert ModelReader(Outer).from_json(None, json.dumps(data).encode()) == Outer(**data)
+
+
+def test_a_tag_outweighs_a_dict_inside_a_model_that_was_chosen_by_fit():
+    paid, refunded = (create_model(name, kind=(Literal[name], ...), cents=(int, ...)) for name in NAMES)
+    result = read(User | entry(paid | refunded | dict), {"event": {"kind": "Paid", "cents": "5"}})
+    assert result.event == paid(kind="Paid", cents=5)
+
+
+def test_a_strict_model_with_a_before_validator_reads_its_own_json_with_a_warning(caplog):
+    class Booked(BaseModel, strict=True):
+        id: int
+        day: date
+        event: Charge | Repayment
+
+        unchanged = model_validator(mode="before")(staticmethod(lambda data: data))
+
+    reader, booked = ModelReader(User | Booked), Booked(id=1, day=date(2026, 5, 14), event=Charge(cents=5))
+    payload = booked.model_dump_json().encode()
+    assert reader.from_json("Booked", payload) == booked
+    assert ["without strict mode" in message for message in caplog.messages] == [True]
+    with pytest.raises(InvalidValue, match="integer"):
+        reader.from_json("Booked", payload.replace(b'"id":1', b'"id":"1"'))
 
 
 def test_a_tie_in_a_field_is_read_as_the_first_model_with_one_warning(caplog):

@@ -99,6 +99,15 @@ class Place:
     def _of_type(self, *kinds: str) -> list[_Option]:
         return [option for option in self._options if option.part["type"] in kinds]
 
+    def allows_only(self, part: Part) -> bool:
+        """Return whether all the types here come from one part."""
+        return len(self._options) == len(self._outline.place([(part, False)])._options)
+
+    @property
+    def is_all_guarded(self) -> bool:
+        """Whether one of the program's validators runs before each type here, even if there is no union."""
+        return all(option.is_guarded for option in self._options)
+
     @cached_property
     def has_typed_dict(self) -> bool:
         return bool(self._of_type("typed-dict"))
@@ -236,10 +245,11 @@ class Model:
     Attributes:
         schema: Its core schema, with its validators.
         fields: Its fields, under each of their keys.
+        is_guarded: Whether one of the program's validators runs before its fields are validated.
     """
 
     def __init__(self, outline: Outline, option: _Option) -> None:
-        part, self.schema, self._is_guarded = option
+        part, self.schema, self.is_guarded = option
         self._outline = outline
         self.cls: type = part["cls"]
         self.names = names_of(self.cls)
@@ -247,7 +257,7 @@ class Model:
         self._has_initializer = bool(part.get("post_init") or part.get("custom_init"))
         self._has_custom_init = bool(part.get("custom_init"))
         while "schema" in part:
-            self._is_guarded |= runs_first(part)
+            self.is_guarded |= runs_first(part)
             part = part["schema"]
         self.fields = {key: field for field in _fields(part) for key in field.keys}
         self._attributes = {field.attribute for field in self.fields.values()}
@@ -256,11 +266,11 @@ class Model:
     @cached_property
     def places(self) -> dict[str, Place]:
         """The place of each field, under each of its keys."""
-        return {key: self._outline.place([(field.schema, self._is_guarded)]) for key, field in self.fields.items()}
+        return {key: self._outline.place([(field.schema, self.is_guarded)]) for key, field in self.fields.items()}
 
     def place(self, field: Part) -> Place:
         """Return the place of a field of the core schema."""
-        return self._outline.place([(field["schema"], self._is_guarded)])
+        return self._outline.place([(field["schema"], self.is_guarded)])
 
     @cached_property
     def has_unions(self) -> bool:
@@ -281,7 +291,7 @@ class Model:
 
     def may_fit(self, data: dict[str, Any]) -> bool:
         """Return False if an object lacks a required field, and none of the program's code could add it."""
-        if self._is_guarded or self._has_custom_init:
+        if self.is_guarded or self._has_custom_init:
             return True
         return not any(field.needs_key and data.keys().isdisjoint(field.keys) for field in self.fields.values())
 
@@ -317,13 +327,13 @@ class Outline:
     Places are found by the `id` of their schemas, so a copied or unpickled outline would return wrong ones.
 
     Attributes:
-        config: The configuration of the model, if the schema is that of one model.
+        class_part: See `class_part_of`.
         may_edit_input: Whether some of the program's code gets the input before Pydantic has validated it.
         runs_code: Whether a validation runs any of the program's code.
         is_tagged: Whether each union has a discriminator or requires tags, so that Pydantic's choice is right.
     """
 
-    def __init__(self, schema: Part) -> None:
+    def __init__(self, schema: Part, *, is_guarded: bool = False) -> None:
         self.schema = schema
         parts = list(parts_of(schema))
         validators = [part for part in parts if isinstance(part.get("function"), dict)]  # as opposed to serializers
@@ -333,10 +343,10 @@ class Outline:
         holders = [part for part in parts if part["type"] == "definitions"]
         self.definitions: dict[str, Part] = {each["ref"]: each for part in holders for each in part["definitions"]}
         self._places: dict[tuple[tuple[int, bool], ...], Place] = {}
-        self.root = self.place([(schema, False)])
+        self.root = self.place([(schema, is_guarded)])
         self.nowhere = self.place([])
         """The place of a value about which the schema says nothing."""
-        self.config: Any = self.root.models[0]._config if len(self.root.models) == 1 else None
+        self.class_part = class_part_of(schema)
         self.is_tagged = all(place.has_discriminator or place.requires_tags for place in self.root.unions)
 
     def place(self, schemas: Sequence[tuple[Part, bool]]) -> Place:
@@ -344,6 +354,15 @@ class Outline:
         distinct = {(id(schema), is_guarded): (schema, is_guarded) for schema, is_guarded in schemas}
         key = tuple(sorted(distinct))
         return self._places.get(key) or self._places.setdefault(key, Place(self, distinct.values()))
+
+
+def class_part_of(schema: Part) -> Part:
+    """Return the part of a class's own schema that makes the instance. For any other schema, it is empty."""
+    definitions = {each["ref"]: each for each in schema.get("definitions", ())}
+    part = schema
+    while part and "cls" not in part:
+        part = definitions.pop(part.get("schema_ref"), None) or part.get("schema", {})
+    return part if getattr(part.get("cls"), "__pydantic_core_schema__", None) is schema else {}
 
 
 def names_of(cls: type) -> tuple[str, ...]:

@@ -2,6 +2,9 @@
 
 The model's core schema is copied, and each union of models in the copy gets a callable discriminator. A result is
 never corrected afterwards, because a second validation would run a validator again, and turn -350 into +350.
+
+Pydantic builds a validator for each class, and gives the enums, aliases and typed dicts in it that class's
+configuration. So there is also a copy for each class.
 """
 
 from __future__ import annotations
@@ -15,11 +18,11 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from pydantic import ValidationError
-from pydantic_core import PydanticCustomError, SchemaValidator, core_schema, from_json
+from pydantic_core import PydanticCustomError, SchemaError, SchemaValidator, core_schema, from_json
 
 from ottla.client.registry.model_choice import Chooser
 from ottla.client.registry.model_inputs import copied, edited, keeping_names
-from ottla.client.registry.model_places import Model, Outline, Part, Place, choices_of, runs_first
+from ottla.client.registry.model_places import Model, Outline, Part, Place, choices_of, class_part_of, runs_first
 from ottla.inputs.doubts import Doubts
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue
@@ -30,7 +33,7 @@ _TAG: Final = "ottla choice "
 """Begins the tags of the added discriminators, which Pydantic also puts in the path of an error."""
 _UNDECIDED, _TIE = f"{_TAG}undecided", f"{_TAG}tie"
 _WRAPPED: Final = ("schema", "json_schema", "python_schema", "lax_schema", "strict_schema", "arguments_schema")
-_CONTAINED: Final = ("choices", "steps", "items_schema", "keys_schema", "values_schema")
+_JSON_TYPE_ERRORS: Final = ("bool_type", "int_type", "float_type", "string_type")
 _DOCUMENT: Final[ContextVar[tuple[str | None, bytes]]] = ContextVar("title and payload of the JSON being read")
 
 
@@ -96,18 +99,25 @@ class ModelValidator:
     def _with_chosen_models(self, data: Any, *, is_json: bool) -> Any:
         """Validate with the copy of the schema. If Pydantic alone refuses the record too, report Pydantic's error."""
 
-        def validate(validator: SchemaValidator) -> Any:
+        def validate(validator: SchemaValidator, strict: bool | None = None) -> Any:
             if is_json:
-                return validator.validate_json(data, by_alias=True, by_name=True)
+                return validator.validate_json(data, strict=strict, by_alias=True, by_name=True)
             given = copied(data) if self._outline.may_edit_input else data
             return validator.validate_python(given, by_alias=True, by_name=True)
 
         try:
             try:
                 return validate(self._choosing(is_json=is_json))
-            except ValidationError:
+            except ValidationError as error:
                 validate(self._plain)
-                raise
+                if not (is_json and self._outline.may_edit_input and _lacks_only_python_types(error)):
+                    raise
+            instance = validate(self._choosing(is_json=True), strict=False)
+            self._doubts.report(
+                f"a {self._label} is read without strict mode, because Pydantic refuses JSON's form of a type such as "
+                "a date after a `before` or `wrap` validator; set strict=False on such fields"
+            )
+            return instance
         except ValidationError as error:
             raise _mismatch(error).public(self._label) from error
         except RecursionError:
@@ -132,15 +142,21 @@ class _Copy:
 
     def __init__(self, outline: Outline, chooser: Chooser, *, is_for_init: bool = False) -> None:
         self._outline = outline
+        self._whole = outline
+        """The outline of the whole record. `_outline` is that of the class that is being copied."""
         self._chooser = chooser
         self._is_for_init = is_for_init
         self._is_fallback = False
         self._definitions: dict[str, Any] = dict(outline.definitions)
         self._classes: set[Any] = set()
-        self._open_aliases: set[int] = set()
+        self._owners = {outline.class_part.get("cls")}
+        """The classes whose validators are being built. One that contains itself cannot wait for its own."""
+        self._own_copies: dict[object, Part] = {}
 
     def validator(self) -> SchemaValidator:
-        root = self._part(self._outline.schema, self._outline.root)
+        return self._built(self._part(self._whole.schema, self._whole.root), self._whole.class_part.get("config"))
+
+    def _built(self, root: Any, config: Any) -> SchemaValidator:
         schema = core_schema.definitions_schema(root, list(self._definitions.values()))
         # For a complete class, Pydantic would ignore the copy and reuse the class's validator. `_use_prebuilt=False`
         # would also rebuild all other models, and give the enums and aliases that they share the root's configuration.
@@ -149,7 +165,7 @@ class _Copy:
             try:
                 for cls in complete:
                     cls.__pydantic_complete__ = _TrueInOtherThreads()
-                return SchemaValidator(schema, self._outline.config)
+                return SchemaValidator(schema, config)
             finally:
                 for cls in complete:
                     cls.__pydantic_complete__ = True
@@ -159,7 +175,7 @@ class _Copy:
         if kind == "definitions":
             return self._part(part["schema"], place, tag)
         if not place.unions or kind == "json":
-            return self._inlined(part)
+            return part
         if kind == "definition-ref":
             return self._definition(self._outline.definitions[part["schema_ref"]], place, tag)
         model = place.by_class.get(part.get("cls")) if kind in ("model", "dataclass") else None
@@ -168,17 +184,31 @@ class _Copy:
             return self._discriminated(part, place)
         if model is not None:
             return self._shared(f"{id(part)} {id(model)}", lambda: self._model(part, model, place))
+        if part.get("root_model") and self._needs_own_validator(part):
+            if place is not self._whole.root and place.allows_only(part):
+                return self._own_copy(part["cls"], is_guarded=place.is_all_guarded)
+            return self._nested(part, place, tag, self._outline)  # a title or other models affect its choice
         return self._union(part, place, tag) if is_union else self._container(part, place, tag)
 
-    def _inlined(self, part: Any, above: tuple[str, ...] = ()) -> Any:
-        """Resolve references to enums and aliases. They must get their model's configuration, and not the root's."""
-        if isinstance(part, list | tuple):
-            return type(part)(self._inlined(each, above) for each in part)
-        if not isinstance(part, dict) or part.get("type") in ("model", "dataclass"):
-            return part
-        if part.get("type") == "definition-ref" and (name := part["schema_ref"]) not in above:
-            return self._inlined(self._outline.definitions[name], (*above, name))
-        return part | {key: self._inlined(part[key], above) for key in part.keys() & {*_WRAPPED, *_CONTAINED}}
+    def _needs_own_validator(self, part: Part) -> bool:
+        return part["cls"] not in self._owners and _is_reused(part)
+
+    def _own_copy(self, cls: Any, *, is_guarded: bool) -> Part:
+        """Copy a class's own schema. In an outer schema, a typed dict may have another class's configuration."""
+        key = cls, is_guarded, self._is_fallback
+        if key not in self._own_copies:
+            own = Outline(cls.__pydantic_core_schema__, is_guarded=is_guarded)
+            self._own_copies[key] = self._nested(own.class_part, own.root, None, own)
+        return self._own_copies[key]
+
+    def _nested(self, part: Part, place: Place, tag: str | None, outline: Outline) -> Part:
+        """Build a class's copy separately. Pydantic includes a finished validator only if it finds it in a class."""
+        copy = shallow_copy(self)
+        copy._outline, copy._definitions, copy._classes = outline, dict(outline.definitions), set()
+        copy._owners = {*self._owners, part["cls"]}
+        validator = copy._built(copy._part(part, place, tag), part.get("config"))
+        holder = type("Holder", (), {"__pydantic_complete__": True, "__pydantic_validator__": validator})
+        return core_schema.model_schema(holder, core_schema.invalid_schema())
 
     def _definition(self, part: Part, place: Place, tag: str | None) -> Any:
         inner = part
@@ -186,12 +216,7 @@ class _Copy:
             inner = inner["schema"]
         if inner.get("cls") in place.by_class:  # a model is shared anyway, and Pydantic limits nested references
             return self._part(part, place, tag)
-        if id(part) in self._open_aliases:
-            return self._shared(f"{id(part)} {id(place)} {tag}", lambda: self._part(part, place, tag))
-        self._open_aliases.add(id(part))
-        copy = self._part(part, place, tag)  # in place, for the same reason as `_inlined`
-        self._open_aliases.remove(id(part))
-        return copy
+        return self._shared(f"{id(part)} {id(place)} {tag}", lambda: self._part(part, place, tag))
 
     def _shared(self, name: str, make: Callable[[], Part]) -> Part:
         """Copy a part only once, because it may contain itself."""
@@ -202,10 +227,10 @@ class _Copy:
         return core_schema.definition_reference_schema(name)
 
     def _discriminated(self, part: Part, place: Place) -> Any:
-        if self._outline.is_tagged and not place.has_discriminator:
+        if self._whole.is_tagged and not place.has_discriminator:
             return self._part(part, place, _UNDECIDED)
         chooser = self._chooser
-        has_title = chooser.is_json and place is self._outline.root
+        has_title = chooser.is_json and place is self._whole.root
         own_tags = self._tags_in(part)  # in `list[A] | list[B]`, the part has only one of the place's models
         follows_fit = not self._is_fallback or len(own_tags) == len(place.models)
 
@@ -263,8 +288,6 @@ class _Copy:
                 copy[key] = self._part(inner, place, tag)
             elif key == "steps":
                 copy[key] = [self._part(step, place, tag if tag in self._tags_in(step) else None) for step in inner]
-            elif key == "keys_schema":
-                copy[key] = self._inlined(inner)
             elif key == "values_schema":
                 copy[key] = self._part(inner, place.entry(None))
             elif key == "items_schema" and isinstance(inner, dict):
@@ -282,8 +305,10 @@ class _Copy:
     def _model(self, part: Part, model: Model, place: Place) -> Part:
         if not model.has_unions:
             return part
-        if part.get("custom_init") and not (self._is_for_init and place is self._outline.root):
+        if part.get("custom_init") and not (self._is_for_init and place is self._whole.root):
             return core_schema.no_info_wrap_validator_function(self._initializer(model.cls), dict(part))
+        if self._needs_own_validator(part):
+            return self._own_copy(model.cls, is_guarded=model.is_guarded)
         self._classes.add(model.cls)
         return self._fields(part, model)
 
@@ -318,6 +343,15 @@ class _Copy:
         return lambda data, handler: build(data, own().validate_python) if isinstance(data, dict) else handler(data)
 
 
+def _is_reused(part: Part) -> bool:
+    """Return whether Pydantic uses a class's own validator inside another. If so, it ignores the schema's fields."""
+    try:
+        SchemaValidator(core_schema.list_schema({**part, "schema": core_schema.invalid_schema()}))
+    except SchemaError:
+        return False
+    return bool(class_part_of(part["cls"].__pydantic_core_schema__))
+
+
 def _tag(model: Model) -> str:
     return f"{_TAG}{id(model.cls)}"
 
@@ -329,6 +363,12 @@ def _titled(data: dict[str, Any], root: Place) -> dict[str, Any]:
         return data
     record = branch_record(title, original)
     return edited(data, record) if root.is_guarded else record
+
+
+def _lacks_only_python_types(error: ValidationError) -> bool:
+    """Return whether each fault asks for a type that JSON does not have, such as a date or a tuple."""
+    kinds = {fault["type"] for fault in error.errors(include_input=False)}
+    return all(kind.endswith(("_type", "is_instance_of")) for kind in kinds) and kinds.isdisjoint(_JSON_TYPE_ERRORS)
 
 
 def _mismatch(error: ValidationError) -> Mismatch:
