@@ -97,7 +97,7 @@ def test_a_reopened_log_continues_at_its_end(path: str) -> None:
     assert Path(path).read_bytes() == GOLDEN
 
 
-def test_a_torn_tail_is_truncated_on_opening_wherever_it_was_torn(path: str) -> None:
+def test_a_torn_tail_is_truncated_on_opening_wherever_it_was_torn(path: str, caplog: pytest.LogCaptureFixture) -> None:
     for cut in range(len(GOLDEN) + 1):
         write(path, GOLDEN[:cut])
         whole = sum(1 for end in ENDS[1:] if end <= cut)
@@ -105,6 +105,35 @@ def test_a_torn_tail_is_truncated_on_opening_wherever_it_was_torn(path: str) -> 
             assert log.next_offset == whole, cut
             assert log.append(b"next") == whole, cut
             assert list(log.read()) == [*RECORDS[:whole], LogRecord(whole, b"next")], cut
+    assert not caplog.messages
+    assert not Path(path + ".removed-1").exists()
+
+
+@pytest.mark.parametrize(("position", "size"), [(0, 4), (0, 1000), (17, 1000), (29, 2**31)])
+def test_what_follows_a_corrupt_size_is_saved_before_it_is_truncated(
+    path: str, position: int, size: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    data = bytearray(GOLDEN)
+    struct.pack_into(">I", data, position + 8, size)
+
+    for saved in (path + ".removed-1", path + ".removed-2"):
+        CommitLog(write(path, bytes(data))).close()
+
+        assert Path(path).read_bytes() + Path(saved).read_bytes() == data
+        assert saved in caplog.messages[-1]
+
+
+@pytest.mark.parametrize("call", ["append", "sync"])
+def test_nothing_is_truncated_if_it_cannot_be_saved(path: str, call: str) -> None:
+    data = struct.pack(">QI", 0, 1000) + GOLDEN[12:]
+    filesystem = FaultyDisk()
+    filesystem.fail(call, error=errno.ENOSPC)
+
+    with pytest.raises(OSError, match=rf"Errno {errno.ENOSPC}"):
+        CommitLog(write(path, data), filesystem=filesystem)
+
+    assert Path(path).read_bytes() == data
+    assert not Path(path + ".removed-1").exists()
 
 
 def test_nonconsecutive_offsets_are_reported_and_left_unchanged(path: str) -> None:

@@ -9,7 +9,8 @@ position (8 bytes) for every few KiB of records. It only speeds up seeks, and is
 wrong.
 
 A record is durable before its offset is returned and before readers see it. Opening the log truncates an incomplete
-last record left by a crash. `read_log` and `check_log` never modify the file.
+last record left by a crash. If a corrupt size may be the cause instead, the bytes are first saved in
+`<path>.removed-N`. `read_log` and `check_log` never modify the file.
 """
 
 from __future__ import annotations
@@ -20,8 +21,9 @@ import struct
 import sys
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
+from itertools import count
 from threading import Lock
 from types import TracebackType
 from typing import Final, NamedTuple, Self
@@ -236,7 +238,7 @@ class CommitLog:
             index_interval_bytes: Log bytes between index entries.
 
         Raises:
-            OSError: The file cannot be opened.
+            OSError: The file cannot be opened, or its corrupt end cannot be saved.
             KafkaStorageError: Another process has it open.
         """
         self._path = path = os.fspath(path)
@@ -264,12 +266,15 @@ class CommitLog:
         scan = _Scan(index_interval_bytes)
         scan.run(self._file)
         if isinstance(scan.problem, TornTail):
-            _log.warning(
-                "%s: removing the last %d bytes, because the record at offset %d is incomplete or has a corrupt size",
-                self._path,
-                self._file.size() - scan.valid_bytes,
-                scan.next_offset,
-            )
+            if not self._is_interrupted_append(scan.valid_bytes, scan.next_offset):
+                _log.warning(
+                    "%s may have a corrupt size: all from byte %d on is moved to %s, which may hold intact records, "
+                    "and appends continue at offset %d",
+                    self._path,
+                    scan.valid_bytes,
+                    self._save_tail(scan.valid_bytes),
+                    scan.next_offset,
+                )
             self._file.truncate(scan.valid_bytes)
             self._file.sync()
         self._append_error = scan.problem if isinstance(scan.problem, WrongOffset) else None
@@ -277,6 +282,32 @@ class CommitLog:
         self._next_offset = scan.next_offset
         self._committed_bytes = scan.valid_bytes
         self._open_index()
+
+    def _is_interrupted_append(self, position: int, offset: int) -> bool:
+        """Return whether the rest of the file is the start of a valid record at `offset`, with no sign of the next."""
+        header = self._file.pread(_HEADER.size, position)
+        if len(header) < _HEADER.size:
+            return True
+        found, size = _HEADER.unpack(header)
+        if found != offset or size > self._max_value_bytes:
+            return False
+        return (offset + 1).to_bytes(8, "big") not in self._file.pread(size, position + _HEADER.size)
+
+    def _save_tail(self, position: int) -> str:
+        """Copy the rest of the file durably to a new one, and return its path."""
+        names = (f"{self._path}.removed-{number}" for number in count(1))
+        path = next(name for name in names if not self._filesystem.exists(name))
+        try:
+            with closing(self._filesystem.open(path, create=True)) as copy:
+                for start in range(position, self._file.size(), _CHUNK_BYTES):
+                    copy.append(self._file.pread(_CHUNK_BYTES, start))
+                copy.sync()
+        except OSError:
+            self._filesystem.remove(path)  # the log is still whole
+            raise
+        self._filesystem.make_read_only(path)
+        self._filesystem.sync_directory(_directory_of(path))
+        return path
 
     def _open_index(self) -> None:
         """Rewrite the index file if it is wrong. Errors are ignored because the index is optional."""

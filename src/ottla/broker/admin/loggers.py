@@ -64,6 +64,7 @@ MODULES: Final = (
     "ottla.cluster.migrations",
     "ottla.cluster.services",
     "ottla.cluster.stalled_sessions",
+    "ottla.commitlog",
     "ottla.dialects.connection_gate",
     "ottla.dialects.jafka.conversation",
     "ottla.dialects.kafka.authentication",
