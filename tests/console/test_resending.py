@@ -52,6 +52,23 @@ def test_exactly_the_previewed_records_are_sent_once(ottla_broker):
     assert copies == [row for row in originals if re.fullmatch(rb"retry \d", row[2])]
 
 
+def test_the_preview_and_the_result_name_an_open_transaction_that_hides_matches(ottla_broker):
+    async def check():
+        async with (
+            Producer(ottla_broker.address, settings=ProducerSettings(transactional_id="x")) as producer,
+            producer.transaction(),
+            visiting(ottla_broker.address) as client,
+        ):
+            ottla_broker.produce("dead", "before", partition=0)
+            await producer.send_and_wait("dead", b"open", partition=0)
+            ottla_broker.produce("dead", "behind", partition=0)
+            preview = await submit(client, "/topics/dead/resend", target="t")
+            for page in (preview, await submit(client, preview.url)):
+                assert re.findall(r"(dead-\d) has an open transaction at offset (\d)", page.text) == [("dead-0", "1")]
+
+    asyncio.run(check())
+
+
 def test_refused_and_deleted_records_are_counted(ottla_broker):
     for value in ("expired", "a", "large" * 1000, "b", "c"):
         ottla_broker.produce("dead", value, partition=0)

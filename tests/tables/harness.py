@@ -20,7 +20,7 @@ class Topic:
         self.records = [Record(at, 0, keys[at], text.encode("latin-1")) for at, text in enumerate(values)]
         self.reads = 0
 
-    def resolve(self, *_):
+    def resolve(self, *_, warns=True):
         return {PARTITION: range(len(self.records))}
 
     def read(self, ranges):

@@ -17,8 +17,9 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from ottla.client import ClusterSettings, TopicPartition, sync
+from ottla.client import ClusterSettings, ProducerSettings, TopicPartition, sync
 from ottla.errors import OffsetOutOfRange, RequestTimedOut, UnknownTopicOrPartition
+from ottla.inputs.doubts import Doubts
 from ottla.search import fetching
 from ottla.tables import RecordMismatch, TableError, ranges, read_topic
 from tests.support.empty_fetches import withhold_records
@@ -359,3 +360,22 @@ def test_the_libraries_are_imported_on_first_use_and_named_if_missing():
     """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert done.stderr.endswith('tables need pyarrow; install with pip install ".[tables]"\n')
+
+
+def test_an_open_transaction_warns_only_if_it_ends_the_range_early(ottla_broker, fill, column, warned):
+    fill('{"n": 0}')
+    with (
+        sync.Producer(ottla_broker.address, settings=ProducerSettings(transactional_id="slow")) as producer,
+        producer.transaction(),
+        Doubts(warned.append, way_on="strict").applied(),
+    ):
+        producer.send("t", '{"n": 1}', partition=0)
+        fill('{"n": 2}')
+
+        assert column("n", end=1) == column("n", start={0: 0}) == [0]
+        assert column("_offset", end="-1h") == column("_offset", partitions=[1]) == []
+        assert warned == []
+
+        assert column("n") == [0]
+        (warning,) = warned
+        assert warning.startswith("t-0 has an open transaction at offset 1")

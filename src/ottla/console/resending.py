@@ -65,6 +65,7 @@ class ResendPlan:
     description: str
     target: str
     keeps_partitions: bool
+    warnings: tuple[str, ...] = ()
 
 
 class Resend:

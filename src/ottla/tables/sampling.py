@@ -79,7 +79,9 @@ def decoders_for(source: TopicSource, ranges: Ranges, options: ScanOptions) -> d
     ends = _sampled(source, ranges, options.sample, counts)
     is_whole = sum(map(count, ends)) == count(ranges)
     if not counts["value"]:  # a query or a program must still find its columns when no records are new
-        ends += _sampled(source, source.resolve(None, None, None), options.sample or SAMPLE_OFFSETS, counts)
+        ends += _sampled(
+            source, source.resolve(None, None, None, warns=False), options.sample or SAMPLE_OFFSETS, counts
+        )
     if not counts["value"] and registry is not None:
         counts["value"]["registry"] = 1  # the subject may have them
     is_value_number = options.types.get("value") in (pa.int64(), pa.float64())

@@ -97,7 +97,7 @@ class TopicScan:
 
     def _scan_of_last_records(self) -> TopicScan:
         """A query over an empty range still needs its types, or a comparison of a column with a number would fail."""
-        logs = self.source.resolve(None, None, None)
+        logs = self.source.resolve(None, None, None, warns=False)
         ends = {key: offsets[-SAMPLE_OFFSETS:] for key, offsets in logs.items()}
         return TopicScan(self.source, ends, self.decoders, replace(self.options, keeps_errors=True))
 

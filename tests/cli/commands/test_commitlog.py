@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from ottla.cli.main import main
+from ottla.client import ProducerSettings, sync
 from ottla.commitlog import CommitLog
 from ottla.testing.cluster import broker_in_thread
 
@@ -67,17 +68,23 @@ def test_a_torn_tail_is_reported_after_the_intact_records(run: Run, file: str) -
     assert (code, json.loads(out)["records"], json.loads(out)["valid_bytes"]) == (1, 1, 16)
 
 
-def test_opening_a_log_warns_of_what_it_truncates(file: str, caplog: pytest.LogCaptureFixture) -> None:
-    with CommitLog(file) as log:
-        log.append_many([b"one", b"two", b"six"])
-    data = bytearray(Path(file).read_bytes())
-    data[24] = 1  # in the second record's size
-    Path(file).write_bytes(data)
+def test_import_warns_of_zeros_that_read_as_empty_records(run: Run, file: str, address: str) -> None:
+    Path(file).write_bytes(bytes(36))
 
-    CommitLog(file).close()
+    code, _, err = run("import", file, "zeros", "-b", address)
 
-    (warning,) = caplog.messages
-    assert "removing the last 30 bytes, because the record at offset 1 " in warning
+    assert code == 0
+    assert "the record at byte 12 has offset 0, expected 1" in err
+
+
+def test_export_warns_of_records_that_it_cannot_read(run: Run, file: str, address: str) -> None:
+    words = ("export", "blocked", file, "-b", address)
+    with sync.Producer(address, settings=ProducerSettings(transactional_id="slow")) as producer, producer.transaction():
+        producer.send("blocked", "open", partition=0)
+
+        assert "open transaction at offset 0" in run(*words, "-X", "isolation.level=read_committed")[2]
+        assert "reading cannot begin at 2" in run(*words, "--from", "2")[2]
+        assert run(*words, "--from", "1") == (0, "", f"0 records written to {file}\n")
 
 
 def test_import_and_export_round_trip_a_file(run: Run, file: str, tmp_path: Path, address: str) -> None:

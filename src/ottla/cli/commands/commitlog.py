@@ -41,10 +41,11 @@ from ottla.cli.common.output import (
     say,
     say_error,
     say_stopped,
+    warn,
 )
 from ottla.cli.common.process import drop_output
 from ottla.client.requests.chunks import chunks
-from ottla.commitlog import DEFAULT_MAX_VALUE_BYTES, CommitLog, LogRecord, TornTail, check_log, read_log
+from ottla.commitlog import DEFAULT_MAX_VALUE_BYTES, CommitLog, LogRecord, TornTail, WrongOffset, check_log, read_log
 from ottla.errors import UnknownTopicOrPartition
 from ottla.inputs.doubts import doubt
 from ottla.model import TopicPartition
@@ -210,6 +211,8 @@ def import_(file: str, topic: str, partition: int, start_offset: int, acks: str,
         yield records
 
     async def work() -> int:
+        if isinstance(wrong := check_log(file).problem, WrongOffset):
+            warn(f"{file}: {wrong}; all records are sent, but from there on they may be corrupt")
         async with TopicSender(bootstrap, topic, producer_settings(acks=acks)) as sender:
             try:
                 problem = await sender.send_all(input_records())
@@ -263,9 +266,18 @@ def export(topic: str, file: str, partition: int, start_offset: int, as_json: bo
 
 
 async def _export(consumer: Consumer, partition: TopicPartition, start_offset: int, log: CommitLog) -> int:
+    from ottla.client.consumer.consumer import open_transactions
+    from ottla.client.requests.positions import describe_open_transaction
+
     await consumer.assign([partition])
-    position = max(start_offset, (await consumer.beginning_offsets([partition]))[partition])
+    blocked = await open_transactions(consumer)
+    beginning = (await consumer.beginning_offsets([partition]))[partition]
     end = (await consumer.end_offsets([partition]))[partition]
+    if blocked.get(partition) == end:
+        warn(describe_open_transaction(partition, end))
+    if start_offset and not beginning <= start_offset <= end:
+        warn(f"{partition} has offsets {beginning} to {end}, so reading cannot begin at {start_offset}")
+    position = max(start_offset, beginning)
     consumer.seek(partition, position)
     count = 0
     while position < end:

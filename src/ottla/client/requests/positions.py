@@ -163,6 +163,11 @@ def missed_starts(
     ]
 
 
+def describe_open_transaction(partition: TopicPartition, offset: int) -> str:
+    """Explain why a read of committed records ends before the end of the log."""
+    return f"{partition} has an open transaction at offset {offset}: no later record is read, even if it is committed"
+
+
 def check_order(start: Position, until: Position, lengths: Collection[int] = ()) -> None:
     """Doubt swapped bounds. Those of different kinds only show in the `lengths` from start to end in each partition."""
     is_reversed = min(lengths, default=0) < 0 and max(lengths) <= 0

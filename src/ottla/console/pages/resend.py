@@ -9,6 +9,7 @@ from starlette.responses import Response
 
 from ottla.client.admin.rules import check_not_internal
 from ottla.client.network.metadata import TopicInfo
+from ottla.client.requests.positions import describe_open_transaction
 from ottla.console.editing import Editor, HeaderEditor, editor_for
 from ottla.console.forms import Form, FormField, InvalidFields, encode_fields, run_form
 from ottla.console.pages import produce, selection
@@ -22,6 +23,7 @@ from ottla.console.visit import Visit, url
 from ottla.model import IsolationLevel
 from ottla.records.record import Headers
 from ottla.search.decoding import may_name_schema
+from ottla.search.fetching import log_ranges
 from ottla.search.parts import Part
 
 PATIENCE_SECONDS: Final = 1.0
@@ -113,8 +115,12 @@ async def matches(visit: Visit) -> Response:
         if keeps_partitions and partitions[-1].partition >= len(target.partitions):
             problem = f"{target.name} has no partition {partitions[-1].partition}."
             raise InvalidFields({"keep_partitions": problem})
+        written = await log_ranges(visit.admin, partitions, IsolationLevel.READ_UNCOMMITTED)  # first, as logs grow
         ranges = await selection.selected_ranges(visit, partitions, IsolationLevel.READ_COMMITTED)
-        plan = ResendPlan(source, ranges, search, description, target.name, keeps_partitions)
+        warnings = tuple(
+            describe_open_transaction(key, read.stop) for key, read in ranges.items() if read.stop < written[key].stop
+        )
+        plan = ResendPlan(source, ranges, search, description, target.name, keeps_partitions, warnings)
         job = visit.session.resends.start(plan, selection.decoder_of(visit))
         await job.wait(PATIENCE_SECONDS)
         return visit.redirect(url("/resends", id=job.id))

@@ -19,7 +19,15 @@ from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.consumer import Consumer, open_transactions, partitions_of_topics, poller_of
 from ottla.client.consumer.fetch_settings import FetchSettings
 from ottla.client.consumer.records import ConsumerBatch
-from ottla.client.requests.positions import END, Anchor, Position, check_order, missed_starts, resolve
+from ottla.client.requests.positions import (
+    END,
+    Anchor,
+    Position,
+    check_order,
+    describe_open_transaction,
+    missed_starts,
+    resolve,
+)
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 
@@ -130,7 +138,7 @@ class StandaloneReader:
         check_order(self._range.start, self._range.until or END, [stop - starts[tp] for tp, stop in stops.items()])
         for tp, stop in stops.items():
             if blocked.get(tp) == stop:
-                say(f"{tp} has an open transaction at offset {stop}: no later record is read, even if it is committed")
+                say(describe_open_transaction(tp, stop))
             if stop > starts[tp]:
                 total += stop - starts[tp]
             else:
