@@ -699,21 +699,33 @@ def sort_and_copy(records):
 
 def pop_and_copy(records):
     while records:
-        yield NewRecord("out", records.pop().value)
+        yield NewRecord("out", records.pop(0).value)
 
 
-@pytest.mark.parametrize("handler", [sort_and_copy, pop_and_copy])
+def replace_in_place(records):
+    records[:] = [NewRecord("out", record.value) for record in records]
+    return records
+
+
+@pytest.mark.parametrize("handler", [pop_and_copy, replace_in_place])
 @staged
-async def test_nothing_is_written_for_a_handler_that_changes_its_list(script, handler):
+async def test_a_handler_may_change_its_list_if_it_keeps_the_order(script, handler):
+    await prepare(script, 3)
+    await transform(script, Batched(handler))
+    assert await numbers() == [0, 1, 2]
+
+
+@staged
+async def test_nothing_is_written_for_a_handler_that_sorts_its_list(script):
     """Its entries would be committed with other records than their own."""
     await prepare(script, 3)
-    with pytest.raises(ValueError, match="has changed its list"):
-        await transform(script, Batched(handler))
+    with pytest.raises(ValueError, match="has reordered its list"):
+        await transform(script, Batched(sort_and_copy))
     assert (await numbers(isolation_level="read_uncommitted"), await committed()) == ([], [])
 
 
 @staged
-async def test_a_replay_notices_that_the_handler_has_changed_its_list(script):
+async def test_a_replay_notices_that_the_handler_has_sorted_its_list(script):
     """The error is listed as bad, so the batch is split until sorting changes nothing."""
     await prepare(script, 3)
     policy = DeadLetters("dead", bad=ValueError)
