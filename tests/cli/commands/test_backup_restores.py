@@ -242,7 +242,7 @@ def test_a_lost_log_directory_is_replaced_from_the_last_backup(ottla, request, d
     assert ottla(*restore[1:]).code == 0
     with started(directories, *SMALL) as broker, sync.Admin(broker.address) as admin:
         if directories == "a,b":
-            assert ottla("groups", "reset", "billing", "--to", "+0", "-b", broker.address).code == 0
+            assert ottla("groups", "reset", "billing", "--to", "+0", "--strict", "-b", broker.address).code == 0
             assert positions(admin, "billing") == {str(kept): 2, str(lost): 1}
         with sync.Producer(broker.address) as producer:
             for key in keys:

@@ -66,10 +66,10 @@ async def plan_reset(
     if to.kind is Anchor.SHIFT and (lacking := rows.keys() - committed):
         raise ResetRefused(f"the group has no offset in {min(lacking)} to shift from; specify an absolute offset")
     resolved = await resolve(to, logs, admin.list_offsets, committed)
-    for key, (offset, remark) in resolved.items():
-        if remark and to.kind is not Anchor.TIME and logs[key].start != offset == logs[key].stop != committed.get(key):
-            doubt(f"{key} {remark}, so {RESET.harm}", RESET.harm, option=RESET.option)
     moves = {key: range(max(committed.get(key, 0), logs[key].start), one.offset) for key, one in resolved.items()}
+    for key, (offset, remark) in resolved.items():
+        if remark and to.kind is not Anchor.TIME and offset == logs[key].stop and moves[key]:
+            doubt(f"{key} {remark}, so {RESET.harm}", RESET.harm, option=RESET.option)
     check_one_offset(to, moves, names_topics=bool(topics), names_partitions=bool(partitions))
     if to.kind is Anchor.TIME and (skipping := [key for key in committed if moves[key]]):
         with only_warning():  # released scripts may skip to a time on purpose
