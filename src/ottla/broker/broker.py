@@ -269,6 +269,7 @@ class Broker:
         """Apply a metadata change (`metadata.controller.TopicsListener`)."""
         for image in deleted:
             self._end_waits(self.topics.remove(image), UnknownTopicOrPartition())
+            self.expected_retries.forget_topic(image.name)
         for image in created:
             self._retries.run(f"open the topic {image.name}", partial(self._open_topic, image.name))
         self.coordinators.on_topics_changed([image.name for image in deleted], are_new=bool(created))

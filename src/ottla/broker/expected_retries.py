@@ -69,6 +69,10 @@ class ExpectedRetries:
         """Note an append, after which the log knows the producer."""
         self._retries.pop((partition.topic_partition, _read_producer(records)[0]), None)
 
+    def forget_topic(self, topic: str) -> None:
+        """Note a deletion, so that a new topic of the same name awaits no retries."""
+        self._retries = {key: retry for key, retry in self._retries.items() if key[0].topic != topic}
+
 
 def _read_producer(records: memoryview) -> tuple[ProducerIdentity, int]:
     """Return the producer and base sequence of a batch that may not be valid."""

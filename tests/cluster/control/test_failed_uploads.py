@@ -13,6 +13,7 @@ from ottla.cluster.errors import StoreError, StoreRefused
 from ottla.errors import NotLeaderOrFollower, OutOfOrderSequenceNumber
 from ottla.health.health import ProblemKind
 from ottla.model import ProducerIdentity, TopicPartition
+from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
 from tests.cluster.control.harness import LARGE, clustered, until_reported
 from tests.support.batches import batch, writable_batch
 from tests.support.polling import until
@@ -158,6 +159,20 @@ async def test_a_retry_that_may_have_gone_to_another_broker_is_not_awaited_for_e
     node = await nodes.start(1)
     await node.wire.create("t")
     node.control.expect_retry(TopicPartition("t", 0), ProducerIdentity(7, 0), 0, node.broker.clock.wall_ms())
+    assert await produce(node.wire, b"much later", producer=(7, 0, 50)) == 0
+
+
+@clustered
+async def test_a_discarded_batch_is_not_awaited_in_a_new_topic_of_the_same_name(nodes, monkeypatch):
+    nodes.limits["upload_seconds"] = 0
+    node = await nodes.start(1)
+    fail_uploads(monkeypatch, node, StoreRefused("the object is too large"))
+    await node.wire.create("t")
+    assert await produce(node.wire, LARGE, producer=(7, 0, 0)) == NotLeaderOrFollower.code
+    await until(lambda: node.led("t"))
+    await node.wire.request(DeleteTopicsRequest(topic_names=["t"], timeout_ms=60_000), 5)
+    await node.wire.create("t")
+    await until(lambda: node.led("t"))
     assert await produce(node.wire, b"much later", producer=(7, 0, 50)) == 0
 
 
