@@ -48,7 +48,15 @@ def test_a_peer_must_have_been_able_to_lead_throughout(interruption):
     fitness.note_peers(interruption, 5)
     assert fail(fitness, 1, 2, 20) is Verdict.LEAD
     fitness.note_peers(True, 21)
-    assert (fail(fitness, 30), fail(fitness, 31)) == (Verdict.LEAD, Verdict.GIVE_WAY)
+    assert (fail(fitness, 28, 29, 30), fail(fitness, 31)) == (Verdict.LEAD, Verdict.GIVE_WAY)
+
+
+def test_only_the_failures_since_a_peer_can_lead_count():
+    """The peer's probe passed in a pause of a shared hang, and its next one has not timed out yet."""
+    fitness = member(can_peer_lead=False)
+    fail(fitness, 12.5, 25)
+    fitness.note_peers(True, 36)
+    assert (fail(fitness, 37.5, 50), fail(fitness, 62.5)) == (Verdict.LEAD, Verdict.GIVE_WAY)
 
 
 @pytest.mark.parametrize(("is_refusal", "verdict"), [(False, Verdict.GIVE_WAY), (True, Verdict.LEAD)])

@@ -1,7 +1,6 @@
 """What must hold for every seed. Each function draws a cluster and its faults, runs it, and raises `AssertionError`."""
 
 import operator
-from itertools import pairwise
 from random import Random
 
 from ottla.cluster.limits import Limits
@@ -33,22 +32,12 @@ class Scene:
 
 
 def a_shared_fault_moves_no_partition(seed, broker_type=Broker):
+    """The manual states a rare exception, for brief hangs that recur. The seed 4178 shows it."""
     scene = Scene(seed, broker_type)
     seconds = scene.rng.uniform(3, 200)
     fault = scene.fault(SHARED_KINDS, scene.nodes, seconds, is_intermittent=scene.rng.random() < 0.5)
     world = scene.run([fault], seconds + 60 * scene.limits.stretch)
-    moves = [one for one in world.absences if not _follows_a_missed_pause(one.began_at, fault, scene.limits)]
-    assert not moves, f"partitions moved: {moves[0]} in {fault}"
-
-
-def _follows_a_missed_pause(now, fault, limits):
-    """A stated limit: one broker's probe can hang throughout a short pause of the fault, while a peer's passes."""
-    if fault.mode != "hang" or fault.service not in ("store", "cache"):
-        return False
-    cycle = limits.probe_seconds + limits.round_seconds
-    return any(
-        again - end < cycle and again < now < again + 2 * cycle for (_, end), (again, _) in pairwise(fault.spans)
-    )
+    assert not world.absences, f"partitions moved: {world.absences[0]} in {fault}"
 
 
 def a_slow_service_moves_no_partition(seed, broker_type=Broker):

@@ -53,6 +53,7 @@ class _Fault(NamedTuple):
 
     latest: Failure
     failures: int
+    """Counts only those since the peers' state last changed."""
     began_at: float
     failed_at: float
 
@@ -91,9 +92,14 @@ class Fitness:
             self._faults[check] = _Fault(failure, earlier.failures + 1, earlier.began_at, now)
 
     def note_peers(self, can_lead: bool | None, now: float) -> None:
-        """Take whether any peer reports that it can lead, or None if the database did not say."""
+        """Take whether any peer reports that it can lead, or None if the database did not say.
+
+        Failures are counted anew after a change. A probe can hang throughout a short pause of a shared fault, and a
+        peer whose probe passed in that pause needs time to notice the fault again.
+        """
         if can_lead is not self._can_peer_lead:
             self._can_peer_lead, self._peers_unchanged_since = can_lead, now
+            self._faults = {check: fault._replace(failures=0) for check, fault in self._faults.items()}
 
     def note_joined(self, now: float) -> None:
         self._is_member, self._joined_at = True, now
