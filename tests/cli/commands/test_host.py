@@ -15,12 +15,15 @@ from threading import Thread
 import pytest
 import yaml
 
+from ottla.broker.runtime.time_slices import run_to_completion
+from ottla.broker.security.credentials import create_initial_users
 from ottla.cli.commands.host import command
 from ottla.cli.commands.host.machine import SERVICE_UNIT, SETTINGS, Machine
 from ottla.client.config.properties import ClientProperties
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.properties import read_properties
 from ottla.security.tls.certificates import create_authority, issue_certificate
+from tests.broker.metadata.harness import start
 from tests.cli.harness import Ottla
 from tests.cli.json_shapes import misfit
 from tests.install import mail_server
@@ -163,6 +166,15 @@ def test_a_new_broker_has_valid_settings_and_tls_for_its_registry(host, name):
     config = BrokerConfig.from_properties(read_properties(host.path(SETTINGS)))
     assert (config.warnings, config.boolean("ottla.registry.tls")) == ([], True)
     assert ClientProperties(read_properties(host.path("/etc/ottla/admin.properties"))).cluster_settings().connection.ssl
+
+
+def test_the_password_in_the_settings_can_be_replaced_by_one_with_punctuation(host):
+    host(INIT)
+    first = read_properties(host.path("/etc/ottla/admin.properties"))["sasl.password"]
+    host.put(SETTINGS, host.path(SETTINGS).read_text().replace(first, "open, [sesame]"))
+    metadata = start()
+    run_to_completion(create_initial_users(metadata, read_properties(host.path(SETTINGS))["ottla.scram.initial.users"]))
+    assert list(metadata.view.scram_users) == ["admin"]
 
 
 def test_a_broker_at_its_default_size_cap_can_be_restored_on_a_disk_of_the_same_size(host, monkeypatch):

@@ -34,7 +34,7 @@ sasl.enabled.mechanisms=SCRAM-SHA-512
 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 super.users=User:admin
 # Applies only to a broker without users. If you change the password of admin, change it here too.
-ottla.scram.initial.users=SCRAM-SHA-512=[name=admin,password={password}]
+ottla.scram.initial.users=SCRAM-SHA-512=[name=admin,password="{password}"]
 
 # Metrics and the console. Before you open this port to other hosts, set ottla.http.tls=true.
 ottla.http.address=127.0.0.1:9080
