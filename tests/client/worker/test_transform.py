@@ -699,33 +699,21 @@ def sort_and_copy(records):
 
 def pop_and_copy(records):
     while records:
-        yield NewRecord("out", records.pop(0).value)
+        yield NewRecord("out", records.pop().value)
 
 
-def replace_in_place(records):
-    records[:] = [NewRecord("out", record.value) for record in records]
-    return records
-
-
-@pytest.mark.parametrize("handler", [pop_and_copy, replace_in_place])
+@pytest.mark.parametrize("handler", [sort_and_copy, pop_and_copy])
 @staged
-async def test_a_handler_may_change_its_list_if_it_keeps_the_order(script, handler):
-    await prepare(script, 3)
-    await transform(script, Batched(handler))
-    assert await numbers() == [0, 1, 2]
-
-
-@staged
-async def test_nothing_is_written_for_a_handler_that_sorts_its_list(script):
+async def test_nothing_is_written_for_a_handler_that_changes_its_list(script, handler):
     """Its entries would be committed with other records than their own."""
     await prepare(script, 3)
-    with pytest.raises(ValueError, match="has reordered its list"):
-        await transform(script, Batched(sort_and_copy))
+    with pytest.raises(ValueError, match="has changed its list"):
+        await transform(script, Batched(handler))
     assert (await numbers(isolation_level="read_uncommitted"), await committed()) == ([], [])
 
 
 @staged
-async def test_a_replay_notices_that_the_handler_has_sorted_its_list(script):
+async def test_a_replay_notices_that_the_handler_has_changed_its_list(script):
     """The error is listed as bad, so the batch is split until sorting changes nothing."""
     await prepare(script, 3)
     policy = DeadLetters("dead", bad=ValueError)

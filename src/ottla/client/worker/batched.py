@@ -26,7 +26,7 @@ class Batched(Generic[HandledT, ResultT]):
     `concurrency` counts batches.
 
     When the handler returns, all its records are finished. For `transform` it returns one entry for each record, in the
-    same order, and must not reorder its list. An entry is what a plain handler returns.
+    same order, and must not change its list. An entry is what a plain handler returns.
 
     If the handler raises one of the `bad` errors of `DeadLetters`, the batch is split in halves, which run in order,
     until the bad record is alone. So the handler must be atomic or idempotent. After any other error, `DeadLetters`

@@ -128,21 +128,14 @@ class Batch:
             job.batch = self
 
     def lend(self, records: list[ConsumerRecord]) -> list[ConsumerRecord]:
-        """Return the list for the handler: a copy, so that `is_reordered` can compare them."""
+        """Return the list for the handler: a copy, so that `is_list_changed` can compare them."""
         self._original, self._lent = records, records.copy()
         return self._lent
 
     @property
-    def is_reordered(self) -> bool:
-        """Whether the records that are still in the handler's list have changed their order.
-
-        Records are compared by identity, because values such as arrays have no plain equality.
-        """
-        if all(map(operator.is_, self._lent, self._original)):
-            return False
-        position_of = {id(record): position for position, record in enumerate(self._original)}
-        positions = [position_of[identity] for identity in map(id, self._lent) if identity in position_of]
-        return positions != sorted(positions)
+    def is_list_changed(self) -> bool:
+        """Records are compared by identity, because values such as arrays have no plain equality."""
+        return len(self._lent) != len(self._original) or any(map(operator.is_not, self._lent, self._original))
 
     @property
     def is_abandoned(self) -> bool:

@@ -77,9 +77,9 @@ class OutputSteps:
             outputs.append(tuple(own))
         if len(outputs) < len(jobs):
             raise _wrong_entries(f"{len(outputs)} entries", len(jobs))
-        if batch.is_reordered:  # checked last, because a generator has only now run
+        if batch.is_list_changed:  # checked last, because a generator has only now run
             raise ValueError(
-                "the handler has reordered its list of records, so its entries cannot be matched with them; "
+                "the handler has changed its list of records, so its entries cannot be matched with them; "
                 "work on a copy, and return the entries in the order of the original list"
             )
         for index, job in enumerate(jobs):
