@@ -40,6 +40,8 @@ _SETTINGS: Final = {
 }
 _MISSING_TABLE: Final = re.compile(r"Table with name ([\w.-]+) does not exist!")
 """DuckDB's list of a query's tables fails on `JOIN ... USING`, so its errors say which ones to add."""
+_CIRCULAR_CTE: Final = re.compile(r'Circular reference to CTE "([\w.-]+)"')
+"""The error for a missing table whose name a CTE reuses, as in `WITH orders AS (FROM orders)`."""
 _TABLE_IN_TREE: Final = re.compile(r'(?:"schema_name":"([^"]+)",)?"table_name":"([^"]+)"')
 _HINTS: Final = {
     "does not exist because schema": "Put a topic's name in double quotes",
@@ -130,8 +132,9 @@ class _Attempt:
             try:
                 relation = database.sql(self._text).select("*")  # which makes repeated column names distinct
                 break
-            except duckdb.CatalogException as error:
-                if (found := _MISSING_TABLE.search(str(error))) is None or found[1] in self._streams:
+            except (duckdb.CatalogException, duckdb.BinderException) as error:
+                found = _MISSING_TABLE.search(str(error)) or _CIRCULAR_CTE.search(str(error))
+                if found is None or found[1] in self._streams:
                     raise
             register(found[1])
         self._check_table_names(database)

@@ -31,6 +31,11 @@ def ottla(ottla_broker, capsys, monkeypatch, tmp_path):
     return Ottla(capsys, monkeypatch)
 
 
+def test_a_cte_may_have_the_name_of_the_topic_that_it_reads(ottla):
+    query = "with orders as (from orders where item = 'tea') select count(*) n from orders"
+    assert ottla("sql", query, "--csv") == (0, "n\n2\n", "")
+
+
 def test_a_query_prints_a_table_json_or_csv(ottla):
     query = "select item, count(*) n from orders group by 1 order by 1"
     assert ottla("sql", query) == (0, "item\tn\ncake\t1\ntea\t2\n", "")
