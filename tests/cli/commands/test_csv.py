@@ -115,6 +115,23 @@ def test_a_file_as_standard_input_is_checked_from_its_position(address, ottla, t
     assert ottla("consume", topic, "--until", "end").out == '{"name":"ann"}\n{"name":"Zoë"}\n'
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("text", "words", "warning", "remedy"),
+    [
+        ("depth, m;mass, kg\n1,5;2,5\n", "-i csv", "the header also has ';'", "--separator ;"),
+        ("a,b,c|d\n1,2,3\n", "-i csv", "the header also has '|'", "--separator ,"),
+        ("\ufeffname\nZoë\n", "-i csv --encoding cp1252", "mark of UTF-8", "--encoding UTF8"),
+        ("\ufeffZoë\n", "--encoding latin1", "mark of UTF-8", "--encoding utf-8-sig"),
+    ],
+)
+def test_a_file_that_may_be_misread_gets_one_warning_and_is_still_sent(load, tmp_path, text, words, warning, remedy):
+    (file := tmp_path / "in").write_bytes(text.encode())
+    result, records = load("", str(file), "--strict", *words.split())
+    assert (result.code, result.err.count(warning), len(records)) == (0, 1, 1)
+    assert load("", str(file), "--strict", *words.split(), *remedy.split())[0] == (0, "", "")
+
+
 ARRAY = [{"id": 1}, {"id": 2}]
 
 

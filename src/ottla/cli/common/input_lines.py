@@ -12,7 +12,7 @@ from ottla.cli.common.options import BINARY
 from ottla.cli.common.output import Refused
 from ottla.cli.common.pipes import blocking_descriptor, call_on_thread, wait_ready
 from ottla.errors import MessageTooLarge
-from ottla.inputs.doubts import doubt
+from ottla.inputs.doubts import doubt, only_warning
 from ottla.system.system import IS_WINDOWS
 
 CHUNK_BYTES: Final = 256 * 1024
@@ -32,7 +32,7 @@ async def read_whole(stream: BinaryIO, source: str, max_bytes: int, encoding: st
     """Read the entire stream. Raises `MessageTooLarge` as soon as it exceeds `max_bytes`, or `Refused`."""
     data = bytearray()
     try:
-        async for chunk in _decoded_chunks(stream, encoding):
+        async for chunk in _decoded_chunks(stream, source, encoding):
             data += chunk
             if len(data) > max_bytes:
                 raise too_large(source, max_bytes)
@@ -67,8 +67,9 @@ async def read_lines(
         Refused: The input has another encoding or is compressed.
     """
     count = 0
+    chunks = _decoded_chunks(stream, source, encoding)
     try:
-        async for found in _split(_decoded_chunks(stream, encoding), delimiter, max_bytes + len(codecs.BOM_UTF8) + 1):
+        async for found in _split(chunks, delimiter, max_bytes + len(codecs.BOM_UTF8) + 1):
             if count == 0 and encoding != BINARY:
                 _check_first_line(found[0], source, delimiter, expects_nul=expects_nul)
                 if on_first_line is not None:
@@ -95,7 +96,7 @@ async def read_text_lines(
 ) -> AsyncIterator[list[str]]:
     """Like `read_lines`, for input that must be text. LF, CRLF and CR end lines, and UTF-16 is known by its mark."""
     count = 0
-    chunks = _with_newlines(_decoded_chunks(stream, encoding or _BY_MARK))
+    chunks = _with_newlines(_decoded_chunks(stream, source, encoding or _BY_MARK))
     try:
         async for found in _split(chunks, b"\n", max_bytes + 1):
             if count == 0:
@@ -161,7 +162,7 @@ async def _split(chunks: AsyncIterator[bytes], delimiter: bytes, max_bytes: int)
         yield [bytes(pending)]
 
 
-async def _decoded_chunks(stream: BinaryIO, encoding: str | None) -> AsyncIterator[bytes]:
+async def _decoded_chunks(stream: BinaryIO, source: str, encoding: str | None) -> AsyncIterator[bytes]:
     """Yield the input, converted to UTF-8 if it has an encoding. Raises `UnicodeError` after the valid prefix."""
     chunk = await _read_chunk(stream)
     if encoding == _BY_MARK:
@@ -173,6 +174,12 @@ async def _decoded_chunks(stream: BinaryIO, encoding: str | None) -> AsyncIterat
             yield chunk
             chunk = await _read_chunk(stream)
         return
+    if chunk.startswith(codecs.BOM_UTF8) and not codecs.lookup(encoding).name.startswith("utf-8"):
+        with only_warning():
+            doubt(
+                f"{source} starts with the byte order mark of UTF-8, so reading it as {encoding} garbles its text; "
+                "send it without --encoding (this run continues, so repeat it with a new topic)"
+            )
     decoder = codecs.getincrementaldecoder(encoding)()
     while chunk:
         state = decoder.getstate()

@@ -13,7 +13,7 @@ from ottla.cli.commands.produce.record_columns import warn_of_record_columns
 from ottla.cli.common.input_lines import read_text_lines, too_large
 from ottla.cli.common.output import Refused, count_text, say
 from ottla.config.values import INT32_MAX
-from ottla.inputs.doubts import doubt
+from ottla.inputs.doubts import doubt, only_warning
 
 SEPARATORS: Final = ",;\t|"
 
@@ -116,6 +116,12 @@ class _Table:
         (best, count), (other, other_count) = Counter({each: header.count(each) for each in SEPARATORS}).most_common(2)
         if count and count == other_count:
             raise Refused(f"{self._where()}: {best!r} or {other!r} could separate the columns; choose with --separator")
+        if best == "," and other_count and self._columns is None:
+            with only_warning():  # commas are common inside names and numbers, but the guess may be right
+                doubt(
+                    f"{self._where()}: ',' is taken as the separator, but the header also has {other!r}; choose with "
+                    "--separator (this run continues, so if ',' is wrong, repeat it with a new topic)"
+                )
         return best
 
     def _rows(self) -> Iterator[CsvRow]:
