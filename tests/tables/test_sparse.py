@@ -108,3 +108,15 @@ def test_an_export_does_not_parse_all_records_twice(reloaded, monkeypatch):
     monkeypatch.setattr(decoding, "outlines_of", lambda payloads: parsed.extend(payloads) or parse(payloads))
     assert reloaded('{"a": null, "b": 1}', '{"a": null}')[1] == {"a": None}
     assert len(parsed) == 2
+
+
+@pytest.mark.parametrize(
+    ("text", "types"),
+    [('[{"a": 1}, {"a": "x"}]', {}), ('[[1, "x"]]', {}), ('{"k": 1, "l": "x"}', {"m": MAP})],
+)
+def test_a_list_or_map_with_mixed_types_may_be_null_in_a_whole_batch(tmp_path, text, types):
+    topic = hidden(["null"] * 10, text, '{"m": %s, "o": {"a": null}}')
+    topic.table(types=types).to_parquet(path := tmp_path / "t.parquet")
+    batches = parquet.ParquetFile(path).iter_batches(10)
+    loaded = [json.loads(one) for batch in batches for one in json_texts(batch["m"])]
+    assert loaded == [json.loads(record.value)["m"] for record in topic.records]

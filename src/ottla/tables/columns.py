@@ -16,7 +16,7 @@ from pyarrow import types
 
 from ottla.tables.errors import Path, Unfit
 from ottla.tables.notation import Notation
-from ottla.tables.printing import UNITS, json_texts
+from ottla.tables.printing import UNITS, json_texts, list_items
 from ottla.tables.strings import MISSING, Reading, nulled, parsed
 
 JSON: Final = pa.json_()
@@ -146,7 +146,7 @@ def values_at(array: pa.Array, path: Path) -> pa.Array:
     if types.is_map(array.type):
         return values_at(array.items, path)
     if types.is_list(array.type):
-        return values_at(array.flatten(), path)
+        return values_at(list_items(array), path)
     if path:
         return values_at(pc.struct_field(array, [array.type.get_field_index(path[0])]), path[1:])
     return array.storage if array.type == JSON else array

@@ -66,7 +66,7 @@ def json_texts(array: pa.Array, spelling: Spelling = _PLAIN) -> list[str]:
         members = [f"{key}:{item}" for key, item in zip(keys, items, strict=True)]
         texts = ["{" + ",".join(members[start:stop]) + "}" for start, stop in pairwise(array.offsets.to_pylist())]
     elif types.is_nested(kind):
-        items = json_texts(array.flatten(), spelling.inside(None))
+        items = json_texts(list_items(array), spelling.inside(None))
         ends = pc.cumulative_sum(pc.list_value_length(array).fill_null(0))
         texts = ["[" + ",".join(items[start:stop]) + "]" for start, stop in pairwise([0, *ends.to_pylist()])]
     else:
@@ -74,6 +74,11 @@ def json_texts(array: pa.Array, spelling: Spelling = _PLAIN) -> list[str]:
         show = show or partial(_scalar, spelling.bytes_are_latin1)
         return ["null" if value is None else show(value) for value in array.to_pylist()]
     return [text if is_valid else "null" for text, is_valid in zip(texts, array.is_valid().to_pylist(), strict=True)]
+
+
+def list_items(lists: pa.Array) -> pa.Array:
+    """Return the items of all lists. If every list is null, Arrow's `flatten` fails on items with nested JSON text."""
+    return lists.values.slice(0, 0) if lists.null_count == len(lists) else lists.flatten()
 
 
 def _members(field: pa.Field, array: pa.Array, spelling: Spelling) -> list[str]:

@@ -20,7 +20,7 @@ from pyarrow import types
 
 from ottla.records.record import Record
 from ottla.tables.errors import Path
-from ottla.tables.printing import Spelling
+from ottla.tables.printing import Spelling, list_items
 
 _MARK: Final = b"ottla.null"
 """The entry of a field's metadata that says what its nulls stand for."""
@@ -118,9 +118,9 @@ def _null_counts(array: pa.Array, path: Path) -> Iterator[tuple[Path, int]]:
     """Yield each field that is null in some objects, with their number."""
     if types.is_map(array.type):
         entries = pa.list_(array.type.field(0))  # `array.items` ignores the bounds of a slice
-        yield from _null_counts(array.cast(entries).flatten().field(1), path)
+        yield from _null_counts(list_items(array.cast(entries)).field(1), path)
     elif types.is_list(array.type):
-        yield from _null_counts(array.flatten(), path)
+        yield from _null_counts(list_items(array), path)
     elif types.is_struct(array.type):
         for name, member in zip(array.type.names, array.flatten(), strict=True):
             if count := member.null_count - array.null_count:  # the members of a null object are null too
