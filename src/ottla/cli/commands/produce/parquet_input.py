@@ -69,12 +69,27 @@ class ParquetInput:
                 problems.append(f"there is no field {name!r} to drop; the file has {', '.join(self._fields[:50])}")
         if self._keep_partition and not self._is_export:
             problems.append("--keep-partition requires a file of `ottla export`")
+        if not self._has_fields and "value" not in self._fields:
+            problems.append("the export's column 'value' is missing")
         if problems:
             raise Refused(f"{self._common.where}: {problems[0]}")
         if not self._is_export:
             warn_of_record_columns(self._common.where, self._fields, self._dropped)
+        else:
+            self._warn_of_extra_columns()
         if self._conversion.value_encoder is None:
             self._warn_of_added_nulls(schema)
+
+    def _warn_of_extra_columns(self) -> None:
+        source = self._common.where
+        hashes = [name for name in CHECK_COLUMNS.values() if name in self._fields and name not in self._dropped]
+        added = ", ".join(repr(name) for name in self._fields if name not in ("value", *hashes))
+        with only_warning():
+            if self._has_fields and hashes:  # without their bytes, they cannot be told from fields of these names
+                options = " ".join(f"--drop-column {name}" for name in hashes)
+                doubt(f"{source}: an export's hashes are sent as fields if its raw bytes were removed; add {options}")
+            if not self._has_fields and added:
+                doubt(f"{source}: the column 'value' holds the whole values, so these columns are not sent: {added}")
 
     def _warn_of_added_nulls(self, schema: pa.Schema) -> None:
         paths = [path for path in ambiguous_fields(pa.struct(schema)) if path[0] not in self._dropped]
@@ -117,6 +132,11 @@ class ParquetInput:
                     )
             if edited:
                 batch = _with_nulls(batch, [name, CHECK_COLUMNS[part], "_error"], edited)
+        removed = " and ".join(name for name in RAW_COLUMNS.values() if name not in names)
+        if self._is_export and removed and any(errors):
+            with only_warning():  # removing the bytes is part of masking a file
+                doubt(f"{source} lacks {removed}, so rows with an _error can lose what did not fit their columns")
+            batch = batch.drop_columns("_error")
         return batch
 
     def _records(self, batch: pa.RecordBatch, first: int) -> Iterator[InputRecord]:
@@ -141,7 +161,7 @@ class ParquetInput:
                 kept_headers = [KEY_HEADER] if has_raw_key and not conversion.key_fields else []
                 stale = [] if row.get("_error") else [name for name in rewritten if name not in kept_headers]
                 record.headers += tuple(
-                    (one["key"], one["value"]) for one in row["_headers"] if one["key"] not in stale
+                    (one["key"], one["value"]) for one in row["_headers"] or () if one["key"] not in stale
                 )
             if row.get("_error"):
                 record.key, record.value = row["_raw_key"], row["_raw"]
@@ -177,8 +197,18 @@ class ParquetInput:
         if not self._is_export:
             return [{}] * len(batch)
         own = {name: batch[name] for name in batch.schema.names if name not in (*self._fields, "_key")}
-        rows: list[dict[str, Any]] = pa.table(own | {"_timestamp": own["_timestamp"].cast(pa.int64())}).to_pylist()
+        rows: list[dict[str, Any]] = pa.table(own | {"_timestamp": self._milliseconds(own["_timestamp"])}).to_pylist()
         return rows
+
+    def _milliseconds(self, times: pa.Array) -> pa.Array:
+        """An edit can change the column's unit: pyarrow stores Python's datetimes as microseconds."""
+        try:
+            if pa.types.is_timestamp(times.type) or pa.types.is_date(times.type):
+                times = times.cast(pa.timestamp("ms", "UTC"), safe=False)
+            return times.cast(pa.int64())
+        except pa.ArrowException:
+            problem = f"the column '_timestamp' must hold timestamps, dates or whole milliseconds, not {times.type}"
+            raise Refused(f"{self._common.where}: {problem}") from None
 
     def _parts(self, array: pa.Array, encoder: SchemaEncoder | None, *, is_value: bool = False) -> list[bytes | None]:
         """Return keys or values as JSON. Without a schema, text and bytes stay as they are."""
