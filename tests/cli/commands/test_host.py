@@ -208,6 +208,16 @@ def test_a_certificate_that_clients_would_reject_is_refused(host, old, new, reas
     check_refused(host, INIT.replace(old, new), reason)
 
 
+def test_a_swapped_certificate_and_key_are_refused(host):
+    swapped = INIT.replace("fullchain.pem --tls-key privkey.pem", "privkey.pem --tls-key fullchain.pem")
+    check_refused(host, swapped, "--tls-key: fullchain.pem has no private key")
+
+
+def test_one_file_may_have_both_the_certificate_and_its_key(host):
+    Path("both.pem").write_text(Path("fullchain.pem").read_text() + Path("privkey.pem").read_text())
+    assert host(INIT.replace("fullchain.pem", "both.pem").replace("privkey.pem", "both.pem")).code == 0
+
+
 @pytest.mark.parametrize("file", [SETTINGS, "/etc/ottla/privkey.pem", "/etc/ottla/admin.properties", META])
 def test_init_leaves_an_existing_broker_alone(host, file):
     host.put(file, "")

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from ottla.cli.commands.host.machine import SERVICE_USER, HostFile
 from ottla.cli.common.output import Refused
+from ottla.config.files import read_text
 from ottla.security.tls.contexts import client_context, describe_error
 from ottla.web.tls import server_tls
 
@@ -30,6 +31,8 @@ class Certificate(NamedTuple):
 
     def check(self, host_name: str) -> None:
         """Make a TLS handshake in memory, as a client would. Raises `Refused` or `ConfigError`."""
+        if "PRIVATE KEY-----" not in read_text("--tls-key", str(self.key)):  # the key store searches both files
+            raise Refused(f"--tls-key: {self.key} has no private key in PEM format; is it swapped with --tls-cert?")
         key_store = {"ssl.certificate.location": str(self.chain), "ssl.key.location": str(self.key)}
         trust = {} if self.authority is None else {"ssl.truststore.location": str(self.authority)}
         to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
