@@ -117,6 +117,18 @@ def test_a_forbidden_log_directory_is_named(tmp_path):
         start_manager(tmp_path)
 
 
+@pytest.mark.parametrize("number", [errno.EACCES, errno.EROFS])
+def test_a_log_directory_on_an_absent_disk_is_called_missing(tmp_path, monkeypatch, number):
+    def refuse(path, *_):
+        raise OSError(number, os.strerror(number), path)
+
+    monkeypatch.setattr(os, "mkdir", refuse)
+    with pytest.raises(DirectoryError, match=r"does not exist.*mount its disk") as raised:
+        start_manager(tmp_path / "ottla")
+    assert os.strerror(number) in str(raised.value)
+    assert "chown" not in str(raised.value)
+
+
 def test_a_forbidden_partition_is_not_skipped(tmp_path):
     manager = start_manager(tmp_path)
     manager.create(TP, TOPIC_ID, LogConfig())

@@ -177,7 +177,15 @@ class LocalLogDirectory:
         while ancestor not in new_ancestors and not self._filesystem.exists(ancestor):
             new_ancestors.append(ancestor)
             ancestor = _parent(ancestor)
-        self._filesystem.make_directory(self.path)
+        try:
+            self._filesystem.make_directory(self.path)
+        except OSError as error:
+            if error.errno not in (errno.EACCES, errno.EROFS):
+                raise
+            raise DirectoryError(
+                f"{self.path} cannot be used: it does not exist and cannot be created ({error.strerror}); "
+                "mount its disk or, if the directory is new, create it for the broker's user"
+            ) from error
         for path in new_ancestors:
             self._sync_parent(path)
 
