@@ -72,6 +72,7 @@ WORDS_OF = {
     "topics alter": ("nope", "-c", "retention.ms=-1"),
     "topics grow": ("nope", "2"),
     "topics delete": ("nope",),
+    "topics erase": ("nope", "--key", "k"),
     "topics offsets": ("nope",),
     "produce": ("nope",),
     "consume": ("nope",),
@@ -101,6 +102,7 @@ WORDS_OF = {
     "perf consume": ("nope",),
     "perf latency": ("nope", "-n", "10"),
     "mirror run": ("--source", DEAD),
+    "mirror grant": ("somebody", "--only", "target"),
     "mirror status": ("--topic", "nope"),
     "mirror promote": ("--topic", "nope"),
 }
@@ -123,7 +125,7 @@ ALWAYS_SUCCEED = {
 }
 """Commands that name no resource, or create the one that they name."""
 
-NEED_MORE = {"acls add", "acls list", "acls delete", "acls explain", "mirror run"}
+NEED_MORE = {"acls add", "acls list", "acls delete", "acls explain", "mirror grant", "mirror run"}
 """These need an authorizer or a second cluster."""
 
 REMOTE = [

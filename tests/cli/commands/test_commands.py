@@ -204,6 +204,7 @@ UNREACHABLE = [
     ("topics", "describe", "t"),
     ("topics", "grow", "t", "2"),
     ("topics", "delete", "t"),
+    ("topics", "erase", "t", "--key", "k"),
     ("topics", "offsets", "t"),
     ("topics", "alter", "t", "-c", "a=b"),
     ("produce", "t"),
@@ -241,6 +242,7 @@ UNREACHABLE = [
     ("sql", "from t"),
     ("export", "t", "t.parquet"),
     ("mirror", "run", "--source", DEAD),
+    ("mirror", "grant", "u", "--source", DEAD),
     ("mirror", "status"),
     ("mirror", "promote"),
 ]
