@@ -25,6 +25,7 @@ from ottla.client import (
 from ottla.client.admin import ConfigResource
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.serializers import PreparedSerializer
+from ottla.client.worker.stage import late_changes
 from ottla.errors import (
     InvalidRecord,
     InvalidTxnState,
@@ -641,6 +642,37 @@ async def test_each_output_of_a_generator_is_serialized_when_it_is_yielded(scrip
     await prepare(script, 1)
     await transform(script, handler, producer=new_producer(script, value_serializer=json.dumps))
     assert [json.loads(record.value)["line"] for record in await read()] == [0, 1, 2]
+
+
+def filled_in_late(record):
+    yield NewRecord("out", order := {"lines": []})
+    order["lines"].append(1)
+
+
+def reused_beyond_the_sample(record):
+    row = {}
+    for row["line"] in range(late_changes.WATCHED_OBJECTS + 1):
+        yield NewRecord("out", row)
+
+
+def without_repr(record):
+    yield NewRecord("out", type("Row", (dict,), {"__repr__": None})())
+
+
+@pytest.mark.parametrize(
+    ("handler", "warnings"),
+    [(filled_in_late, 1), (states_of_one_dict, 0), (reused_beyond_the_sample, 0), (without_repr, 0)],
+)
+@staged
+async def test_a_change_after_the_last_yield_draws_one_warning(script, handler, warnings):
+    def stamping(value):
+        value["sent"] = True
+        return json.dumps(value)
+
+    await prepare(script, 2)
+    await transform(script, handler, producer=new_producer(script, value_serializer=stamping))
+    assert ["after yielding it" in str(warning) for warning in script.warnings] == [True] * warnings
+    assert (await committed())[-1] == 2
 
 
 @pytest.mark.parametrize("arrivals", [1, 2])

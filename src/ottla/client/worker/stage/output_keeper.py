@@ -19,6 +19,7 @@ from ottla.client.registry.errors import RegistryUnavailable
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage
 from ottla.client.worker.attempts import current_work
+from ottla.client.worker.stage.late_changes import LateChanges
 from ottla.client.worker.stage.outputs import OutputSteps, Preparation, Receipts, mark_as_of_output
 from ottla.client.worker.stage.transaction_failures import Remedy, remedy_for
 from ottla.records.record import Headers
@@ -44,6 +45,7 @@ class OutputKeeper:
         """The failures of the registry, while a record waits for it."""
         self._handler = handler
         self._steps = OutputSteps(writer.serializer, receipts)
+        self._late_changes = LateChanges()
         self.writer = writer
         self.patience_seconds = patience_seconds
         self.receipts = receipts
@@ -57,7 +59,7 @@ class OutputKeeper:
             result = await result
         if isinstance(result, _NOT_RUN):  # the runner refuses it
             return result
-        for preparation in self._steps.keep(current_work(), result):
+        for preparation in self._steps.keep(current_work(), self._late_changes.watched(result)):
             await self._prepare(preparation)
         return None
 
@@ -66,7 +68,7 @@ class OutputKeeper:
         result = self._handler(given)
         if isinstance(result, _NOT_RUN):
             return result
-        for preparation in self._steps.keep(current_work(), result):
+        for preparation in self._steps.keep(current_work(), self._late_changes.watched(result)):
             asyncio.run_coroutine_threadsafe(self._prepare(preparation), self._loop).result()
         return None
 
