@@ -2,7 +2,10 @@
 
 import pickle
 import re
+from itertools import accumulate
 from pathlib import Path
+
+from ottla.cli.serve import serve_parser
 
 HERE = Path(__file__).parent
 SOURCE = HERE.parents[1] / "src"
@@ -28,3 +31,16 @@ def test_pickles_find_the_public_classes_in_the_modules_that_defined_them():
         module, name = entry.split(":")
         reference = f"c{module}\n{name}\n.".encode()
         assert pickle.loads(reference).__name__ == name
+
+
+def test_the_abbreviations_of_serves_options_keep_their_meaning():
+    """argparse takes any unique prefix, so a new option can make a script's spelling ambiguous."""
+    released, actions = listed("serve_options.txt"), serve_parser()._option_string_actions
+
+    def matches(word, options):
+        return [word] if word in options else [option for option in options if option.startswith(word)]
+
+    for option in released:
+        for word in accumulate(option):
+            if matches(word, released) == [option]:
+                assert [actions[match].dest for match in matches(word, actions)] == [actions[option].dest], word

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import textwrap
+from argparse import SUPPRESS
 from collections.abc import Iterator, Sequence
 from inspect import cleandoc
 from typing import Final
@@ -86,7 +87,7 @@ def _serve_section() -> str:
     records = [
         (", ".join(action.option_strings) + (f" {action.metavar}" if action.metavar else ""), action.help or "")
         for action in parser._actions
-        if action.option_strings and action.dest != "help"
+        if action.option_strings and action.dest != "help" and action.help != SUPPRESS
     ]
     usage = " ".join(parser.format_usage().removeprefix("usage: ").split())
     lines = [line.strip() for line in (parser.epilog or "").splitlines() if line.startswith("  ")]

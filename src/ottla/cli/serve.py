@@ -159,6 +159,8 @@ def serve_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--http", metavar="HOST:PORT", help="serve /metrics, /healthz, /readyz and the web console (ottla.http.address)"
     )
+    # Scripts may use these abbreviations, which --http-tls would make ambiguous.
+    parser.add_argument("--ht", "--htt", dest="http", help=argparse.SUPPRESS)
     parser.add_argument("--http-tls", action="store_true", help="serve them over HTTPS, with the broker's key store")
     parser.add_argument("--console", choices=("on", "read-only", "off"), help="the mode of the console; on by default")
     parser.add_argument(
