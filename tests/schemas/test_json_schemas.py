@@ -192,3 +192,9 @@ def test_a_long_number_is_validated_and_written_with_all_its_digits(document):
     assert json_schema(document).encode(load_value("1.000000000000000000")) == b"1.000000000000000000"
     with pytest.raises(InvalidValue):
         json_schema(document).encode(load_value("1.000000000000000001"))
+
+
+@pytest.mark.parametrize(("text", "message"), [('["a', "starting at column 2"), ("[", "value at column 2")])
+def test_invalid_json_is_reported_with_its_position(text, message):
+    with pytest.raises(InvalidValue, match=message):
+        load_value(text)

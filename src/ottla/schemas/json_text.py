@@ -113,7 +113,7 @@ def load_value(text: str, *, verbatim: bool = False) -> Any:
         return (_VERBATIM if verbatim else _VALUE).decode(text)
     except json.JSONDecodeError as error:
         line = f"line {error.lineno}, " * (error.lineno > 1)
-        raise InvalidJson(f"{error.msg} at {line}column {error.colno}") from None
+        raise InvalidJson(f"{error.msg.removesuffix(' at')} at {line}column {error.colno}") from None
     except RecursionError:
         raise InvalidJson("nested too deeply") from None
     except ValueError as error:
