@@ -94,7 +94,7 @@ class Fitness:
     def note_peers(self, can_lead: bool | None, now: float) -> None:
         """Take whether any peer reports that it can lead, or None if the database did not say.
 
-        Failures are counted anew after a change. A probe can hang throughout a short pause of a shared fault, and a
+        A change resets the count of failures. A probe can hang throughout a short pause of a shared fault, and a
         peer whose probe passed in that pause needs time to notice the fault again.
         """
         if can_lead is not self._can_peer_lead:

@@ -295,7 +295,7 @@ class Monitor:
 
     def _problems_to_report(self) -> list[str]:
         """A failed probe of the database comes first, because it is the likely cause of the others."""
-        # Whoever reads this report has no use for the failure of an earlier one.
+        # The failure of an earlier report is left out, because it is over once this one arrives.
         problems = [one for one in self._health.problems() if (one.kind, one.subject) != _NO_REPORT]
         causes = [one.message for one in problems if (one.kind, one.subject) == _PROBLEMS[Check.DATABASE_PROBE]]
         outages = [message for message in self._health.outages() if message not in causes]
