@@ -12,6 +12,7 @@ from tests.mirror.harness import ORDERS, Pair, append, commit
 from tests.support.polling import TIMEOUT_SECONDS, wait_until
 
 WORKERS = ConfigResource.group("workers")
+LIMIT = "share.delivery.count.limit"
 WAIT_MS = TIMEOUT_SECONDS * 1000
 
 
@@ -116,6 +117,26 @@ def test_an_unchanged_group_is_not_written_again(orders):
     orders.target.clear_requests()
     orders.copy()
     assert not orders.target.requests("AlterShareGroupOffsets") + orders.target.requests("IncrementalAlterConfigs")
+
+
+def test_a_setting_that_was_chosen_on_the_target_is_kept_with_a_warning(orders):
+    start_at(orders.source, 0)
+    configure(orders.source, {LIMIT: "3"})
+    configure(orders.target, {LIMIT: "7"})
+    for command in (orders.copy, orders.promote):
+        assert f"keeps {LIMIT}=7 on the target, although the source has 3" in command().err
+        assert setting(orders.target, LIMIT) == "7"
+
+
+def test_a_running_copier_follows_a_setting_that_an_earlier_run_has_copied(orders):
+    start_at(orders.source, 0)
+    configure(orders.source, {LIMIT: "3"})
+    orders.copy()
+    configure(orders.source, {"share.isolation.level": "read_committed"})
+    with orders.following():
+        wait_until(lambda: setting(orders.target, "share.isolation.level") == "read_committed")
+        configure(orders.source, {LIMIT: "4"})
+        wait_until(lambda: setting(orders.target, LIMIT) == "4")
 
 
 @pytest.mark.slow

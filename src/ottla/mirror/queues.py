@@ -46,6 +46,8 @@ class QueueCopier:
         self._source = source
         self._target = target
         self._messages = messages
+        self._seen_settings: set[tuple[str, str, str]] = set()
+        """The group, name and value of each setting that the source has had during this run."""
 
     async def read(self, side: Side, group_id: str) -> dict[TopicPartition, int]:
         """Return the start offsets, any of which may be `UNKNOWN`."""
@@ -88,12 +90,22 @@ class QueueCopier:
             )
 
     async def _copy_settings(self, group_id: str) -> None:
-        """Copy the group's own settings, such as its dead letter topic. Each is set alone, as one may be refused."""
+        """Copy the group's own settings, such as its dead letter topic. Each is set alone, as one may be refused.
+
+        A value on the target that the source is not known to have had may be an operator's choice, so it is kept.
+        """
         resource = ConfigResource.group(group_id)
         try:
             chosen = _chosen(or_raise(await _settings(self._source, group_id)))
             current = _chosen(or_raise(await _settings(self._target, group_id))) if chosen else {}
+            self._seen_settings.update((group_id, *setting) for setting in chosen.items())
             for name, value in sorted(chosen.items() - current.items()):
+                if name in current and (group_id, name, current[name]) not in self._seen_settings:
+                    self._messages.warn(
+                        f"share group {group_id} keeps {name}={current[name]} on the target, although the source has "
+                        f"{value}; if that is not intended, change it with `ottla configs set group`"
+                    )
+                    continue
                 error = (await self._target.admin.alter_configs({resource: {name: value}}))[resource]
                 if error is not None and (error.retriable or isinstance(error, GroupAuthorizationFailed)):
                     raise error
