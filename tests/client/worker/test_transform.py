@@ -651,7 +651,7 @@ def filled_in_late(record):
 
 def reused_beyond_the_sample(record):
     row = {}
-    for row["line"] in range(late_changes.WATCHED_OBJECTS + 1):
+    for row["line"] in range(late_changes.WATCHED_OUTPUTS + 1):
         yield NewRecord("out", row)
 
 
@@ -661,7 +661,13 @@ def without_repr(record):
 
 @pytest.mark.parametrize(
     ("handler", "warnings"),
-    [(filled_in_late, 1), (states_of_one_dict, 0), (reused_beyond_the_sample, 0), (without_repr, 0)],
+    [
+        (filled_in_late, 1),
+        (states_of_one_dict, 0),
+        (reused_beyond_the_sample, 0),
+        (without_repr, 0),
+        (Batched(lambda records: (None for _ in records)), 0),
+    ],
 )
 @staged
 async def test_a_change_after_the_last_yield_draws_one_warning(script, handler, warnings):

@@ -10,50 +10,53 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from types import GeneratorType
-from typing import Final
+from typing import Any, Final
 
-from ottla.client.producer.new_record import NewRecord
 from ottla.client.runtime.logs import client_logger
+from ottla.client.worker.attempts import current_work
+from ottla.client.worker.jobs import Job
 
 _log = client_logger(__name__)
 
-WATCHED_OBJECTS: Final = 1000
-"""Only a stage's first objects are compared, because that costs more than serializing them."""
+WATCHED_OUTPUTS: Final = 1000
+"""Only a stage's first outputs are compared, because that costs more than serializing them."""
 
 
 class LateChanges:
-    """Any thread may use it. A race can only repeat the warning, or watch a few more objects."""
+    """Any thread may use it. A race can only repeat the warning, or watch a few more outputs."""
 
     def __init__(self) -> None:
-        self._remaining = WATCHED_OBJECTS
+        self._remaining = WATCHED_OUTPUTS
         self._has_warned = False
 
     def watched(self, result: object) -> object:
-        """Return a handler's result, or a generator with the same outputs."""
-        return self._watch(result) if type(result) is GeneratorType and self._remaining > 0 else result
+        """Return a handler's result, or a generator with the same outputs. 0.9.0 had no batches, so none is watched."""
+        if type(result) is GeneratorType and self._remaining > 0 and isinstance(current_work(), Job):
+            return self._watch(result)
+        return result
 
-    def _watch(self, outputs: Iterator[object]) -> Iterator[object]:
-        written: dict[int, tuple[object, str | None]] = {}
+    def _watch(self, outputs: Iterator[Any]) -> Iterator[object]:
+        written: dict[int, tuple[object, int | None]] = {}
         for output in outputs:
-            yield output  # it is serialized first, since a serializer may change it too
-            for part in (output.key, output.value, output.headers) if isinstance(output, NewRecord) else ():
-                if self._remaining <= 0:
+            yield output  # it is checked and serialized first, and a serializer may change it too
+            self._remaining -= 1
+            for part in (output.key, output.value, output.headers):
+                if self._remaining < 0:
                     written.pop(id(part), None)
-                elif not isinstance(part, bytes | str | None):
-                    self._remaining -= 1
+                elif not isinstance(part, bytes | str | memoryview):
                     written[id(part)] = part, _state_of(part)
         for part, state in written.values():
             if not self._has_warned and _state_of(part) != state:
                 self._has_warned = True
                 _log.warning(
                     "the handler has changed a %s after yielding it, and that change is not written; "
-                    "yield it when it is complete, or yield a copy if you reuse it",
+                    "yield it when it is complete, or yield a deep copy if you reuse it or its parts",
                     type(part).__name__,
                 )
 
 
-def _state_of(part: object) -> str | None:
+def _state_of(part: object) -> int | None:
     try:
-        return repr(part)
+        return hash(repr(part))
     except Exception:  # the output itself is valid
         return None
