@@ -644,6 +644,45 @@ async def test_each_output_of_a_generator_is_serialized_when_it_is_yielded(scrip
     assert [json.loads(record.value)["line"] for record in await read()] == [0, 1, 2]
 
 
+class SlowToPrepare(PreparedSerializer):
+    async def prepare(self, topic, *, is_key):
+        await asyncio.sleep(1)
+        return json.dumps
+
+
+@pytest.mark.parametrize("serializer", [json.dumps, SlowToPrepare()], ids=["topic", "schema"])
+@pytest.mark.parametrize("is_batched", [False, True])
+@staged
+async def test_no_other_handler_runs_while_a_generator_is_suspended(script, serializer, is_batched):
+    """It may hold a lock, or use shared state, when its first output has to wait."""
+    running, row = [], {"numbers": []}
+
+    def outputs(records):
+        running.append(records)
+        for record in records:
+            row["numbers"][:] = record.offset, len(running)
+            yield NewRecord("out", row, headers={"cannot be copied": memoryview(b"1")})
+        running.pop()
+
+    await prepare(script, 8)
+    handler = Batched(outputs, max_records=2) if is_batched else lambda record: outputs([record])
+    await transform(script, handler, producer=new_producer(script, value_serializer=serializer), concurrency=4)
+    assert [json.loads(record.value)["numbers"] for record in await read()] == [[offset, 1] for offset in range(8)]
+
+
+@pytest.mark.parametrize("output", [NewRecord("out", {1}), NewRecord("missing", 1), "no record"])
+@staged
+async def test_a_generators_own_error_comes_before_that_of_an_output(script, output):
+    def handler(record):
+        yield output
+        raise BadOrder
+
+    await prepare(script, 1)
+    producer = new_producer(script, value_serializer=json.dumps)
+    await transform(script, handler, producer=producer, on_error=DeadLetters("dead", bad=BadOrder))
+    assert await numbers("dead") == [0]
+
+
 def filled_in_late(record):
     yield NewRecord("out", order := {"lines": []})
     order["lines"].append(1)

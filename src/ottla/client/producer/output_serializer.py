@@ -48,11 +48,14 @@ class OutputSerializer:
 
     def is_prepared(self, output: tuple[Any, ...]) -> bool:
         """Return whether an output's topic and serializers are at hand."""
+        return output[0] in self._topics and self.has_serializers(output)
+
+    def has_serializers(self, output: tuple[Any, ...]) -> bool:
         topic, value, key = output[0], output[1], output[2]
-        return topic in self._topics and (self._serializers is None or not self._serializers.missing(topic, key, value))
+        return self._serializers is None or not self._serializers.missing(topic, key, value)
 
     def serialize(self, output: tuple[Any, ...]) -> Output:
-        """Check and serialize an output that is prepared."""
+        """Check and serialize an output whose serializers are at hand."""
         topic, value, key, partition, headers, timestamp_ms = output
         if self._serializers is not None:
             key, value = self._serializers.serialize(topic, key, value)

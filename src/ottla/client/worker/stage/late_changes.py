@@ -10,8 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from types import GeneratorType
-from typing import Any, Final
+from typing import Final
 
+from ottla.client.producer.new_record import NewRecord
 from ottla.client.runtime.logs import client_logger
 from ottla.client.worker.attempts import current_work
 from ottla.client.worker.jobs import Job
@@ -35,12 +36,12 @@ class LateChanges:
             return self._watch(result)
         return result
 
-    def _watch(self, outputs: Iterator[Any]) -> Iterator[object]:
+    def _watch(self, outputs: Iterator[object]) -> Iterator[object]:
         written: dict[int, tuple[object, int | None]] = {}
         for output in outputs:
-            yield output  # it is checked and serialized first, and a serializer may change it too
+            yield output  # it is serialized first, since a serializer may change it too
             self._remaining -= 1
-            for part in (output.key, output.value, output.headers):
+            for part in (output.key, output.value, output.headers) if isinstance(output, NewRecord) else ():
                 if self._remaining < 0:
                     written.pop(id(part), None)
                 elif not isinstance(part, bytes | str | memoryview):

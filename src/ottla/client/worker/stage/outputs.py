@@ -1,14 +1,17 @@
 """Serializes what the handler of a stage has returned, and leaves the outputs with their records. No I/O.
 
-Each output is serialized before the next is taken, because a generator may yield one object again with other content.
-An output may first need its topic or its schema. So this is written as steps, which yield each such `Preparation` to a
+A generator may yield one object again with other content, so each output is serialized or copied before the next is
+taken. It may also hold a lock, so it runs to its end without a pause.
+
+An output may need its topic or its schema. So this is written as steps, which then yield each such `Preparation` to a
 caller that can wait for it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Iterable, Iterator
-from typing import Protocol, TypeGuard
+from copy import deepcopy
+from typing import Any, Protocol, TypeGuard, cast
 
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.producer.new_record import NewRecord
@@ -33,9 +36,10 @@ class Receipts(Protocol):
 class Preparation:
     """An output whose topic or serializers are not at hand. The caller sets `error` if it cannot get them."""
 
-    def __init__(self, job: Job, output: NewRecord) -> None:
+    def __init__(self, job: Job, output: NewRecord, serialized: Output | None) -> None:
         self.job = job
         self.output = output
+        self.serialized = serialized
         self.error: Exception | None = None
 
 
@@ -47,9 +51,11 @@ class OutputSteps:
     def keep(self, work: Work, result: object) -> Iterator[Preparation]:
         """Raises if the result cannot be used. The work then has no outputs."""
         if isinstance(work, Job):
-            outputs: list[Output] = []
-            yield from self._serialize(work, result, outputs)
-            work.outputs = tuple(outputs)
+            waiting: list[Preparation] = []
+            taken = self._take_all(work, result, waiting, is_lazy=False)
+            for preparation in waiting:
+                yield from self._complete(preparation)
+            work.outputs = _serialized(taken)
         else:
             yield from self._keep_entries(work, result)
 
@@ -58,49 +64,80 @@ class OutputSteps:
         jobs = batch.handled
         if isinstance(result, NewRecord) or not _is_listing(result):
             raise _wrong_entries("None" if result is None else f"a {type(result).__name__}", len(jobs))
-        outputs: list[tuple[Output, ...]] = []
+        entries: list[list[Output | Preparation]] = []
+        waiting: list[Preparation] = []
         refusals: dict[Job, Exception] = {}
         for entry in result:
-            if len(outputs) == len(jobs):
+            if len(entries) == len(jobs):
                 raise _wrong_entries(f"more than {len(jobs)} entries", len(jobs))
-            job = jobs[len(outputs)]
-            own: list[Output] = []
+            job = jobs[len(entries)]
             try:
-                if isinstance(entry, NewRecord) and self._receipts is None and self._serializer.is_prepared(entry):
-                    own.append(self._serialize_prepared(entry))  # the usual entry is spared a generator
-                else:
-                    yield from self._serialize(job, entry, own)
+                entries.append(self._take_all(job, entry, waiting, is_lazy=_is_lazy(result)))
             except Exception as error:
-                if job.is_blameless:
-                    raise
-                refusals[job], own = error, []
-            outputs.append(tuple(own))
-        if len(outputs) < len(jobs):
-            raise _wrong_entries(f"{len(outputs)} entries", len(jobs))
+                refusals[job] = error
+                entries.append([])
+        if len(entries) < len(jobs):
+            raise _wrong_entries(f"{len(entries)} entries", len(jobs))
         if batch.is_list_changed:  # checked last, because a generator has only now run
             raise ValueError(
                 "the handler has changed its list of records, so its entries cannot be matched with them; "
                 "work on a copy, and return the entries in the order of the original list"
             )
+        for preparation in waiting:
+            try:
+                if preparation.job not in refusals:
+                    yield from self._complete(preparation)
+            except Exception as error:
+                if preparation.job.is_blameless:
+                    raise
+                refusals[preparation.job] = error
         for index, job in enumerate(jobs):
-            job.outputs, job.refusal = outputs[index], refusals.get(job)
+            job.refusal = refusals.get(job)
+            job.outputs = _serialized(entries[index]) if job.refusal is None else ()
 
-    def _serialize(self, job: Job, result: object, outputs: list[Output]) -> Iterator[Preparation]:
-        """Append what the transaction of one record writes."""
-        serializer = self._serializer
+    def _take_all(
+        self, job: Job, result: object, waiting: list[Preparation], *, is_lazy: bool
+    ) -> list[Output | Preparation]:
+        """Return what the transaction of one record writes, and add the preparations among that to `waiting`.
+
+        An output's error is raised only at the end, because a generator's own error says more about the record.
+        """
+        taken: list[Output | Preparation] = []
+        failure: Exception | None = None
         for output in _outputs_of(result):
-            if not isinstance(output, NewRecord):
-                raise _wrong_output(result, output)
-            if not serializer.is_prepared(output):
-                preparation = Preparation(job, output)
-                yield preparation
-                if preparation.error is not None:
-                    raise preparation.error
-            outputs.append(self._serialize_prepared(output))
+            if failure is not None:
+                continue
+            try:
+                if not isinstance(output, NewRecord):
+                    failure = _wrong_output(result, output)
+                elif self._serializer.is_prepared(output):
+                    taken.append(self._serialize(output))
+                else:
+                    waiting.append(self._postpone(job, output, is_lazy=is_lazy or _is_lazy(result)))
+                    taken.append(waiting[-1])
+            except Exception as error:
+                failure = error
+        if failure is not None:
+            raise failure
         if self._receipts is not None:
-            outputs.extend([serializer.raw(receipt) for receipt in self._receipts.receipts_of(job.record)])
+            taken.extend([self._serializer.raw(receipt) for receipt in self._receipts.receipts_of(job.record)])
+        return taken
 
-    def _serialize_prepared(self, output: NewRecord) -> Output:
+    def _postpone(self, job: Job, output: NewRecord, *, is_lazy: bool) -> Preparation:
+        """Keep an output as it is now. With `is_lazy`, the handler is still running and may change it."""
+        if self._serializer.has_serializers(output):
+            return Preparation(job, output, self._serialize(output))
+        return Preparation(job, NewRecord(*map(_copy_of, output)) if is_lazy else output, None)
+
+    def _complete(self, preparation: Preparation) -> Iterator[Preparation]:
+        if not self._serializer.is_prepared(preparation.output):  # an earlier preparation may have sufficed
+            yield preparation
+            if preparation.error is not None:
+                raise preparation.error
+        if preparation.serialized is None:
+            preparation.serialized = self._serialize(preparation.output)
+
+    def _serialize(self, output: NewRecord) -> Output:
         try:
             return self._serializer.serialize(output)
         except StopIteration as error:  # it would end a compiled generator as if all outputs were kept
@@ -115,6 +152,22 @@ def mark_as_of_output(error: Exception) -> Exception:
     is_refusal = isinstance(error, KafkaError | RegistryError)
     vars(error)["is_of_output"] = is_refusal or not any(map(is_outside_failure, causes(error)))
     return error
+
+
+def _serialized(taken: list[Output | Preparation]) -> tuple[Output, ...]:
+    """Return a record's outputs, once its preparations are complete."""
+    return tuple(cast(Output, one.serialized) if isinstance(one, Preparation) else one for one in taken)
+
+
+def _copy_of(field: object) -> Any:
+    try:
+        return deepcopy(field)
+    except Exception:  # a serializer may still take it
+        return field
+
+
+def _is_lazy(result: object) -> bool:
+    return not isinstance(result, list) and not isinstance(result, tuple)
 
 
 def _is_listing(result: object) -> TypeGuard[Iterable[object]]:
