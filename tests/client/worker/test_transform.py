@@ -661,13 +661,27 @@ async def test_no_other_handler_runs_while_a_generator_is_suspended(script, seri
         running.append(records)
         for record in records:
             row["numbers"][:] = record.offset, len(running)
-            yield NewRecord("out", row, headers={"cannot be copied": memoryview(b"1")})
+            yield NewRecord("out", row, key=memoryview(b"cannot be copied"))
         running.pop()
 
     await prepare(script, 8)
     handler = Batched(outputs, max_records=2) if is_batched else lambda record: outputs([record])
     await transform(script, handler, producer=new_producer(script, value_serializer=serializer), concurrency=4)
     assert [json.loads(record.value)["numbers"] for record in await read()] == [[offset, 1] for offset in range(8)]
+
+
+@staged
+async def test_an_output_that_waits_for_its_schema_keeps_its_headers_and_its_time(script):
+    def handler(record):
+        headers = {}
+        for value, headers["step"] in ((1, b"set"), (None, b"delete")):
+            yield NewRecord("out", value, key=b"k", headers=headers.items())
+
+    await prepare(script, 1)
+    await transform(script, handler, producer=new_producer(script, value_serializer=SlowToPrepare()))
+    value, tombstone = await read()
+    assert dict(value.headers) == {"step": b"set"}
+    assert value.timestamp_ms <= tombstone.timestamp_ms
 
 
 @pytest.mark.parametrize("output", [NewRecord("out", {1}), NewRecord("missing", 1), "no record"])

@@ -127,7 +127,10 @@ class OutputSteps:
         """Keep an output as it is now. With `is_lazy`, the handler is still running and may change it."""
         if self._serializer.has_serializers(output):
             return Preparation(job, output, self._serialize(output))
-        return Preparation(job, NewRecord(*map(_copy_of, output)) if is_lazy else output, None)
+        bare = self._serialize(output._replace(value=None, key=None))  # the headers and the time need no schema
+        value, key = (_copy_of(output.value), _copy_of(output.key)) if is_lazy else (output.value, output.key)
+        kept = NewRecord(bare.topic, value, key, bare.partition, bare.headers, bare.timestamp_ms)
+        return Preparation(job, kept, None)
 
     def _complete(self, preparation: Preparation) -> Iterator[Preparation]:
         if not self._serializer.is_prepared(preparation.output):  # an earlier preparation may have sufficed
