@@ -83,7 +83,8 @@ class Observer:
             problems = self._site.health()["problems"]
             stalled_since = min(self._written_at)
             if problems:
-                reported_at = started_at
+                reported_at = time.time()  # the command watches for seconds, so it also sees a stall that begins later
+                print(time.strftime("%X"), f"health fails after {reported_at - started_at:.0f} s: {problems[0][:100]}")
             elif started_at - stalled_since > UNTRUTH_SECONDS:
                 if reported_at < stalled_since or stalled_since == excused_stall:
                     self._note(f"health passes, although a partition has taken no write for {UNTRUTH_SECONDS} s")
