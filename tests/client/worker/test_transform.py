@@ -720,6 +720,7 @@ def without_repr(record):
         (reused_beyond_the_sample, 0),
         (without_repr, 0),
         (Batched(lambda records: (None for _ in records)), 0),
+        (Batched(filled_in_late, max_records=1), 0),
     ],
 )
 @staged
