@@ -14,8 +14,8 @@ from ottla.cluster.tools.check import check_cluster
 from ottla.cluster.tools.store_move import move_store
 from tests.cluster.brokers import Cluster
 from tests.cluster.numbers import NUMBERED_PARTITIONS, TOPIC, Numbers, spawn
-from tests.released.history import LATEST, MissingHistory, extract
-from tests.released.snapshot import RELEASES, SETTINGS, contents, facts_of, unpack, without_new_fields
+from tests.released.history import LATEST, RELEASES, MissingHistory, extract, facts_of
+from tests.released.snapshot import SETTINGS, contents, unpack, without_new_fields
 from tests.support.polling import wait_until
 from tests.support.process import command, refused
 from tests.support.web import serve_with_http

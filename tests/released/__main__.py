@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.history import COMMITS, LATEST, ROOT, MissingHistory, extract
+from tests.released.history import COMMITS, LATEST, ROOT, MissingHistory, extract, facts_of
 from tests.released.selection import Suite
 
 HERE = Path(__file__).parent
@@ -31,7 +31,7 @@ PAGE_TEST = "test_what_a_page_shows_works"  # has one case for each page of the 
 
 
 def public_names(version):
-    names = json.loads((HERE / version / "facts.json").read_text())["python"]
+    names = facts_of(HERE / version)["python"]
     return {name.replace(":", ".") for name in names} | {name.partition(":")[0] for name in names}
 
 

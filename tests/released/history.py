@@ -1,5 +1,6 @@
-"""The commits of the releases, and their files from git."""
+"""The commits of the releases, their recorded facts, and their files from git."""
 
+import json
 import subprocess
 from pathlib import Path
 
@@ -16,10 +17,18 @@ COMMITS = {  # newest first
     "0.1.0": "6db3e2dc07b732002dc9a67af34d0fbb0ba7cb3d",
 }
 LATEST = next(iter(COMMITS))
+RELEASES = sorted(
+    (path.parent for path in Path(__file__).parent.glob("*/facts.json")),
+    key=lambda folder: tuple(map(int, folder.name.split("."))),  # as text, 0.10.0 would come before 0.9.0
+)
 
 
 class MissingHistory(Exception):
     """Git cannot provide a release's files."""
+
+
+def facts_of(release):
+    return json.loads((release / "facts.json").read_text())
 
 
 def extract(version, directory, *paths):

@@ -7,7 +7,8 @@ from pyarrow import parquet
 from ottla.client import sync
 from tests.cli.harness import Ottla
 from tests.released.client_formats import ARCHIVE, EXPORTED, POLICY, STILL_BAD
-from tests.released.snapshot import KEEP_RECORDS, RELEASES, unpack
+from tests.released.history import RELEASES
+from tests.released.snapshot import KEEP_RECORDS, unpack
 from tests.support.process import started
 
 pytestmark = pytest.mark.slow

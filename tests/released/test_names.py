@@ -1,13 +1,12 @@
 """Names that users' programs depend on although no reference lists them. They must survive the move of a module."""
 
-import json
 import pickle
 import re
 from itertools import accumulate
 from pathlib import Path
 
 from ottla.cli.serve import serve_parser
-from tests.released.history import LATEST
+from tests.released.history import LATEST, facts_of
 
 HERE = Path(__file__).parent
 SOURCE = HERE.parents[1] / "src"
@@ -37,7 +36,7 @@ def test_pickles_find_the_public_classes_in_the_modules_that_defined_them():
 
 def test_the_abbreviations_of_serves_options_keep_their_meaning():
     """argparse takes any unique prefix, so a new option can make a script's spelling ambiguous."""
-    released = json.loads((HERE / LATEST / "facts.json").read_text())["flags"]["serve"]
+    released = facts_of(HERE / LATEST)["flags"]["serve"]
     actions = serve_parser()._option_string_actions
 
     def matches(word, options):

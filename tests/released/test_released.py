@@ -8,13 +8,12 @@ import pytest
 
 from ottla.client import sync
 from ottla.errors import PolicyViolation
+from tests.released.history import RELEASES, facts_of
 from tests.released.snapshot import (
     COMMIT_LOG_VALUES,
     KEEP_RECORDS,
-    RELEASES,
     SETTINGS,
     contents,
-    facts_of,
     flags,
     ottla,
     parameters,
