@@ -5,8 +5,10 @@ import re
 from itertools import accumulate
 from pathlib import Path
 
+import pytest
+
 from ottla.cli.serve import serve_parser
-from tests.released.history import LATEST, facts_of
+from tests.released.history import RELEASES, facts_of
 
 HERE = Path(__file__).parent
 SOURCE = HERE.parents[1] / "src"
@@ -34,10 +36,13 @@ def test_pickles_find_the_public_classes_in_the_modules_that_defined_them():
         assert pickle.loads(reference).__name__ == name
 
 
-def test_the_abbreviations_of_serves_options_keep_their_meaning():
+@pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
+def test_the_abbreviations_of_serves_options_keep_their_meaning(release):
     """argparse takes any unique prefix, so a new option can make a script's spelling ambiguous."""
-    released = facts_of(HERE / LATEST)["flags"]["serve"]
+    released = facts_of(release)["flags"]["serve"]
+    assert "--listen" in released
     actions = serve_parser()._option_string_actions
+    meanings = {option: (type(action), action.dest, action.type) for option, action in actions.items()}
 
     def matches(word, options):
         return [word] if word in options else [option for option in options if option.startswith(word)]
@@ -45,4 +50,4 @@ def test_the_abbreviations_of_serves_options_keep_their_meaning():
     for option in released:
         for word in accumulate(option):
             if matches(word, released) == [option]:
-                assert [actions[match].dest for match in matches(word, actions)] == [actions[option].dest], word
+                assert [meanings[match] for match in matches(word, meanings)] == [meanings[option]], word

@@ -159,8 +159,6 @@ def serve_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--http", metavar="HOST:PORT", help="serve /metrics, /healthz, /readyz and the web console (ottla.http.address)"
     )
-    # Scripts may use these abbreviations, which --http-tls would make ambiguous.
-    parser.add_argument("--ht", "--htt", dest="http", help=argparse.SUPPRESS)
     parser.add_argument("--http-tls", action="store_true", help="serve them over HTTPS, with the broker's key store")
     parser.add_argument("--console", choices=("on", "read-only", "off"), help="the mode of the console; on by default")
     parser.add_argument(
@@ -182,6 +180,11 @@ def serve_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--registry-client-config", metavar="FILE", help="the registry's own client properties, for a secured cluster"
     )
+    # Scripts may use these abbreviations. Each was unique in a release, and newer options would make it ambiguous.
+    parser.add_argument("--h", "--he", dest="help", action="help", help=argparse.SUPPRESS)
+    parser.add_argument("--ht", "--htt", dest="http", help=argparse.SUPPRESS)
+    parser.add_argument("--l", dest="listen", help=argparse.SUPPRESS)
+    parser.add_argument("--r", "--re", dest="read_only", type=parse_read_only, help=argparse.SUPPRESS)
     return parser
 
 
