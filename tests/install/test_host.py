@@ -237,15 +237,16 @@ def test_the_timer_takes_a_backup_that_restores_the_lost_data(production):
     host = production
     produce(host, "before-the-night")
     before = count_snapshots()
-    host.write("/etc/systemd/system/ottla-backup.timer.d/soon.conf", "[Timer]\nOnActiveSec=1\nAccuracySec=1\n")
+    # A drop-in in /etc would be backed up, and would start another backup when it is restored.
+    drop_ins = "/run/systemd/system/ottla-backup.timer.d"
+    host.run(rf"mkdir {drop_ins}; printf '[Timer]\nOnActiveSec=1\nAccuracySec=1\n' > {drop_ins}/soon.conf")
     host.run("systemctl daemon-reload; systemctl restart ottla-backup.timer")
     wait_until(lambda: count_snapshots() != before and host.show("ottla-backup", "ActiveState") == "inactive")
-    host.run("rm /etc/systemd/system/ottla-backup.timer.d/soon.conf; systemctl daemon-reload")
+    host.run(f"rm -r {drop_ins}; systemctl daemon-reload")
     assert host.show("ottla-backup", "Result") == "success"
 
     *_, data, start, _ = commands("lost-host.md", "test_a_lost_host_is_rebuilt_from_the_repository_alone")
     host.run(f"systemctl stop ottla; find /var/lib/ottla -mindepth 1 -delete\n{data}\n{start}")
-    host.run("rm /etc/systemd/system/ottla-backup.timer.d/soon.conf; systemctl daemon-reload")  # the backup had it
     produce(host, "after-the-restore")
     assert {"coffee", "before-the-night", "after-the-restore"} <= orders(host)
 
@@ -266,11 +267,12 @@ def test_the_broker_and_the_nightly_job_wait_for_a_late_disk(production):
     host.reboot()
     host.run("systemctl start --no-block ottla-backup; systemctl start prometheus")
     jobs = host.run("systemctl list-jobs")
+    below_the_mount_point = host.run("ls -A /var/lib/ottla")
+    host.run("touch /run/disk-is-there; systemctl start ottla-backup")  # the next tests need the disk in any case
+
     assert re.search(r"ottla\.service +start +waiting", jobs), jobs
     assert re.search(r"ottla-backup\.service +start +waiting", jobs), jobs
-    assert host.run("ls -A /var/lib/ottla") == ""
-
-    host.run("touch /run/disk-is-there; systemctl start ottla-backup")
+    assert below_the_mount_point == ""
     assert "coffee" in orders(host)
 
 
