@@ -49,6 +49,7 @@ class LogConfig(NamedTuple):
     ottla_format: str = KAFKA_FORMAT
     ottla_mirror: str = ""
     ottla_mirror_eager_compaction: bool = False
+    ottla_required_groups: tuple[str, ...] = ()
 
     @property
     def is_jafka(self) -> bool:

@@ -7,7 +7,7 @@ from typing import Final
 
 from ottla.config import notes
 from ottla.config.setting import BOOLEAN, DOUBLE, INT, LIST, LONG, MEDIUM, STRING, Setting, Synonym, table
-from ottla.config.validators import Items, RangeOr, at_least, between, list_of, one_of
+from ottla.config.validators import Items, ListOf, RangeOr, at_least, between, list_of, one_of
 from ottla.config.values import INT64_MAX, ConfigError, Value
 from ottla.errors import InvalidConfig
 
@@ -18,6 +18,7 @@ KAFKA_FORMAT: Final = "kafka"
 JAFKA_FORMAT: Final = "jafka"
 MIRROR: Final = "ottla.mirror"
 EAGER_COMPACTION: Final = "ottla.mirror.eager.compaction"
+REQUIRED_GROUPS: Final = "ottla.required.groups"
 
 KAFKA_TOPIC_SETTINGS: Final = table(
     Setting("cleanup.policy", LIST, ("delete",), list_of("compact", "delete", may_be_empty=True), MEDIUM,
@@ -141,6 +142,10 @@ OTTLA_TOPIC_SETTINGS: Final = table(
             doc="Whether the cleaner compacts all new records of a mirror, whatever their age and the dirty ratio, "
                 "including those in the active segment. `ottla topics erase` sets it while it runs. Other topics "
                 "ignore it."),
+    Setting(REQUIRED_GROUPS, LIST, (), ListOf(may_be_empty=True), MEDIUM, internal=True,
+            doc="The groups, of any type, that must get every record. `retention.ms` deletes no record that one of "
+                "them has not finished, their offsets for this topic do not expire, and without a position they start "
+                "at the first record. `retention.bytes`, the size caps, DeleteRecords and compaction still apply."),
 )  # fmt: skip
 """Ottla's topic settings, which are described only when set."""
 
