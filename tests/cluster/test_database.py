@@ -8,9 +8,9 @@ from dataclasses import replace
 import asyncpg
 import pytest
 
-from ottla.cluster import connector, stalled_sessions
-from ottla.cluster.database import Database
-from ottla.cluster.database_url import parse_database_url
+from ottla.cluster.database import connector, stalled_sessions
+from ottla.cluster.database.sessions import Database
+from ottla.cluster.database.url import parse_database_url
 from ottla.cluster.errors import ClusterError, DatabaseError
 from ottla.cluster.limits import COMMAND_LIMITS
 from ottla.cluster.services import open_services

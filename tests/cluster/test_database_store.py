@@ -6,11 +6,11 @@ from contextlib import closing
 
 import pytest
 
-from ottla.cluster import database_store
 from ottla.cluster.data.collector import delete_delay_ms
-from ottla.cluster.database_store import CHUNK_BYTES, CONNECTIONS
 from ottla.cluster.errors import ClusterError, CorruptData, StoreError
 from ottla.cluster.services import open_services
+from ottla.cluster.store import database_store
+from ottla.cluster.store.database_store import CHUNK_BYTES, CONNECTIONS
 from ottla.config.broker_config import BrokerConfig
 from tests.cluster.services import Postgres
 from tests.support.polling import until

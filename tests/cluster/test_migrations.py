@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from ottla.cluster import migrations
+from ottla.cluster.database import migrations
 from ottla.cluster.errors import ClusterError, DatabaseError
 from ottla.cluster.limits import COMMAND_LIMITS
 from ottla.cluster.services import open_services

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 import uvloop
 
-from ottla.cluster.database import Database
+from ottla.cluster.database.sessions import Database
 from ottla.cluster.errors import DatabaseError
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from tests.cluster.degraded.services import SlowLink

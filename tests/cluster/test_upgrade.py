@@ -8,7 +8,7 @@ import pytest
 
 from ottla.client import sync
 from ottla.client.admin.configs import ConfigResource
-from ottla.cluster.migrations import MIGRATIONS
+from ottla.cluster.database.migrations import MIGRATIONS
 from ottla.cluster.services import open_services
 from ottla.cluster.tools.check import check_cluster
 from ottla.cluster.tools.store_move import move_store

@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple, Protocol
 from uuid import UUID
 
-from ottla.cluster.database import Connection
+from ottla.cluster.database.sessions import Connection
 from ottla.cluster.errors import StoreError
 from ottla.model import ProducerIdentity, TopicId, TopicPartition
 

@@ -12,21 +12,21 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 from uuid import UUID, uuid4
 
-from ottla.cluster.database import Connection, Database, DatabaseSession
-from ottla.cluster.database_store import DATABASE_STORE, DatabaseStore
+from ottla.cluster.database.failover import rule_out_second_primary
+from ottla.cluster.database.migrations import SCHEMA_LOCK, migrate, migrate_new_tables
+from ottla.cluster.database.schema import ACTIVE, CREATING, DATABASE_STORE_VERSION, FORMAT_VERSION, TABLES
+from ottla.cluster.database.sessions import Connection, Database, DatabaseSession
+from ottla.cluster.database.stalled_sessions import ending_stalled_sessions
 from ottla.cluster.errors import ClusterError, MissingObject, StoreError
-from ottla.cluster.failover import rule_out_second_primary
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
-from ottla.cluster.migrations import SCHEMA_LOCK, migrate, migrate_new_tables
-from ottla.cluster.schema import ACTIVE, CREATING, DATABASE_STORE_VERSION, FORMAT_VERSION, TABLES
-from ottla.cluster.stalled_sessions import ending_stalled_sessions
-from ottla.cluster.store import ObjectStore, Store
+from ottla.cluster.store.database_store import DATABASE_STORE, DatabaseStore
+from ottla.cluster.store.object_store import ObjectStore, Store
 from ottla.model import format_uuid
 from ottla.system.random_ids import random_uuid
 
 MARKER_KEY: Final = "ottla-cluster.json"
 CLAIM_KEY: Final = "ottla-owner.json"
-"""See `store_owner.py`."""
+"""See `store/owner.py`."""
 
 _log = logging.getLogger(__name__)
 

@@ -14,12 +14,12 @@ from ottla.cluster.control.plane import ControlPlane
 from ottla.cluster.data.cache_directory import CacheDirectory
 from ottla.cluster.data.collector import DELETE_DELAY
 from ottla.cluster.data.log import ClusterLog, ClusterStateStore
+from ottla.cluster.database.failover import naming_missing_standby
+from ottla.cluster.database.schema import IMPORTING
+from ottla.cluster.database.stalled_sessions import ending_stalled_sessions
 from ottla.cluster.errors import ClusterError
-from ottla.cluster.failover import naming_missing_standby
 from ottla.cluster.limits import Limits
-from ottla.cluster.schema import IMPORTING
 from ottla.cluster.services import Services, open_services
-from ottla.cluster.stalled_sessions import ending_stalled_sessions
 from ottla.config.broker_config import SINGLE_CAP_IN_CLUSTER, BrokerConfig
 from ottla.engine import Offload
 from ottla.engines.base import EngineParts, ObserverFactory, StartError

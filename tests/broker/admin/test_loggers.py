@@ -50,7 +50,8 @@ def test_every_broker_module_with_a_logger_is_listed() -> None:
         if "getLogger(__name__)" in path.read_text(encoding="utf-8") and not of_others & set(path.parents)
     }
     names = [".".join(path.relative_to(SOURCE).with_suffix("").parts) for path in logging_files]
-    assert sorted([*names, "ottla.health"]) == list(MODULES)  # that logger is named after its package
+    named_otherwise = ["ottla.health", "ottla.cluster.migrations", "ottla.cluster.stalled_sessions"]
+    assert sorted([*names, *named_otherwise]) == list(MODULES)
 
 
 def test_a_module_that_is_not_loaded_has_its_logger(monkeypatch: pytest.MonkeyPatch) -> None:

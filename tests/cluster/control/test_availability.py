@@ -11,7 +11,7 @@ from ottla.cli.commands.ready import why_not_ready
 from ottla.cluster.control.probes import Probes
 from ottla.cluster.errors import ClusterError, DatabaseError, StoreError
 from ottla.cluster.limits import COMMAND_LIMITS
-from ottla.cluster.store import ObjectStore
+from ottla.cluster.store.object_store import ObjectStore
 from ottla.cluster.tools.removal import remove_broker
 from ottla.model import TopicPartition
 from tests.cluster.control.harness import LARGE, clustered, until_reported

@@ -8,7 +8,7 @@ import asyncpg
 import pytest
 
 from ottla.cluster.data.maintenance import Maintenance
-from ottla.cluster.database import Database
+from ottla.cluster.database.sessions import Database
 from ottla.cluster.tools.health import read_health
 from ottla.cluster.tools.stopped import fence_stopped_brokers
 from ottla.model import TopicPartition

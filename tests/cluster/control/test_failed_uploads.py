@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from ottla.cluster import store as store_module
 from ottla.cluster.control.probes import ENTRY_PROBE_BYTES
 from ottla.cluster.data.uploader import upload
 from ottla.cluster.errors import StoreError, StoreRefused
+from ottla.cluster.store import object_store as store_module
 from ottla.errors import NotLeaderOrFollower, OutOfOrderSequenceNumber
 from ottla.health.health import ProblemKind
 from ottla.model import ProducerIdentity, TopicPartition

@@ -10,8 +10,8 @@ from ottla.cluster.control import leases
 from ottla.cluster.control.halt import halt, resume
 from ottla.cluster.control.leases import LeaseKeeper
 from ottla.cluster.control.metadata_log import Proposal, read_batches
+from ottla.cluster.database.schema import IMPORTING
 from ottla.cluster.errors import ClusterError, CommitsLost, CorruptData
-from ottla.cluster.schema import IMPORTING
 from ottla.cluster.tools.stopped import fence_stopped_brokers
 from ottla.errors import NotLeaderOrFollower
 from ottla.protocol.messages.metadata import MetadataRequest

@@ -12,9 +12,9 @@ from aiokafka import AIOKafkaProducer
 
 from ottla.cluster.control.fitness import Failure
 from ottla.cluster.control.peers import OVERDUE_SECONDS
-from ottla.cluster.database_store import DatabaseStore
 from ottla.cluster.errors import StoreError
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
+from ottla.cluster.store.database_store import DatabaseStore
 from ottla.cluster.tools.health import read_health
 from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition

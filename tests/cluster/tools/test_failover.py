@@ -5,9 +5,9 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from ottla.cluster.connector import is_standby_missing
-from ottla.cluster.database import Database
-from ottla.cluster.progress import find_working_processes
+from ottla.cluster.database.connector import is_standby_missing
+from ottla.cluster.database.progress import find_working_processes
+from ottla.cluster.database.sessions import Database
 from ottla.server import StartError
 from tests.cluster.services import Postgres
 from tests.cluster.tools.harness import contents, fill, serve

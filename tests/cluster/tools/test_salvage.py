@@ -8,9 +8,9 @@ from uuid import uuid4
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
+from ottla.cluster.database.schema import HALTED, IMPORTING
 from ottla.cluster.errors import StoreError
-from ottla.cluster.schema import HALTED, IMPORTING
-from ottla.cluster.store import ObjectStore
+from ottla.cluster.store.object_store import ObjectStore
 from ottla.cluster.tools import check, importer, salvage
 from tests.cluster.brokers import Cluster
 from tests.cluster.tools.harness import contents, fill, serve

@@ -9,7 +9,7 @@ import pytest
 from ottla.broker.metadata.lost_ids import EPOCH_MARGIN
 from ottla.cluster.errors import DatabaseError, StoreError
 from ottla.cluster.services import open_services
-from ottla.cluster.store import ObjectStore
+from ottla.cluster.store.object_store import ObjectStore
 from ottla.cluster.tools import store_move
 from ottla.server import StartError
 from tests.cluster.tools.harness import contents, fill, serve

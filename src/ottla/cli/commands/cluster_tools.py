@@ -77,7 +77,7 @@ async def check(settings: Mapping[str, str], is_deep: bool, as_json: bool) -> in
 
     Finds gaps in logs and missing or truncated objects, and then exits with 1. Brokers may keep running.
     """
-    from ottla.cluster.failover import find_missing_standby
+    from ottla.cluster.database.failover import find_missing_standby
     from ottla.cluster.tools.check import check_cluster
 
     async with existing_cluster(settings) as services:

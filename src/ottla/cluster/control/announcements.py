@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 from ottla.broker.metadata import records
-from ottla.cluster.database import Connection
+from ottla.cluster.database.sessions import Connection
 from ottla.system.timeouts import timeout_after
 
 _CHANNEL: Final = "ottla_metadata"

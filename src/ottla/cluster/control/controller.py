@@ -25,7 +25,7 @@ from ottla.broker.runtime.waiting import Promise
 from ottla.cluster.control.announcements import Announcements
 from ottla.cluster.control.halt import check_active
 from ottla.cluster.control.metadata_log import Batch, Proposal, read_batches, read_log, write_snapshot
-from ottla.cluster.database import Connection, DatabaseSession
+from ottla.cluster.database.sessions import Connection, DatabaseSession
 from ottla.cluster.errors import CommitsLost, DatabaseError, LeaseLost
 from ottla.config.broker_config import BrokerConfig
 from ottla.errors import InvalidConfig, RequestTimedOut

@@ -8,9 +8,9 @@ from ottla.broker.metadata.partition_records import partition_record
 from ottla.broker.metadata.records import MetadataRecord, ProducerIdsRecord
 from ottla.clock import SystemClock
 from ottla.cluster.control.metadata_log import Proposal, load_state
-from ottla.cluster.database import Connection, DatabaseSession
+from ottla.cluster.database.schema import ACTIVE, HALTED
+from ottla.cluster.database.sessions import Connection, DatabaseSession
 from ottla.cluster.errors import ClusterError
-from ottla.cluster.schema import ACTIVE, HALTED
 from ottla.cluster.services import Services
 
 

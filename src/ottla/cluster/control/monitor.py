@@ -15,7 +15,7 @@ from ottla.cluster.control.fitness import Check, Failure, Fitness, Verdict
 from ottla.cluster.control.probe_schedule import ProbeSchedule
 from ottla.cluster.control.probes import Probes, failure_of_write
 from ottla.cluster.control.reports import Report, can_another_lead, publish_report, read_reports, withdraw_report
-from ottla.cluster.database import DatabaseSession
+from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import ClusterError, DatabaseError, ServiceError, StoreError, StoreRefused, StoreSilent
 from ottla.cluster.services import Services
 from ottla.config.broker_config import BrokerConfig

@@ -39,12 +39,12 @@ from ottla.cluster.control.peers import ClusterPeers
 from ottla.cluster.control.startup import check_search_path, rule_out_copy, rule_out_store_copy
 from ottla.cluster.data.tasks import Tasks
 from ottla.cluster.data.usage import CAP_SETTING
+from ottla.cluster.database.neighbours import describe_publications
+from ottla.cluster.database.stalled_sessions import ending_stalled_sessions
 from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, ServiceError, StoreError
-from ottla.cluster.neighbours import describe_publications
 from ottla.cluster.ownership import LeaseListener
 from ottla.cluster.services import Services
-from ottla.cluster.stalled_sessions import ending_stalled_sessions
-from ottla.cluster.store_owner import rule_out_stale_promotion
+from ottla.cluster.store.owner import rule_out_stale_promotion
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Offload, SharedLog
 from ottla.errors import DuplicateBrokerRegistration

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import Final, NamedTuple
 
-from ottla.cluster.database import Connection, DatabaseSession
+from ottla.cluster.database.sessions import Connection, DatabaseSession
 
 _POLL_SECONDS: Final = 0.1
 

@@ -13,10 +13,10 @@ from ottla.cluster.control.halt import skip_ids
 from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.reports import read_reports
 from ottla.cluster.data.orphans import HOLD, has_uncommitted_objects, hold_inherited_objects, mark_orphans
-from ottla.cluster.database import DatabaseSession
+from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.services import Services
-from ottla.cluster.store_owner import Claimant, not_owner, read_claim, read_origin, verify_owner
+from ottla.cluster.store.owner import Claimant, not_owner, read_claim, read_origin, verify_owner
 
 _POLL_SECONDS: Final = 0.25
 _RUNNING: Final = "select true from lease where not fenced and id <> all($1::uuid[])"

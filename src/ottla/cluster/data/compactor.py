@@ -18,9 +18,9 @@ from ottla.cluster.data.segments import (
     upload_segment,
 )
 from ottla.cluster.data.writer import LeaseWriter
-from ottla.cluster.database import Connection
+from ottla.cluster.database.sessions import Connection
 from ottla.cluster.errors import CorruptData, StoreError
-from ottla.cluster.store import Store, StoredObject
+from ottla.cluster.store.object_store import Store, StoredObject
 from ottla.config.broker_config import BrokerConfig
 from ottla.errors import KafkaError
 from ottla.storage.remote import (

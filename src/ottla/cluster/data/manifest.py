@@ -9,7 +9,7 @@ from uuid import UUID
 from ottla.cluster.data.history import RESIDENT_ROWS
 from ottla.cluster.data.segments import COLUMNS
 from ottla.cluster.data.wal import PAGE_ROWS, PartitionKey, Run, decode_directory
-from ottla.cluster.database import Connection
+from ottla.cluster.database.sessions import Connection
 from ottla.cluster.errors import CorruptData
 from ottla.storage.remote import SealedSegment
 

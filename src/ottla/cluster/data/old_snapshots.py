@@ -6,8 +6,8 @@ from collections import deque
 from typing import Final
 
 from ottla.clock import Clock
-from ottla.cluster.connector import UNAVAILABLE_FUNCTION
-from ottla.cluster.database import DatabaseSession
+from ottla.cluster.database.connector import UNAVAILABLE_FUNCTION
+from ottla.cluster.database.sessions import DatabaseSession
 
 MIN_TRANSACTIONS: Final = 2000
 MIN_SECONDS: Final = 20

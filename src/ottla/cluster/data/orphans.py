@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import Final
 
-from ottla.cluster.database import Connection, DatabaseSession
+from ottla.cluster.database.sessions import Connection, DatabaseSession
 from ottla.cluster.services import Services
 
 HOLD: Final = timedelta(days=7)

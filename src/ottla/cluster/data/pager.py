@@ -16,7 +16,7 @@ from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.segments import COLUMNS
 from ottla.cluster.data.tasks import Tasks, new_ticket
 from ottla.cluster.data.writer import LeaseWriter
-from ottla.cluster.database import DatabaseSession
+from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import DatabaseError
 from ottla.engine import Offload, Pending, Ticket
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower

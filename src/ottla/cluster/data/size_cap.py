@@ -23,8 +23,8 @@ from ottla.cluster.data.retention import advance_log_start, apply_retention
 from ottla.cluster.data.usage import CAP_SETTING, LogUsage, Usage, read_oldest, read_usage
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.data.writer import LeaseWriter
-from ottla.cluster.database import DatabaseSession
-from ottla.cluster.neighbours import HIDDEN_HOLDERS, SnapshotHolders
+from ottla.cluster.database.neighbours import HIDDEN_HOLDERS, SnapshotHolders
+from ottla.cluster.database.sessions import DatabaseSession
 from ottla.health.health import Health, Problem, ProblemKind
 from ottla.model import NO_TIMESTAMP_MS, TopicPartition
 from ottla.storage.remote import (

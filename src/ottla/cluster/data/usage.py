@@ -9,7 +9,7 @@ from collections import defaultdict
 from typing import Final, NamedTuple
 
 from ottla.cluster.data.wal import RUN_BYTES, PartitionKey
-from ottla.cluster.database import Connection
+from ottla.cluster.database.sessions import Connection
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.storage.remote import SegmentInfo
 

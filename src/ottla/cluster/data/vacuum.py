@@ -13,8 +13,8 @@ from typing import Final
 import asyncpg
 
 from ottla.clock import Clock
-from ottla.cluster.connector import UNAVAILABLE_FUNCTION
-from ottla.cluster.database import Connection, DatabaseSession
+from ottla.cluster.database.connector import UNAVAILABLE_FUNCTION
+from ottla.cluster.database.sessions import Connection, DatabaseSession
 
 MIN_LOG_BYTES: Final = 16 << 20
 """How far PostgreSQL's log advances between two runs. By default, checkpoints are about 540 MiB apart."""

@@ -10,10 +10,10 @@ from ottla.broker.metadata.state import MetadataState
 from ottla.cluster.control.metadata_log import load_state
 from ottla.cluster.data.manifest import Manifest, read_manifests
 from ottla.cluster.data.wal import PartitionKey
-from ottla.cluster.database import DatabaseSession
+from ottla.cluster.database.schema import IMPORTING
+from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.limits import COMMAND_LIMITS
-from ottla.cluster.schema import IMPORTING
 from ottla.cluster.services import Services
 from ottla.model import TopicPartition
 

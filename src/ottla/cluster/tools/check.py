@@ -10,7 +10,7 @@ from ottla.cluster.data.manifest import Manifest, StoredRun, WalRow
 from ottla.cluster.data.segments import block_count, download_block
 from ottla.cluster.data.tasks import for_each
 from ottla.cluster.data.wal import PartitionKey
-from ottla.cluster.database import DatabaseSession
+from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import CorruptData, StoreError
 from ottla.cluster.services import Services
 from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, Catalog, named_partitions, read_catalog

@@ -14,9 +14,9 @@ from ottla.cluster.data.manifest import Manifest
 from ottla.cluster.data.restore import download_tails, open_log
 from ottla.cluster.data.segments import download_segment, matches_files
 from ottla.cluster.data.tasks import for_each
-from ottla.cluster.database import DatabaseSession
+from ottla.cluster.database.schema import IMPORTING
+from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import ClusterError, StoreError
-from ottla.cluster.schema import IMPORTING
 from ottla.cluster.services import Services
 from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, Catalog, named_partitions, read_catalog
 from ottla.cluster.tools.check import check_rows, raise_first

@@ -10,20 +10,20 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from ottla.broker.metadata.image import BrokerImage, MetadataView
-from ottla.cluster.connector import UNAVAILABLE_FUNCTION
 from ottla.cluster.control.halt import check_active
 from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.metadata_log import load_state
 from ottla.cluster.control.reports import read_reports, wait_for_new_reports
 from ottla.cluster.data.usage import CAP_SETTING, read_usage
-from ottla.cluster.database import Connection, DatabaseSession
+from ottla.cluster.database.connector import UNAVAILABLE_FUNCTION
+from ottla.cluster.database.failover import explain_silent_leases, find_missing_standby
+from ottla.cluster.database.neighbours import HIDDEN_HOLDERS, SnapshotHolders, describe_publications
+from ottla.cluster.database.schema import ACTIVE
+from ottla.cluster.database.sessions import Connection, DatabaseSession
 from ottla.cluster.errors import ClusterError
-from ottla.cluster.failover import explain_silent_leases, find_missing_standby
 from ottla.cluster.limits import COMMAND_LIMITS
-from ottla.cluster.neighbours import HIDDEN_HOLDERS, SnapshotHolders, describe_publications
-from ottla.cluster.schema import ACTIVE
 from ottla.cluster.services import Services
-from ottla.cluster.store_owner import is_known, not_owner, read_claim
+from ottla.cluster.store.owner import is_known, not_owner, read_claim
 from ottla.cluster.tools.catalog import SCAN_SECONDS
 from ottla.cluster.tools.missing_reports import Finding, watch_reports
 

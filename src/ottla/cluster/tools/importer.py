@@ -17,9 +17,9 @@ from ottla.cluster.control.metadata_log import write_snapshot
 from ottla.cluster.data.segments import COLUMNS, delete_segments, insert_segment, matches_files, upload_segment
 from ottla.cluster.data.tasks import for_each
 from ottla.cluster.data.wal import PartitionKey
-from ottla.cluster.database import Connection
+from ottla.cluster.database.schema import ACTIVE, IMPORTING
+from ottla.cluster.database.sessions import Connection
 from ottla.cluster.errors import ClusterError
-from ottla.cluster.schema import ACTIVE, IMPORTING
 from ottla.cluster.services import Services, open_services
 from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, SCAN_SECONDS, named_partitions
 from ottla.cluster.tools.import_source import ImportSource

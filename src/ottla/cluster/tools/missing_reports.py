@@ -17,7 +17,7 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from ottla.cluster.database import DatabaseSession
+from ottla.cluster.database.sessions import DatabaseSession
 
 RENEWALS: Final = 5
 """A report takes one commit, and may wait for that of a claim. This many renewals take at least twice as long."""

@@ -14,11 +14,11 @@ from typing import Final, NamedTuple
 from ottla.cluster.control.halt import check_active, halt, resume
 from ottla.cluster.control.startup import rule_out_store_copy
 from ottla.cluster.data.orphans import HOLD, hold_inherited_objects, mark_orphans
-from ottla.cluster.database import DatabaseSession
+from ottla.cluster.database.schema import HALTED
+from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import ClusterError
-from ottla.cluster.schema import HALTED
 from ottla.cluster.services import Services
-from ottla.cluster.store_owner import Claimant, StoreClaim, is_known, read_claim, read_origin
+from ottla.cluster.store.owner import Claimant, StoreClaim, is_known, read_claim, read_origin
 from ottla.cluster.tools.check import inspect_cluster
 from ottla.cluster.tools.salvage import Loss, salvage_cluster
 from ottla.storage.byte_progress import StartProgress

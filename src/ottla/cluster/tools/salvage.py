@@ -11,10 +11,10 @@ from ottla.clock import SystemClock
 from ottla.cluster.data.manifest import Manifest, StoredRun
 from ottla.cluster.data.orphans import HOLD
 from ottla.cluster.data.segments import delete_segments, insert_segment, upload_segment
-from ottla.cluster.database import Connection, DatabaseSession
+from ottla.cluster.database.sessions import Connection, DatabaseSession
 from ottla.cluster.errors import ClusterError, CorruptData
 from ottla.cluster.services import Services
-from ottla.cluster.store import PART_BYTES
+from ottla.cluster.store.object_store import PART_BYTES
 from ottla.cluster.tools.catalog import SCAN_SECONDS, named_partitions
 from ottla.cluster.tools.check import Inspection
 from ottla.storage.remote import CorruptStoredLog, Salvaging, SealedSegment, TailSalvager, salvage_sealed

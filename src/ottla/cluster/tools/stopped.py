@@ -7,7 +7,7 @@ is unchanged, so the cluster need not be locked.
 from __future__ import annotations
 
 from ottla.cluster.control.leases import find_silent_leases
-from ottla.cluster.database import DatabaseSession
+from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import ClusterError
 
 

@@ -9,8 +9,8 @@ from typing import Final, NamedTuple, NoReturn, TypeAlias
 
 import asyncpg
 
-from ottla.cluster import name_lookup
-from ottla.cluster.database_url import INVALID_URL, DatabaseUrl
+from ottla.cluster.database import name_lookup
+from ottla.cluster.database.url import INVALID_URL, DatabaseUrl
 from ottla.cluster.errors import ClusterError, DatabaseError
 from ottla.cluster.limits import Limits
 from ottla.system.timeouts import timeout_after

@@ -14,9 +14,9 @@ from typing import Final
 
 import asyncpg
 
-from ottla.cluster.database import Connection, DatabaseSession
+from ottla.cluster.database.schema import TABLES
+from ottla.cluster.database.sessions import Connection, DatabaseSession
 from ottla.cluster.errors import ClusterError, DatabaseError
-from ottla.cluster.schema import TABLES
 
 MIGRATIONS: Final[dict[str, str]] = {
     # Inline payloads are deleted as fast as they are written, which throttled vacuuming cannot follow. Truncation
@@ -41,7 +41,7 @@ MIGRATIONS: Final[dict[str, str]] = {
         end $$;
         create trigger catch_up_seq before update on lease for each row execute function catch_up_seq()
     """,
-    # See `store_owner.py` and `control/reports.py`.
+    # See `store/owner.py` and `control/reports.py`.
     "claims-and-reports": """
         create table claim (writer text primary key, number bigint not null);
         create table report (node_id integer primary key, content text not null, expires_at timestamptz not null)
@@ -56,7 +56,7 @@ MIGRATIONS: Final[dict[str, str]] = {
         end $$;
         create trigger hold_inherited before insert on garbage for each row execute function hold_inherited()
     """,
-    # See `database_store.py`. Records are not compressed, so that a range is read without the rest of its chunk.
+    # See `store/database_store.py`. Chunks are not compressed, so a range is read without the rest of its chunk.
     # Vacuuming reads whole indexes, so unlike in `wal` it waits for a share of the table.
     "objects-in-chunks": """
         create table chunk (
@@ -115,7 +115,7 @@ LAST_LOCK_TIMEOUT_MS: Final = 1500
 """Long enough for PostgreSQL to cancel an autovacuum that holds the lock."""
 ATTEMPTS: Final = 10
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ottla.cluster.migrations")
 
 
 async def migrate(session: DatabaseSession) -> None:

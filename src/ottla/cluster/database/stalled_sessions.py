@@ -18,8 +18,8 @@ from typing import Final
 
 import asyncpg
 
-from ottla.cluster.connector import LIMIT_MARK, SESSION_MARK
-from ottla.cluster.database import Connection, Database
+from ottla.cluster.database.connector import LIMIT_MARK, SESSION_MARK
+from ottla.cluster.database.sessions import Connection, Database
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.limits import Limits
 from ottla.system.timeouts import timeout_after
@@ -40,7 +40,7 @@ _END: Final = f"""select set_config('client_min_messages', 'error', true), pid, 
 _IS_LOCK_AWAITED: Final = """select true from pg_stat_activity
     where datname = current_database() and wait_event_type = 'Lock'"""
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ottla.cluster.stalled_sessions")
 
 
 async def end_stalled_sessions(connection: Connection, limits: Limits) -> None:

@@ -12,11 +12,11 @@ from contextlib import closing
 from typing import Final, NamedTuple
 from uuid import uuid4
 
-from ottla.cluster.database import Connection, Database, DatabaseSession
-from ottla.cluster.database_store import DatabaseStore
+from ottla.cluster.database.failover import find_missing_standby
+from ottla.cluster.database.sessions import Connection, Database, DatabaseSession
 from ottla.cluster.errors import ClusterError, DatabaseError, MissingObject, NotOwner, ServiceError
-from ottla.cluster.failover import find_missing_standby
 from ottla.cluster.services import CLAIM_KEY, Services, check_marker
+from ottla.cluster.store.database_store import DatabaseStore
 
 CLAIM_VERSION: Final = 1
 REQUESTS_PER_ROUND: Final = 6

@@ -12,12 +12,12 @@ from typing import Final, NamedTuple
 
 import asyncpg
 
-from ottla.cluster.connector import DRIVER_ERRORS, LIMIT_MARK, Connection, Connector, describe_error
-from ottla.cluster.database_url import parse_database_url
+from ottla.cluster.database.connector import DRIVER_ERRORS, LIMIT_MARK, Connection, Connector, describe_error
+from ottla.cluster.database.progress import Progress, find_working_processes
+from ottla.cluster.database.schema import FORMAT_VERSION
+from ottla.cluster.database.url import parse_database_url
 from ottla.cluster.errors import ClusterError, DatabaseError, DatabaseFull, ServiceError
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
-from ottla.cluster.progress import Progress, find_working_processes
-from ottla.cluster.schema import FORMAT_VERSION
 from ottla.health.waits import Waits
 from ottla.system.timeouts import timeout_after
 

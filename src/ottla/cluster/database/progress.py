@@ -16,7 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from ottla.cluster.connector import HAS_STANDBY, Connection
+from ottla.cluster.database.connector import HAS_STANDBY, Connection
 
 CHECKS_PER_LIMIT: Final = 3
 PROXY_BYTES_PER_SECOND: Final = 32 << 10

@@ -25,7 +25,7 @@ from obstore.store import LocalStore, S3Store
 from ottla.client.runtime.threads import THREAD_PER_CALL
 from ottla.cluster.errors import ClusterError, CorruptData, MissingObject, StoreError, StoreRefused, StoreSilent
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
-from ottla.cluster.transfers import Lane, Patience
+from ottla.cluster.store.transfers import Lane, Patience
 from ottla.health.waits import OutsideWait, Waits
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.system.timeouts import timeout_after

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from ottla.cluster.connector import UNAVAILABLE_FUNCTION
-from ottla.cluster.database import Connection
+from ottla.cluster.database.connector import UNAVAILABLE_FUNCTION
+from ottla.cluster.database.sessions import Connection
 
 HIDDEN_HOLDERS: Final = "a long transaction, a standby or a replication slot"
 """What may hold a snapshot if `SnapshotHolders` finds no session."""

@@ -9,8 +9,8 @@ from typing import Final
 
 import asyncpg
 
-from ottla.cluster.connector import is_standby_missing
-from ottla.cluster.database import Database, DatabaseSession
+from ottla.cluster.database.connector import is_standby_missing
+from ottla.cluster.database.sessions import Database, DatabaseSession
 from ottla.cluster.errors import ClusterError, DatabaseError
 
 _POLL_SECONDS: Final = 0.1

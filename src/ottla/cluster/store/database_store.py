@@ -14,10 +14,10 @@ from collections.abc import AsyncIterator, Awaitable, Sequence
 from time import perf_counter
 from typing import Any, Final, TypeVar
 
-from ottla.cluster.database import Connection, Database
+from ottla.cluster.database.sessions import Connection, Database
 from ottla.cluster.errors import CorruptData, DatabaseError, DatabaseFull, MissingObject, StoreError, StoreFull
-from ottla.cluster.store import Store, StoredObject
-from ottla.cluster.transfers import Lane
+from ottla.cluster.store.object_store import Store, StoredObject
+from ottla.cluster.store.transfers import Lane
 
 T = TypeVar("T")
 

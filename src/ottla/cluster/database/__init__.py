@@ -1,0 +1,1 @@
+"""PostgreSQL: connections, their time limits, failovers, and the tables with their migrations."""
