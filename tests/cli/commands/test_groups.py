@@ -16,7 +16,7 @@ import pytest
 from ottla.cli.commands.consume.group import GroupReader
 from ottla.client import Admin, Consumer, GroupSettings, OffsetAndMetadata, TopicPartition
 from ottla.client.admin.groups import GroupDescription
-from ottla.client.consumer.commits import STALE_EPOCH_ATTEMPTS
+from ottla.client.consumer.commit_sender import STALE_EPOCH_ATTEMPTS
 from ottla.testing.cluster import broker_in_thread
 from tests.cli.harness import Ottla
 

@@ -10,7 +10,7 @@ from unittest.mock import patch
 import pytest
 
 from ottla.client import Admin, Consumer, FetchSettings, GroupSettings, OffsetAndMetadata, Producer, ProducerSettings
-from ottla.client.consumer.commits import RENEWAL_SECONDS
+from ottla.client.consumer.commit_sender import RENEWAL_SECONDS
 from ottla.client.group.offsets import commit_offsets
 from ottla.errors import KafkaError
 from tests.client.worker.processing import T0, committed, distinct, fill
@@ -84,7 +84,7 @@ async def test_a_renewal_that_fails_keeps_the_applications_metadata(script):
             raise failures.pop()
         return await commit_offsets(*arguments)
 
-    with patch("ottla.client.consumer.commits.commit_offsets", fail_once):
+    with patch("ottla.client.consumer.commit_sender.commit_offsets", fail_once):
         async with worker(script, "records"):
             await asyncio.sleep(30)
     assert not failures

@@ -17,7 +17,7 @@ from ottla.client import (
     Retry,
     Skip,
 )
-from ottla.client.consumer import commits
+from ottla.client.consumer import commit_sender
 from ottla.client.consumer.finished_list import (
     MAX_LENGTH,
     PREFIX,
@@ -250,8 +250,8 @@ async def test_a_commit_that_the_lists_make_too_large_is_sent_without_them(scrip
         return await commit_offsets(link, offsets, *arguments)
 
     await fill(script, distinct(6))
-    commit_offsets = commits.commit_offsets
-    with patch.object(commits, "commit_offsets", refuse_lists):
+    commit_offsets = commit_sender.commit_offsets
+    with patch.object(commit_sender, "commit_offsets", refuse_lists):
         await leave_unfinished(member())
     assert await committed() == [1]
 

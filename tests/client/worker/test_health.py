@@ -8,7 +8,7 @@ import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
 from ottla.client import Consumer, ConsumerCollector, FetchSettings, Retry, sync
-from ottla.client.consumer import commits
+from ottla.client.consumer import commit_sender
 from ottla.client.sync import metrics
 from ottla.errors import GroupAuthorizationFailed
 from ottla.protocol.apis import ApiKey
@@ -74,7 +74,9 @@ async def test_commits_that_fail_are_a_problem_until_one_succeeds(script, fault)
     await fill(script, distinct(200), partitions=2)
     consumer = member()
     async with processing(consumer, Handler(), concurrency=2):
-        with patch.object(commits, "commit_offsets", refuse if fault == "refused" else commits.commit_offsets):
+        with patch.object(
+            commit_sender, "commit_offsets", refuse if fault == "refused" else commit_sender.commit_offsets
+        ):
             fail_requests(script, () if fault == "refused" else (ApiKey.OFFSET_COMMIT,), is_silent=fault == "silent")
             await asyncio.sleep(40 if fault == "silent" else 20)
             for _ in range(80):

@@ -154,10 +154,10 @@ async def test_a_failed_commit_is_repeated_although_no_further_record_finishes(s
     async with processing(consumer, Handler()) as task:
 
         async def refuse(commit):
-            del consumer._group.commits._commit_once
+            del consumer._group.commits._sender._commit_once
             return {T0: GroupAuthorizationFailed()}
 
-        consumer._group.commits._commit_once = refuse
+        consumer._group.commits._sender._commit_once = refuse
         await asyncio.sleep(15)
         assert (task.done(), len(script.warnings), await committed()) == (False, 1, [2])
 

@@ -187,7 +187,7 @@ async def test_a_consumer_that_may_not_commit_its_start_warns_and_works(script):
 
     await fill(script, distinct(1))
     consumer, handler = script.consumer("eager", reset="latest", auto_commit_interval_ms=FOREVER), Handler()
-    consumer._require_group().commits._commit_once = refuse
+    consumer._require_group().commits._sender._commit_once = refuse
     async with processing(consumer, handler):
         await script.append("t", 1)
         await asyncio.sleep(2)

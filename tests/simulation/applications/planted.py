@@ -7,7 +7,7 @@ GROUP, CONSUMER = "client/consumer/group_consumer.py", "client/consumer/consumer
 PARTITIONS, COMMITS = "client/worker/partitions/", "client/consumer/commits.py"
 FINISHED_LIST, STAGE = "client/consumer/finished_list.py", "client/worker/stage/transactions.py"
 SCHEDULE, ATTEMPTS = "client/worker/schedule.py", "client/worker/attempts.py"
-REPLAY = "client/worker/replay.py"
+REPLAY, POSITIONS = "client/worker/replay.py", "client/consumer/commit_positions.py"
 QUEUE = "client/worker/queue/"
 PLANTED_IN_CLIENT = {
     # Membership
@@ -48,7 +48,7 @@ PLANTED_IN_CLIENT = {
         "                await self._assigner.revoke(revoked)\n",
         6,
     ),
-    "commit_omits_unchanged_positions": Planted(COMMITS, "elif not only_changed or", "elif", 2),
+    "commit_omits_unchanged_positions": Planted(POSITIONS, "elif not only_changed or", "elif", 2),
     # `process`
     "process_commits_its_position": Planted(PARTITIONS + "windows.py", "if lowest_unfinished is None:", "if True:", 9),
     "process_keeps_its_read_ahead": Planted(
@@ -82,10 +82,13 @@ PLANTED_IN_CLIENT = {
         "client/worker/assembly.py", "dead_letters.keep = keeper.keep_letter", "pass", 40
     ),
     "transform_also_commits_automatically": Planted(
-        COMMITS, "return self._is_transforming and (", "return False and (", 8
+        POSITIONS, "return self.is_transforming and (", "return False and (", 8
     ),
     "transaction_names_no_member": Planted(
-        COMMITS, "GroupMetadata(self._settings.group_id, self._committer)", "GroupMetadata(self._settings.group_id)", 8
+        COMMITS,
+        "GroupMetadata(self._settings.group_id, self._sender.committer)",
+        "GroupMetadata(self._settings.group_id)",
+        8,
     ),
     # `Batched`
     "batch_has_one_record_too_many": Planted(
@@ -174,7 +177,7 @@ PLANTED_IN_CLIENT = {
     "seek_forgets_the_epochs": Planted(
         "client/consumer/subscription.py", "or not 0 <= offset <= self.fetch_offset:", "or True:", 18
     ),
-    "plain_commit_has_no_epoch": Planted(COMMITS, "len(info.replicas) < 2", "True", 41),
+    "plain_commit_has_no_epoch": Planted(POSITIONS, "len(info.replicas) < 2", "True", 41),
     # The producer and the share consumer
     "failed_job_is_accepted": Planted(
         "client/share/consumer.py", "outcome = AcknowledgeType.RELEASE", "outcome = AcknowledgeType.ACCEPT", 4
