@@ -38,6 +38,7 @@ __all__ = ["DRAIN_SECONDS", "METADATA_FORMAT_LEVEL", "Server", "StartError"]
 
 if TYPE_CHECKING:
     from ottla.cluster.control.plane import ControlPlane
+    from ottla.dialects.own_listeners import OwnListeners
     from ottla.dialects.secure import SecureListeners
     from ottla.metrics.broker import BrokerMetrics
 
@@ -112,6 +113,12 @@ class Server:
         """The bound `host:port` of the first listener."""
         listener = self.listeners[0]
         return f"[{listener.host}]:{listener.port}" if ":" in listener.host else f"{listener.host}:{listener.port}"
+
+    def own_listeners(self) -> OwnListeners:
+        """Return the listeners through which the broker's console and registry can reach it. Call it after `start`."""
+        from ottla.dialects.own_listeners import OwnListeners  # a broker without either starts faster
+
+        return OwnListeners(self.config, self.broker, self.listeners, self.secure_listeners)
 
     def readiness_problems(self) -> list[str]:
         """Return why the started broker cannot serve its clients; an empty list if it can."""

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.cli.serve import main, read_config, serve_parser
+from ottla.cli.serve.command import main, read_config, serve_parser
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "latin-1"])
@@ -71,7 +71,7 @@ def test_startup_imports_no_unneeded_modules(tmp_path: Path) -> None:
     }
     code = (
         "import asyncio, sys\n"
-        "from ottla.cli.serve import read_config, serve_parser\n"
+        "from ottla.cli.serve.command import read_config, serve_parser\n"
         "async def start(words):\n"
         "    from ottla.server import Server\n"
         "    server = Server(read_config(serve_parser().parse_args(words)))\n"

@@ -6,8 +6,8 @@ import re
 import pytest
 
 from ottla._build import build_kind
-from ottla.cli.serve import serve_parser
-from ottla.cli.serve_config import read_config
+from ottla.cli.serve.command import serve_parser
+from ottla.cli.serve.config import read_config
 from ottla.config import container
 from ottla.config.declared_topics import parse_declared_topics
 from ottla.config.values import ConfigError
@@ -88,7 +88,7 @@ def test_a_secure_listener_never_becomes_plaintext(configure, monkeypatch, varia
     def reject(properties):
         raise ConfigError(properties["listeners"])
 
-    monkeypatch.setattr("ottla.cli.serve_config.BrokerConfig.from_properties", reject)
+    monkeypatch.setattr("ottla.cli.serve.config.BrokerConfig.from_properties", reject)
     with pytest.raises(ConfigError, match=r"^SASL_SSL://[^,]*:9093$"):
         configure(*ENTRYPOINT, **{variable: "SASL_SSL://localhost:9093"})
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from ottla.cli.serve import serve_parser
-from ottla.cli.serve_config import adopt_web_settings, read_config
+from ottla.cli.serve.command import serve_parser
+from ottla.cli.serve.config import adopt_web_settings, read_config
 from ottla.config.values import ConfigError
 from tests.cli.harness import Ottla
 from tests.support.process import OTTLA, serving

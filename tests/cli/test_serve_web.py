@@ -7,8 +7,8 @@ from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 import pytest
 
 from ottla.cli.common.https import check_exposure
-from ottla.cli.serve import serve_parser
-from ottla.cli.serve_config import adopt_web_settings, read_config
+from ottla.cli.serve.command import serve_parser
+from ottla.cli.serve.config import adopt_web_settings, read_config
 from ottla.security.development import create_setup
 from tests.support.registry import basic, wait_for_api
 from tests.support.web import FREE, serve_with_http, standalone_console

@@ -13,8 +13,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from ottla.cli import watchdog
-from ottla.cli.watchdog import LoopWatchdog, WatchedExecutor
+from ottla.cli.serve import watchdog
+from ottla.cli.serve.watchdog import LoopWatchdog, WatchedExecutor
 from ottla.health.waits import AWAITED_SECONDS, Waits
 from tests.support.polling import wait_until
 from tests.support.process import READY, TERM, command, launched, serving
@@ -25,7 +25,8 @@ def hurried(preparation):
     code = f"""
 import asyncio, os, threading
 from ottla import server
-from ottla.cli import main, watchdog
+from ottla.cli import main
+from ottla.cli.serve import watchdog
 from ottla.cli.common import queued_output
 watchdog.TICK_SECONDS, watchdog.SHUTDOWN_SECONDS = 0.01, 0.3
 start = server.Server.start

@@ -5,8 +5,8 @@ import socket
 
 import pytest
 
-from ottla.cli.serve import read_config, serve_parser
-from ottla.cli.serve_check import check_settings
+from ottla.cli.serve.check import check_settings
+from ottla.cli.serve.command import read_config, serve_parser
 from ottla.cluster.services import read_urls
 from ottla.config.values import ConfigError
 from ottla.server import Server, StartError

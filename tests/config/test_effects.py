@@ -147,7 +147,7 @@ def is_broker_setting_effective(name: str) -> bool:
 def modules() -> Mapping[Path, ast.Module]:
     """The code that serves: clients and commands have settings of their own, and tests read what they like."""
     paths = [path for path in SOURCE.rglob("*.py") if path.relative_to(SOURCE).parts[0] not in ("client", "cli")]
-    paths.append(SOURCE / "cli" / "serve_config.py")  # `serve` opens the ports of the console and the registry
+    paths.append(SOURCE / "cli" / "serve" / "config.py")  # `serve` opens the ports of the console and the registry
     return {path: ast.parse(path.read_text(encoding="utf-8")) for path in paths}
 
 

@@ -12,7 +12,7 @@ from typing import Final
 
 import pytest
 
-from ottla.cli.serve import serve_parser
+from ottla.cli.serve.command import serve_parser
 from tests.released.history import COMMITS, MissingHistory, extract
 from tests.support.pages import ROOT, blocks
 

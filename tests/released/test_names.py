@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.cli.serve import serve_parser
+from ottla.cli.serve.command import serve_parser
 from tests.released.history import RELEASES, facts_of
 
 HERE = Path(__file__).parent

@@ -100,7 +100,8 @@ def test_the_status_for_systemd_follows_an_outage_and_its_end(tmp_path):
     code = f"""
 import os
 from ottla import server
-from ottla.cli import main, supervisor
+from ottla.cli import main
+from ottla.cli.serve import supervisor
 supervisor.STATUS_SECONDS = 0.01
 server.Server.readiness_problems = lambda _: ["a\\nMAINPID=1", "é" * 5000] if os.path.exists({str(flag)!r}) else []
 main.main()
@@ -118,7 +119,8 @@ def test_the_status_for_systemd_tells_of_a_blocked_event_loop(tmp_path):
     os.mkfifo(pipe := tmp_path / "pipe")
     code = f"""
 import asyncio, os
-from ottla.cli import main, supervisor, watchdog
+from ottla.cli import main
+from ottla.cli.serve import supervisor, watchdog
 report_started = supervisor.Systemd.report_started
 def report_and_block(self, problems):
     report_started(self, problems)

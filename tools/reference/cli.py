@@ -11,7 +11,7 @@ from typing import Final
 import click
 
 from ottla.cli.common.options import ClientOption
-from ottla.cli.serve import serve_parser
+from ottla.cli.serve.command import serve_parser
 from ottla.client.config.properties import PROPERTIES
 from tools.reference.commands import example_lines, leaf_commands
 from tools.reference.json_shapes import LINES, SHAPES, format_shape

@@ -41,7 +41,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
 def _run(words: list[str]) -> int:
     if words[:1] == ["serve"]:
         gc.disable()  # until the broker is ready: startup allocates many objects but little garbage
-        from ottla.cli.serve import main as serve
+        from ottla.cli.serve.command import main as serve
 
         return serve(words[1:])
     if words[:1] == ["kafka-topics"]:  # it has Kafka's conventions instead of those of the other commands

@@ -199,6 +199,6 @@ def _one_line(error: click.ClickException, words: Sequence[str]) -> str:
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def serve(arguments: tuple[str, ...]) -> None:
     """Run a broker; see `ottla serve --help`."""
-    from ottla.cli.serve import main
+    from ottla.cli.serve.command import main
 
     sys.exit(main(list(arguments)))

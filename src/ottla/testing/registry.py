@@ -13,7 +13,6 @@ from starlette.types import Receive, Scope, Send
 
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.time_slices import Steps
-from ottla.cli.serve_listeners import OwnListeners
 from ottla.errors import BrokerNotAvailable
 from ottla.registry.app import CLIENT_DEFAULTS, Registry
 from ottla.registry.storage.broker_topic import BrokerTopic
@@ -88,7 +87,7 @@ def _login_listeners(host: BrokerHost) -> list[LoginListener]:
     server = host.server
     if server.broker.authorizer is None and not any(listener.uses_sasl for listener in server.config.listeners):
         return []
-    own = OwnListeners(server)
+    own = server.own_listeners()
     targets = own.choose("registry", "its address", is_local=True, allows_anonymous=False)
     if isinstance(targets, str):
         raise RuntimeError(targets)

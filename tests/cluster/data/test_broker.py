@@ -59,7 +59,7 @@ def test_a_missing_extra_is_named(cluster_settings, monkeypatch):
 
 def test_a_single_broker_imports_nothing_of_the_cluster():
     program = """
-import asyncio, sys, ottla.cli.serve
+import asyncio, sys, ottla.cli.serve.command
 from ottla.testing import running_broker
 async def main():
     async with running_broker():

@@ -107,7 +107,7 @@ async def import_(settings: Mapping[str, str], directories: tuple[str, ...], con
 
     The directories, Ottla's or Kafka's, are not modified. Run the command again to resume an interrupted import.
     """
-    from ottla.cli.serve_config import stored_node_id
+    from ottla.cli.serve.config import stored_node_id
     from ottla.cluster.tools.importer import import_cluster
     from ottla.config.broker_config import BrokerConfig
     from ottla.engines.stopped_broker import open_stopped_broker

@@ -17,7 +17,7 @@ import click
 
 from ottla.cli.common.options import MAX_SECONDS, Amount, bootstrap_option, cluster_settings, examples, json_option
 from ottla.cli.common.output import DONE, UNREACHABLE, code_of, describe_error, print_json, run, say, say_error
-from ottla.cli.supervisor import READY, read_health_socket
+from ottla.cli.serve.supervisor import READY, read_health_socket
 from ottla.client.admin.admin import Admin, NewTopic
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ResourceType
 from ottla.client.errors import ClusterUnreachable, ConnectionLost

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from ottla.cli.common.output import Refused, say, warn
-from ottla.cli.serve import serve_parser
-from ottla.cli.serve_config import read_storage_config
+from ottla.cli.serve.command import serve_parser
+from ottla.cli.serve.config import read_storage_config
 from ottla.storage.backup.files import LocalBackupFiles
 from ottla.storage.logdir.directory import META_PROPERTIES
 from ottla.storage.partitions.registry import directory_paths

@@ -24,9 +24,9 @@ from ottla.cli.common.escaping import escape
 from ottla.cli.common.log_format import JsonLogLines, StandardErrorLog, with_priority
 from ottla.cli.common.queued_output import QueuedOutput
 from ottla.cli.common.signals import StopSignals
-from ottla.cli.serve_config import adopt_web_settings, parse_read_only, read_config
-from ottla.cli.supervisor import Systemd, open_health_socket
-from ottla.cli.watchdog import LoopWatchdog, WatchedExecutor
+from ottla.cli.serve.config import adopt_web_settings, parse_read_only, read_config
+from ottla.cli.serve.supervisor import Systemd, open_health_socket
+from ottla.cli.serve.watchdog import LoopWatchdog, WatchedExecutor
 from ottla.config.broker_config import BrokerConfig, ConfigError
 from ottla.config.memory_budgets import SCALED_SETTINGS, memory_limit
 from ottla.config.redaction import hide_private_keys
@@ -34,7 +34,7 @@ from ottla.health.installation import Installation
 from ottla.system.system import new_event_loop, raise_descriptor_limit, retain_freed_memory
 
 if TYPE_CHECKING:
-    from ottla.cli.serve_port import ChildPort
+    from ottla.cli.serve.port import ChildPort
     from ottla.server import Server
 
 EXIT_USAGE: Final = 2
@@ -91,7 +91,7 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _check(config: BrokerConfig, options: argparse.Namespace) -> int:
-    from ottla.cli.serve_check import check_settings
+    from ottla.cli.serve.check import check_settings
 
     check_settings(config, options)
     _log.info("the settings are valid")
@@ -240,11 +240,11 @@ async def _serve_until(stopped: asyncio.Event, server: Server, options: argparse
 async def _open_ports(stack: AsyncExitStack, server: Server, options: argparse.Namespace) -> list[ChildPort]:
     http = registry = None
     if options.registry is not None:
-        from ottla.cli.serve_registry import RegistryPort
+        from ottla.cli.serve.registry import RegistryPort
 
         registry = await stack.enter_async_context(RegistryPort(server, options))
     if options.http is not None:
-        from ottla.cli.serve_http import HttpPort
+        from ottla.cli.serve.http import HttpPort
 
         http = await stack.enter_async_context(HttpPort(server, options, registry))
     return [port for port in (http, registry) if port is not None]

@@ -6,24 +6,32 @@ import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from ottla.broker.broker import Broker
+from ottla.config.broker_config import BrokerConfig
 from ottla.config.listeners import Listener
-from ottla.server import Server
+from ottla.dialects.listener import ProtocolListener
 from ottla.web.link import ListenerTarget
 from ottla.web.listening import reachable_host
 
 if TYPE_CHECKING:
+    from ottla.dialects.secure import SecureListeners
     from ottla.security.tls.server import ServerTls
 
 
 class OwnListeners:
     """The listeners of a started server."""
 
-    def __init__(self, server: Server) -> None:
-        self._server = server
+    def __init__(
+        self, config: BrokerConfig, broker: Broker, bound: Sequence[ProtocolListener], secure: SecureListeners | None
+    ) -> None:
+        self._config = config
+        self._broker = broker
+        self._bound = bound
+        self._secure = secure
 
     def choose(self, service: str, flag: str, *, is_local: bool, allows_anonymous: bool) -> list[ListenerTarget] | str:
         """Return the listeners of a service, or why it is disabled. SASL is preferred, so that people log in."""
-        usable = [listener for listener in self._server.config.listeners if self._is_usable(listener)]
+        usable = [listener for listener in self._config.listeners if self._is_usable(listener)]
         if not usable:
             return (
                 f"The {service} needs a Kafka listener that does not require client certificates; "
@@ -31,7 +39,7 @@ class OwnListeners:
             )
         if logins := self._logins([listener for listener in usable if listener.uses_sasl]):
             return logins
-        if any(one.uses_sasl for one in self._server.config.listeners) and not allows_anonymous:
+        if any(one.uses_sasl for one in self._config.listeners) and not allows_anonymous:
             return (
                 f"The {service} is disabled: every SASL listener requires client certificates, so nobody could log in. "
                 f"Run `ottla {service} --login` with a certificate, or pass --{service}-allow-anonymous."
@@ -45,13 +53,12 @@ class OwnListeners:
 
     async def certificate(self, listener: str) -> bytes:
         """Return a TLS listener's current certificate."""
-        assert self._server.secure_listeners is not None
-        return await current_certificate(self._server.secure_listeners.tls[listener].tls)
+        assert self._secure is not None
+        return await current_certificate(self._secure.tls[listener].tls)
 
     def _logins(self, listeners: Sequence[Listener]) -> list[ListenerTarget]:
         """Unsigned tokens let anyone in, so they are offered only if there is no other way to log in."""
-        config = self._server.config
-        internal = (config.text("inter.broker.listener.name") or "").upper()
+        internal = (self._config.text("inter.broker.listener.name") or "").upper()
         ordered = sorted(listeners, key=lambda listener: listener.name == internal)
         verified = [self._describe(one, names) for one in ordered if (names := self._verifying_mechanisms(one))]
         return verified or [self._describe(one, ["OAUTHBEARER"]) for one in ordered]
@@ -59,7 +66,7 @@ class OwnListeners:
     def _verifying_mechanisms(self, listener: Listener) -> list[str]:
         from ottla.security.sasl.server import checks_signatures
 
-        config = self._server.broker.config.for_listener(listener.name)
+        config = self._broker.config.for_listener(listener.name)
         return [
             name
             for name in config.items("sasl.enabled.mechanisms")
@@ -71,12 +78,11 @@ class OwnListeners:
         return listener.speaks_kafka and not (tls is not None and tls.requires_client_certificate)
 
     def _tls_of(self, listener: Listener) -> ServerTls | None:
-        secure = self._server.secure_listeners
-        return secure.tls[listener.name].tls if secure is not None and listener.uses_tls else None
+        return self._secure.tls[listener.name].tls if self._secure is not None and listener.uses_tls else None
 
     def _describe(self, listener: Listener, mechanisms: Sequence[str]) -> ListenerTarget:
-        membership, config = self._server.broker.membership, self._server.config.for_listener(listener.name)
-        port = next(bound.port for bound in self._server.listeners if bound.name == listener.name)
+        membership, config = self._broker.membership, self._config.for_listener(listener.name)
+        port = next(bound.port for bound in self._bound if bound.name == listener.name)
         bound = (reachable_host(listener.host), port)
         own = ((one.host, one.port) for one in membership.brokers(listener.name) if one.node_id == membership.node_id)
         trust = {name: value.strip() for name, value in config.raw.items() if name.startswith("ssl.truststore.")}

@@ -7,13 +7,13 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING
 
-from ottla.cli.serve_port import ChildPort, load_port_tls
+from ottla.cli.serve.port import ChildPort, load_port_tls
 from ottla.server import Server
 from ottla.web.link import Calls, ConsoleTarget
 from ottla.web.listening import is_loopback
 
 if TYPE_CHECKING:
-    from ottla.cli.serve_registry import RegistryPort
+    from ottla.cli.serve.registry import RegistryPort
 
 
 class HttpPort(ChildPort):
@@ -49,7 +49,7 @@ class HttpPort(ChildPort):
         options, registry = self._options, self._registry
         if options.console == "off":
             return "The console is turned off (--console off)."
-        listeners = self._listeners.choose(
+        listeners = self._server.own_listeners().choose(
             "console", "--http", is_local=is_loopback(self._socket), allows_anonymous=options.console_allow_anonymous
         )
         if isinstance(listeners, str):

@@ -11,10 +11,10 @@ from typing import Any, NamedTuple
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.loop import run_steps
 from ottla.broker.runtime.time_slices import Steps
-from ottla.cli.serve_listeners import current_certificate
-from ottla.cli.serve_port import ChildPort, PortTls, load_port_tls
+from ottla.cli.serve.port import ChildPort, PortTls, load_port_tls
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.values import ConfigError
+from ottla.dialects.own_listeners import current_certificate
 from ottla.registry.storage.broker_topic import BrokerTopic
 from ottla.registry.storage.linked_topic import serve_call
 from ottla.schemas.extra import MissingExtra, require_extra
@@ -70,7 +70,7 @@ class RegistryPort(ChildPort):
     def target(self) -> OwnRegistry | str:
         """The registry's configuration, or why it is disabled. Available once the broker has started."""
         options, is_clustered = self._options, self._server.config.is_clustered
-        listeners = self._listeners.choose(
+        listeners = self._server.own_listeners().choose(
             "registry",
             "--registry",
             is_local=is_loopback(self._socket),

@@ -7,7 +7,6 @@ import logging
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, NamedTuple, Self
 
-from ottla.cli.serve_listeners import OwnListeners
 from ottla.config.broker_config import BrokerConfig
 from ottla.health.health import Health
 from ottla.server import Server, StartError
@@ -42,7 +41,6 @@ class ChildPort(ABC):
     ) -> None:
         self._tls = tls
         self._server = server
-        self._listeners = OwnListeners(server)
         self._worker = worker
         self._log = log
         self.health = Health()
@@ -54,7 +52,10 @@ class ChildPort(ABC):
         self._target: asyncio.Future[object] = asyncio.get_running_loop().create_future()
 
     async def __aenter__(self) -> Self:
-        calls: Calls = {"target": lambda: asyncio.shield(self._target), "certificate": self._listeners.certificate}
+        calls: Calls = {
+            "target": lambda: asyncio.shield(self._target),
+            "certificate": lambda listener: self._server.own_listeners().certificate(listener),
+        }
         calls = {**calls, **self._calls()}
         key_store = None if self._tls is None else self._tls.key_store
         self._supervisor = asyncio.create_task(

@@ -32,11 +32,11 @@ def check_settings(config: BrokerConfig, options: argparse.Namespace) -> None:
     if options.http is not None:
         parse_address("--http", options.http)
         if options.http_tls:
-            from ottla.cli.serve_port import load_port_tls
+            from ottla.cli.serve.port import load_port_tls
 
             load_port_tls(config, "http")
     if options.registry is not None:
-        from ottla.cli.serve_registry import read_registry_options
+        from ottla.cli.serve.registry import read_registry_options
 
         parse_address("--registry", options.registry)
         read_registry_options(config, options)
