@@ -61,6 +61,12 @@ class PartitionStatus(NamedTuple):
     problem: str | None
 
 
+def longest_lag_seconds(rows: Collection[PartitionStatus]) -> float | None:
+    """Return the largest `lag_seconds`, or None if any is unknown."""
+    known = [row.lag_seconds for row in rows if row.lag_seconds is not None]
+    return max(known, default=None) if len(known) == len(rows) else None
+
+
 async def selected_mirrors(target: Side, selection: Selection) -> dict[str, Mirror]:
     """Return the selected mirrors. Raises `MirrorError` for an unsuitable target or a topic that it lacks."""
     await check_target(target)

@@ -31,11 +31,20 @@ from ottla.config.mirror_mark import COPYING
 from ottla.errors import KafkaError
 from ottla.mirror.comparison import describe
 from ottla.mirror.copier import Copier, Summary
+from ottla.mirror.losses import possible_losses, why_lost
 from ottla.mirror.model import Messages, MirrorError, Selection, SourceUnreachable, some
 from ottla.mirror.preview import Preview, preview
 from ottla.mirror.promotion import QUIET_SECONDS, Incomplete, Promoted, Promotion
 from ottla.mirror.side import Side
-from ottla.mirror.status import IDLE, UNVERIFIED, PartitionStatus, check_status, read_status, selected_mirrors
+from ottla.mirror.status import (
+    IDLE,
+    UNVERIFIED,
+    PartitionStatus,
+    check_status,
+    longest_lag_seconds,
+    read_status,
+    selected_mirrors,
+)
 from ottla.mirror.survey import Mirror, reach_source
 from ottla.mirror.users import missing_users_warning
 from ottla.model import TopicPartition
@@ -272,8 +281,8 @@ def _print_status(rows: Sequence[PartitionStatus], *, by_partition: bool) -> Non
 
 
 def _seconds(rows: Sequence[PartitionStatus]) -> str | None:
-    known = [row.lag_seconds for row in rows if row.lag_seconds is not None]
-    return f"{max(known):.1f}" if len(known) == len(rows) else None
+    seconds = longest_lag_seconds(rows)
+    return None if seconds is None else f"{seconds:.1f}"
 
 
 @mirror.command(epilog=examples("ottla mirror promote", "ottla mirror promote --force"))
@@ -306,13 +315,13 @@ def promote(
             result, lost = Promoted([], [], [], []), None
             async with _source_of(source, mirrors) as original:
                 if mirrors or (original is not None and not force):  # it may have topics that were never copied
-                    lost = await _why_lost(original, is_forced=force)
+                    lost = await why_lost(original, is_forced=force, wait_seconds=LOST_SOURCE_SECONDS)
                     await _warn_of_missing_users(None if lost else original, target)
                     promotion = Promotion(
                         None if lost else original, target, selection, Messages(say, warn), is_forced=force
                     )
                     result = await promotion.run(mirrors, quiet_seconds)
-        problems = [*result.problems, *_possible_losses(result, lost)] if force else result.problems
+        problems = [*result.problems, *possible_losses(result, lost)] if force else result.problems
         for problem in problems:
             (warn if force else say_error)(problem)
         if as_json:
@@ -332,36 +341,3 @@ def promote(
         return FAILED if problems and not force else DONE
 
     _run(work())
-
-
-async def _why_lost(source: Side | None, *, is_forced: bool) -> str | None:
-    """Return why the source cannot be used, or raise that unless the promotion is forced."""
-    try:
-        if source is None:
-            raise MirrorError("the source's address is unknown")
-        async with timeout_after(LOST_SOURCE_SECONDS if is_forced else None):
-            await reach_source(source)
-    except (KafkaError, MirrorError, TimeoutError) as error:
-        if is_forced:
-            return str(error) or "the source does not respond"
-        kind = SourceUnreachable if isinstance(error, SourceUnreachable) else MirrorError
-        raise kind(f"{error}. Name it with --source or --source-profile, or use --force if it is lost") from None
-    return None
-
-
-def _possible_losses(result: Promoted, lost: str | None) -> list[str]:
-    losses = [
-        f"{row.topic}-{row.partition} lacks the source's offsets {row.end_offset} to {row.source_end_offset - 1}"
-        for row in result.partitions
-        if row.lag and row.source_end_offset is not None
-    ]
-    if lost is not None:
-        seconds = _seconds(result.partitions)
-        since = "since the copier last ran" if seconds is None else f"in the last {seconds} s"
-        losses.append(
-            f"{lost}; records that it received {since} may be missing, and groups may repeat what they read after "
-            "their last copied offsets"
-        )
-    if losses or result.aborted_transactions:
-        losses.append("a transaction that the source committed may be aborted or missing in some of its partitions")
-    return losses
