@@ -62,7 +62,7 @@ def dramatiq(address: str, queue: str, meter: Meter) -> None:
     threading.Event().wait()
 
 
-def ottla(address: str, queue: str, meter: Meter) -> None:
+def ottla(address: str, queue: str, meter: Meter, concurrency: int = CONCURRENCY) -> None:
     from ottla.client import ShareConsumer, ShareRecord
 
     async def handle(record: ShareRecord) -> None:
@@ -71,9 +71,13 @@ def ottla(address: str, queue: str, meter: Meter) -> None:
     async def work() -> None:
         async with ShareConsumer(address, group=queue, value_deserializer=json.loads) as consumer:
             await consumer.subscribe(queue)
-            await consumer.process(handle, concurrency=CONCURRENCY)
+            await consumer.process(handle, concurrency=concurrency)
 
     asyncio.run(work())
+
+
+def ottla_singly(address: str, queue: str, meter: Meter) -> None:
+    ottla(address, queue, meter, concurrency=1)
 
 
 def ottla_blocking(address: str, queue: str, meter: Meter) -> None:

@@ -6,7 +6,8 @@
 installed. They also need `redis-server`. The broker has its default settings.
 
 The targets are five times the faster rival's jobs per CPU second on tasks and twice on threads, and at a low rate 10 ms
-from an acknowledged `send` to the start of its job.
+from an acknowledged `send` to the start of its job. At `concurrency=1`, a job from a producer's batch of 10,000 may
+cost twice the CPU time of one from a batch of 100.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from benchmarks.processes import running
 from benchmarks.report import Sheet, publish
 from benchmarks.systems import SYSTEMS
 from benchmarks.target import LoadFailed, Target, own_broker
+from ottla.client import ProducerSettings
 from ottla.client.sync import Admin, Producer
 from ottla.model import TopicPartition
 from tests.support.polling import wait_until
@@ -43,6 +45,12 @@ TIMEOUT_SECONDS: Final = 300
 OURS: Final = {"Ottla": "ottla", "Ottla, threads": "ottla_blocking"}
 RIVALS: Final = {"Celery": "celery", "Dramatiq": "dramatiq"}
 RATE: Final = "Jobs per CPU second"
+BULK_JOBS: Final = 10_000
+BULK_LOADS: Final = {
+    "batches of 100": (100, "none"),
+    "one batch of 10,000": (BULK_JOBS, "none"),
+    "one zstd batch of 10,000": (BULK_JOBS, "zstd"),
+}
 
 
 def _new_queue(target: Target, jobs: int) -> str:
@@ -65,6 +73,20 @@ def _rate(python: str, load: str, address: str, queue: str) -> float:
     if done.returncode:
         raise LoadFailed(f"{load}: {done.stderr[-2000:]}")
     return round(float(done.stdout.split()[-1]), -1)
+
+
+def _bulk_cost_ms(target: Target, per_batch: int, codec: str) -> dict[str, float]:
+    """Return the worker's and the broker's CPU time for each job, if `per_batch` jobs were sent together."""
+    queue = _new_queue(target, 0)
+    settings = ProducerSettings(batch_size=1_000_000, linger_ms=20_000, compression_type=codec)
+    with Producer(target.address, settings=settings) as producer:
+        for _ in range(BULK_JOBS // per_batch):
+            for _ in range(per_batch):
+                producer.enqueue(queue, json.dumps({"token": os.urandom(36).hex()}))
+            producer.flush()
+    began = target.server.cpu_seconds()
+    rate = _rate(sys.executable, "ottla_singly", target.address, queue)
+    return {"worker": 1000 / rate, "broker": 1000 * (target.server.cpu_seconds() - began) / JOBS}
 
 
 def _latencies_ms(target: Target) -> list[float]:
@@ -111,6 +133,9 @@ def measure_queues(rivals: str | None, rounds: int) -> Sheet:
             row = "From an acknowledged `send` to the job's start"
             sheet.put("Ottla, threads", f"{row}: median, ms", round(percentiles[49], 1))
             sheet.put("Ottla, threads", f"{row}: p99, ms", round(percentiles[98], 1))
+            for name, (per_batch, codec) in BULK_LOADS.items():
+                for party, cost_ms in _bulk_cost_ms(target, per_batch, codec).items():
+                    sheet.put("Ottla", f"One job at a time from {name}: the {party}'s CPU, ms", round(cost_ms, 2))
     return sheet
 
 

@@ -10,6 +10,7 @@ from ottla.client.share import locks as locks_module
 from ottla.client.share.locks import Locks, RecordLock
 from ottla.client.share.records import read_acquired
 from ottla.protocol.messages.share_fetch import AcquiredRecords, PartitionData
+from ottla.records.excerpts import Excerpts
 from ottla.testing import ManualClock
 from tests.client.share_conformance import WAIT_MS, Jobs
 from tests.support.batches import batch
@@ -137,14 +138,23 @@ def test_acknowledgements_that_are_sent_together_keep_their_kinds_and_offsets(ot
 def test_only_the_acquired_records_of_a_batch_are_delivered():
     spans = [AcquiredRecords(first_offset=offset, last_offset=offset, delivery_count=1) for offset in (1, 3)]
     row = PartitionData(records=memoryview(batch(*[b"v"] * 5)), acquired_records=spans)
-    acquired = read_acquired("t", row)
+    acquired = read_acquired("t", row, Excerpts())
     assert ([one.offset for one in acquired.records], acquired.gaps) == ([1, 3], [])
+
+
+def test_a_batch_that_arrives_again_for_its_next_job_is_not_decoded_again():
+    data, excerpts = batch(*[b"job %d" % number for number in range(5)]), Excerpts()
+    undecodable = data.replace(b"job", b"JOB")
+    for offset, fetched in enumerate((data, undecodable)):
+        span = AcquiredRecords(first_offset=offset, last_offset=offset, delivery_count=1)
+        acquired = read_acquired("t", PartitionData(records=memoryview(fetched), acquired_records=[span]), excerpts)
+        assert [one.value for one in acquired.records] == [b"job %d" % offset]
 
 
 def test_the_offsets_of_a_corrupt_batch_are_not_acknowledged_as_gaps():
     span = AcquiredRecords(first_offset=0, last_offset=1, delivery_count=1)
     data = bytes(batch(b"first", b"second")).replace(b"first", b"FIRST")
-    acquired = read_acquired("t", PartitionData(records=memoryview(data), acquired_records=[span]))
+    acquired = read_acquired("t", PartitionData(records=memoryview(data), acquired_records=[span]), Excerpts())
     assert (acquired.records, acquired.gaps, acquired.corrupt) == ([], [], [range(2)])
 
 

@@ -12,6 +12,7 @@ from ottla.client.runtime.type_variables import ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer
 from ottla.errors import KafkaError
 from ottla.protocol.messages.share_fetch import PartitionData
+from ottla.records.excerpts import Excerpts
 from ottla.records.reading import RecordReader, split_readable
 from ottla.records.record import Headers
 
@@ -39,10 +40,13 @@ class Acquired(NamedTuple):
     error: KafkaError | None
 
 
-def read_acquired(topic: str, row: PartitionData) -> Acquired:
+def read_acquired(topic: str, row: PartitionData, excerpts: Excerpts) -> Acquired:
     """Decode the acquired records. The batches may also contain records that other members hold."""
-    batches, end = split_readable(cast(memoryview, row.records or b""), with_legacy=True)
-    reader = RecordReader(batches, row.acquired_records[0].first_offset, end=end)
+    first_offset, last_offset = row.acquired_records[0].first_offset, row.acquired_records[-1].last_offset
+    fetched = memoryview(cast(bytes, row.records or b""))
+    data = excerpts.extract((topic, row.partition_index), fetched, first_offset, last_offset)
+    batches, end = split_readable(data, with_legacy=True)
+    reader = RecordReader(batches, first_offset, end=end)
     decoded = (record for batch in iter(reader.next_records, []) for record in batch)
     records: list[ShareRecord] = []
     gaps: list[range] = []

@@ -51,6 +51,7 @@ from ottla.protocol.messages.share_fetch import (
     ShareFetchRequest,
     ShareFetchResponse,
 )
+from ottla.records.excerpts import Excerpts
 
 _log = client_logger(__name__)
 
@@ -106,6 +107,7 @@ class ShareSessionHandler:
         self._epoch = OPEN_EPOCH
         self._in_session: set[PartitionId] = set()
         self._queue: list[PendingAcknowledgement] = []
+        self._excerpts = Excerpts()
         self._failures = 0
         self._backoff: asyncio.TimerHandle | None = None
         self._is_closing = False
@@ -218,6 +220,8 @@ class ShareSessionHandler:
             # It would also hand out whole batches, whose jobs would use up their attempts while they wait.
             raise UnsupportedVersion(f"broker {self._node_id} cannot renew locks; `process` needs Kafka 4.2 or later")
         added, removed = self.partitions - self._in_session, self._in_session - self.partitions
+        if added or removed:  # free the batches of partitions that have moved
+            self._excerpts = Excerpts()
         self._in_session = set(self.partitions)
         sent_at = self._fetched_at = real_monotonic()
         # A fetch that outlasted the polls would lock records that nobody is waiting for.
@@ -269,7 +273,7 @@ class ShareSessionHandler:
         if isinstance(error, NotLeaderOrFollower):
             self._locks.drop(lambda lock: (lock.node_id, lock.partition) == (self._node_id, partition))
         if row.acquired_records and self._connection is not None:
-            acquired = read_acquired(named.topic, row)
+            acquired = read_acquired(named.topic, row, self._excerpts)
             for record in acquired.records:
                 self._locks.add(RecordLock(record, self._node_id, partition, sent_at, lock_ms / 1000))
             if acquired.gaps:
