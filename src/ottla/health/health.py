@@ -116,6 +116,9 @@ class ProblemKind(StrEnum):
     METADATA = "metadata"
     """Outage: the disk is too full for new topics, producer ids and first writes after startup. Warning: a snapshot
     cannot be written, or a new topic or quota cannot be applied."""
+    QUEUE_BLOCKED = "queue-blocked"
+    """Warning: for 30 s, a share group has got no new jobs from a partition, because an unfinished job lies
+    `share.partition.max.record.locks` behind. The log names the job. Ends when it is finished, or the workers leave."""
 
     # Only in a cluster
     ACCESS = "access"

@@ -34,6 +34,18 @@ def test_every_acknowledgement_type(ottla, name):
     assert (sorted(lines), jobs.lag()) == (["ACCEPT 1", "REJECT 1", "RELEASE 2", "RENEW 1"], [0])
 
 
+@pytest.mark.parametrize("name", WORKERS)
+def test_a_record_limit_gets_each_job_of_a_large_batch(ottla, name):
+    async def fill():
+        async with broker_at(ottla.address) as broker:
+            await broker.append(jobs.name, *[b"ACCEPT", b"RELEASE"] * 20, key=bytes(2000))
+
+    jobs = Jobs(ottla.address, f"{name}-excerpts")
+    asyncio.run(fill())
+    lines = output_of(*WORKERS[name], ottla.address, jobs.name, "40", "3")
+    assert (sorted(lines), jobs.lag()) == (["finished ACCEPT 1"] * 20 + ["finished RELEASE 2"] * 20, [0])
+
+
 def test_librdkafka(ottla):
     jobs, values = Jobs(ottla.address, "librdkafka", range(1200)), []
     with confluent_kafka.ShareConsumer({"bootstrap.servers": ottla.address, "group.id": jobs.name}) as consumer:

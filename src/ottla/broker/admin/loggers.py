@@ -41,6 +41,7 @@ MODULES: Final = (
     "ottla.broker.security.credentials",
     "ottla.broker.security.delegation_tokens",
     "ottla.broker.security.review",
+    "ottla.broker.share.blockage",
     "ottla.broker.share.dead_letters",
     "ottla.broker.share.given_up",
     "ottla.broker.share.share_partition",

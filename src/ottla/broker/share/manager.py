@@ -30,6 +30,7 @@ from ottla.errors import (
     UnknownTopicOrPartition,
 )
 from ottla.model import TopicId
+from ottla.records.excerpts import Excerpts
 
 OPEN_EPOCH: Final = 0
 CLOSE_EPOCH: Final = -1
@@ -71,6 +72,7 @@ class ShareManager:
         self.broker = broker
         self.settings = LiveGroupSettings(broker.image, broker.metadata.settings)
         self.given_up = GivenUp(broker.timers, broker.clock)
+        self.excerpts = Excerpts()
         self._groups: dict[str, _Group] = {}
         self._by_connection: dict[object, dict[ShareSession, None]] = {}  # dicts as ordered sets
         self._by_partition: dict[Partition, dict[SharePartition, Callable[[], None]]] = {}
@@ -132,7 +134,7 @@ class ShareManager:
         if share is None:
             key = ShareKey(group.group_id, partition.topic_id, partition.topic_partition.partition)
             share = SharePartition(
-                self.broker, key, partition, group.rules, self.given_up, partial(self._on_change, group)
+                self.broker, key, partition, group.rules, self.given_up, self.excerpts, partial(self._on_change, group)
             )
             group.partitions[key[1:]] = share
             self._by_partition.setdefault(partition, {})[share] = partial(self.purgatory.wake, share)

@@ -91,6 +91,11 @@ class Window:
                 self.complete_count += span.stop - span.start if state in FINISHED else 0
         self._advance()
 
+    @property
+    def first_span(self) -> OffsetSpan:
+        """The first unfinished offsets. The window must not be empty."""
+        return self._spans[0]
+
     def next_offset(self) -> int:
         """Return the first available offset, or `end_offset`."""
         if self._search_from < self.end_offset:

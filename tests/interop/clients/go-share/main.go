@@ -1,4 +1,4 @@
-// franz-share ADDRESS NAME COUNT: first acknowledges each record as its value says, then accepts it.
+// franz-share ADDRESS NAME COUNT [RECORD_LIMIT]: first acknowledges each record as its value says, then accepts it.
 //
 // A module of its own, because share groups need a later franz-go than the other tests cover.
 package main
@@ -22,9 +22,15 @@ func check(err error) {
 
 func main() {
 	ctx := context.Background()
-	client, err := kgo.NewClient(kgo.SeedBrokers(os.Args[1]), kgo.ConsumeTopics(os.Args[2]), kgo.ShareGroup(os.Args[2]),
-		kgo.FetchMaxWait(200*time.Millisecond),
-		kgo.ShareAckCallback(func(_ *kgo.Client, results kgo.ShareAckResults) { check(results.Error()) }))
+	options := []kgo.Opt{kgo.SeedBrokers(os.Args[1]), kgo.ConsumeTopics(os.Args[2]), kgo.ShareGroup(os.Args[2]),
+		kgo.FetchMaxWait(200 * time.Millisecond),
+		kgo.ShareAckCallback(func(_ *kgo.Client, results kgo.ShareAckResults) { check(results.Error()) })}
+	if len(os.Args) > 4 {
+		limit, err := strconv.Atoi(os.Args[4])
+		check(err)
+		options = append(options, kgo.ShareMaxRecords(int32(limit)), kgo.ShareMaxRecordsStrict())
+	}
+	client, err := kgo.NewClient(options...)
 	check(err)
 	defer client.Close()
 	for left, _ := strconv.Atoi(os.Args[3]); left > 0; {

@@ -1,4 +1,5 @@
 import java.time.Duration;
+import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
@@ -6,11 +7,14 @@ import org.apache.kafka.clients.consumer.AcknowledgeType;
 import org.apache.kafka.clients.consumer.KafkaShareConsumer;
 import org.apache.kafka.common.serialization.StringDeserializer;
 
-/** ShareWorker ADDRESS NAME COUNT: first acknowledges each record as its value says, then accepts it. */
+/** ShareWorker ADDRESS NAME COUNT [RECORD_LIMIT]: first acknowledges each record as its value says, then accepts it. */
 public class ShareWorker {
     public static void main(String[] args) {
-        Map<String, Object> config =
-            Map.of("bootstrap.servers", args[0], "group.id", args[1], "share.acknowledgement.mode", "explicit");
+        Map<String, Object> config = new HashMap<>(
+            Map.of("bootstrap.servers", args[0], "group.id", args[1], "share.acknowledgement.mode", "explicit"));
+        if (args.length > 3) {
+            config.putAll(Map.of("share.acquire.mode", "record_limit", "max.poll.records", args[3]));
+        }
         var seen = new HashSet<Long>();
         try (var consumer = new KafkaShareConsumer<>(config, new StringDeserializer(), new StringDeserializer())) {
             consumer.subscribe(List.of(args[1]));
