@@ -177,7 +177,7 @@ async def test_any_other_failure_is_retried_with_a_growing_delay(script, place, 
     assert delays[:9] == sorted(delays[:9])
     assert (delays[0] < 0.2, 23 < delays[-1] < 31) == (True, True)
     assert (consumer.status().dead_letters, await committed()) == (0, [1])
-    assert sum("is retried" in warning for warning in script.warnings) == 2  # once a minute
+    assert sum("is retried" in warning for warning in script.warnings) == 3  # once a minute, and at the end
 
 
 @pytest.mark.slow

@@ -16,6 +16,7 @@ from ottla.client.registry.errors import RegistryUnavailable
 from ottla.client.serializers import PreparedDeserializer
 from ottla.client.worker.queue.source import WAITING_JOBS
 from ottla.errors import OffsetNotAvailable, RequestTimedOut, UnsupportedVersion
+from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.share_acknowledge import ShareAcknowledgeRequest
 from ottla.protocol.messages.share_fetch import ShareFetchRequest
 from tests.client.worker.processing import FOREVER, T0, Handler, dead_letters, distinct, fill, member
@@ -79,6 +80,14 @@ def worker(**options):
     return ShareConsumer(PLAIN_ADDRESS, group="g", **options)
 
 
+async def use_up(deliveries):
+    """Acquire and release the first job."""
+    async with worker() as peer:
+        await peer.subscribe("t")
+        for _ in range(deliveries):
+            await peer.release(await peer.next_record())
+
+
 async def work(handler, consumer=None, **options):
     async with consumer or worker() as consumer:
         await consumer.subscribe("t")
@@ -114,7 +123,7 @@ async def test_each_job_runs_once_and_acknowledgements_join_fetches(script):
 @staged
 async def test_a_busy_worker_keeps_no_job_from_an_idle_one_and_keeps_its_locks(script):
     await prepare(script, 5)
-    slow, quick = Jobs(default=70), Jobs()
+    slow, quick = Jobs(default=55), Jobs()
     async with working(slow, concurrency=2):
         await work(quick)
         assert (slow.finished, quick.finished) == ([0, 1], [2, 3, 4])  # `until_end` has waited for the other worker
@@ -130,6 +139,7 @@ async def test_an_outage_uses_up_no_delivery_attempt_and_only_some_jobs_wait(scr
         await asyncio.sleep(45)
         status = consumer.status()
         assert (list(status.problems), status.partitions[T0].pending_records) == (["handler"], WAITING_JOBS + 4)
+        assert sum("no job is acquired while this worker holds 104" in one for one in script.warnings) == 1
         handler.errors.clear()
         await asyncio.sleep(40)
         assert consumer.status().is_healthy
@@ -437,10 +447,7 @@ async def test_a_job_runs_alone_for_ten_seconds_in_its_fourth_delivery_and_to_it
     script, delivery, needs_schema
 ):
     await prepare(script, 1)
-    async with worker() as peer:
-        await peer.subscribe("t")
-        for _ in range(delivery - 1):
-            await peer.release(await peer.next_record())
+    await use_up(delivery - 1)
     handler = Jobs(seconds={0: 20}, default=0)
     consumer = worker(value_deserializer=FromRegistry(script.loop.now + 3) if needs_schema else int)
     async with working(handler, consumer, concurrency=2):
@@ -453,27 +460,74 @@ async def test_a_job_runs_alone_for_ten_seconds_in_its_fourth_delivery_and_to_it
     assert (sorted(handler.finished), len(script.warnings)) == ([0, 1], delivery - 4 + needs_schema)
 
 
-@pytest.mark.parametrize(("delivery", "held"), [(4, {0, 1}), (5, {0})])
+@pytest.mark.parametrize("delivery", [4, 5])
 @staged
-async def test_a_job_in_its_last_delivery_stays_alone_through_an_outage(script, delivery, held):
-    """The next job may end the worker, and the broker would then give up both."""
+async def test_a_job_that_has_failed_in_a_late_delivery_keeps_no_other_from_running(script, delivery):
+    await prepare(script, 1)
+    await use_up(delivery - 1)
+    handler = Jobs(errors={0: ConnectionError()}, default=0)
+    async with working(handler, on_error=lambda _: Retry(FOREVER)):
+        await script.append("t", 1)
+        await asyncio.sleep(2)
+        assert (handler.finished, script.warnings) == ([1], [])
 
-    async def handle(job):
-        tried.add(job.offset)
-        if is_down:
-            raise ConnectionError
+
+@pytest.mark.parametrize("limit", [2, 5, 6])
+@staged
+async def test_a_stop_stores_a_job_only_in_the_last_delivery_that_its_group_allows(script, limit):
+    await prepare(script, 1)
+    async with Admin(PLAIN_ADDRESS) as admin:
+        await admin.alter_configs({ConfigResource(ResourceType.GROUP, "g"): {"share.delivery.count.limit": str(limit)}})
+    await use_up(limit - 2)
+    for stored in (0, 1):
+        async with working(Jobs(errors={0: ConnectionError("gone")}, default=0), on_error=POLICY) as consumer:
+            pass
+        assert (consumer.status().dead_letters, await lag()) == (stored, 1 - stored)
+    (letter,) = await dead_letters()
+    assert letter.headers[-1][1] == b"ConnectionError: gone; the worker stopped during the job's last delivery"
+
+
+@pytest.mark.parametrize("state", ["running", "undecoded", "cancelled", "exiting"])
+@staged
+async def test_any_stop_stores_any_unfinished_job_in_its_last_delivery(script, state):
+    class Exit(BaseException):
+        pass
 
     await prepare(script, 1)
-    async with worker() as peer:
-        await peer.subscribe("t")
-        for _ in range(delivery - 1):
-            await peer.release(await peer.next_record())
-    tried, is_down = set(), True
-    async with working(handle, on_error=lambda _: Retry(1000)):
-        await script.append("t", 1)
-        await asyncio.sleep(16)
-        assert tried == held
-        is_down = False
-        await asyncio.sleep(3)
-    assert await lag() == 0
-    assert any("no job is acquired" in warning for warning in script.warnings) == (delivery == 5)
+    await use_up(4)
+    handler = Jobs(errors={0: Exit()}, default=0 if state == "exiting" else FOREVER)
+    async with worker(value_deserializer=FromRegistry(FOREVER**2) if state == "undecoded" else None) as consumer:
+        await consumer.subscribe("t")
+        task = asyncio.create_task(consumer.process(handler, on_error=POLICY, drain_timeout_ms=1000))
+        await asyncio.sleep(8)
+        if state == "cancelled":
+            task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
+    assert ([letter.value for letter in await dead_letters()], await lag()) == ([b"0"], 0)
+
+
+@pytest.mark.parametrize(
+    ("silent", "stored", "warning"),
+    [(ApiKey.DESCRIBE_CONFIGS, 1, "the stop assumes 5"), (ApiKey.PRODUCE, 0, "job t-0@0 is in its last delivery")],
+)
+@staged
+async def test_a_silent_broker_does_not_hold_up_the_stop_of_a_last_delivery(script, silent, stored, warning):
+    await prepare(script, 1)
+    await use_up(4)
+    async with working(lambda _: Retry(FOREVER), on_error=POLICY):
+        script.stage.network.is_silent = lambda _, key: key == silent
+        began = script.loop.now
+    assert script.loop.now - began < 16
+    assert (len(await dead_letters()), warning in script.warnings[0]) == (stored, True)
+
+
+@staged
+async def test_a_job_that_hangs_is_logged_although_an_older_one_keeps_failing(script):
+    await prepare(script, 3)
+    handler = Jobs(seconds={0: 0}, errors={0: OSError()}, default=66)
+    async with working(handler, concurrency=2, on_error=lambda _: Retry(FOREVER)):
+        await asyncio.sleep(64)
+    retried, hung = sorted(script.warnings)
+    assert retried.startswith("offset 0 of t-0 is unfinished after 6")
+    assert hung.startswith("offset 1 of t-0 is unfinished after 6")
+    assert hung.endswith("in attempt 1: its handler has not returned; the same holds for 1 more")

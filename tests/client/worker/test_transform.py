@@ -2,7 +2,9 @@
 
 import asyncio
 import json
+import logging
 from contextlib import asynccontextmanager, suppress
+from functools import cached_property
 
 import pytest
 from pydantic import BaseModel
@@ -708,6 +710,27 @@ def reused_beyond_the_sample(record):
         yield NewRecord("out", row)
 
 
+class Invoice:
+    def __init__(self):
+        self.line, self.itself, self.log = Line(), self, logging.Logger("invoice")
+
+    @cached_property
+    def tax(self):
+        return 7
+
+
+class Line:
+    __slots__ = ("_cents",)
+
+
+def using_late(use):
+    def handler(record):
+        yield NewRecord("out", {"invoices": [invoice := Invoice()]})
+        use(invoice)
+
+    return handler
+
+
 def without_repr(record):
     yield NewRecord("out", type("Row", (dict,), {"__repr__": None})())
 
@@ -716,6 +739,9 @@ def without_repr(record):
     ("handler", "warnings"),
     [
         (filled_in_late, 1),
+        (using_late(lambda invoice: setattr(invoice, "total", 350)), 1),
+        (using_late(lambda invoice: setattr(invoice.line, "_cents", 350)), 1),
+        (using_late(lambda invoice: invoice.log.isEnabledFor(invoice.tax)), 0),
         (states_of_one_dict, 0),
         (reused_beyond_the_sample, 0),
         (without_repr, 0),
@@ -727,7 +753,7 @@ def without_repr(record):
 async def test_a_change_after_the_last_yield_draws_one_warning(script, handler, warnings):
     def stamping(value):
         value["sent"] = True
-        return json.dumps(value)
+        return json.dumps(value, default=str)
 
     await prepare(script, 2)
     await transform(script, handler, producer=new_producer(script, value_serializer=stamping))

@@ -70,7 +70,7 @@ PLANTED_IN_CLIENT = {
         CONSUMER, "state.position if self._processing is None else", "state.position if True else", 9
     ),
     "bad_record_is_skipped_unstored": Planted(
-        "client/worker/letters/writer.py", "await self._send(PLAIN, record, headers)", "pass", 84
+        "client/worker/letters/sender.py", "await self._send(PLAIN, record, headers)", "pass", 84
     ),
     # `transform`
     "offset_passes_an_unfinished_record": Planted(
@@ -99,7 +99,7 @@ PLANTED_IN_CLIENT = {
         SCHEDULE, "lanes.get(job.lane)) is not None:", "lanes.get(job.lane)) is not None and not last.batch:", 94
     ),
     "second_half_overtakes_a_retry": Planted(SCHEDULE, "(not job.is_blocked or job in followers)", "True", 84),
-    "outage_splits_a_batch": Planted(ATTEMPTS, "self._dead_letters.is_bad(failed):", "True:", 94),
+    "outage_splits_a_batch": Planted(ATTEMPTS, "dead_letters.is_bad(failed, jobs):", "True:", 94),
     "bad_record_takes_its_neighbour_along": Planted(ATTEMPTS, "if len(jobs) == 1:", "if len(jobs) <= 2:", 77),
     "cancelled_batch_counts_as_finished": Planted(
         ATTEMPTS, "self._repeat(work, [work.jobs])", "self._schedule.end(work, is_finished=isinstance(work, Batch))", 77
@@ -148,7 +148,7 @@ PLANTED_IN_CLIENT = {
     ),
     # A queue's `process`
     "stop_accepts_unfinished_jobs": Planted(
-        QUEUE + "source.py", "AcknowledgeType.RELEASE", "AcknowledgeType.ACCEPT", 86
+        QUEUE + "releases.py", "AcknowledgeType.RELEASE", "AcknowledgeType.ACCEPT", 86
     ),
     "stop_waits_for_no_job": Planted(QUEUE + "source.py", "worker.drain(windows)", "worker.drain(set())", 35),
     "worker_renews_no_lock": Planted(

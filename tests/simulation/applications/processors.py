@@ -43,8 +43,8 @@ class BadRecord(Bug):
 def watching_decisions():
     """Return a patch that shows an application, if it has `watch`, what `DeadLetters` decides about single records."""
 
-    async def decide(writer, failed, decide=DeadLetterWriter.decide):
-        application, deciding = PROCESS.get(), decide(writer, failed)
+    async def decide(writer, failed, job, decide=DeadLetterWriter.decide):
+        application, deciding = PROCESS.get(), decide(writer, failed, job)
         return await (application.watch(failed, deciding) if hasattr(application, "watch") else deciding)
 
     return patch.object(DeadLetterWriter, "decide", decide)

@@ -18,19 +18,23 @@ from ottla.client.share.member import ShareGroupMember
 from ottla.client.share.records import deserialized_share_record
 from ottla.client.worker.letters.letter_format import is_no_receipt
 from ottla.client.worker.letters.policy import DeadLetters
+from ottla.client.worker.letters.sender import ProducerFactory
 from ottla.client.worker.letters.tally import LetterTally
-from ottla.client.worker.letters.writer import DeadLetterWriter, ProducerFactory
+from ottla.client.worker.letters.writer import DeadLetterWriter
 from ottla.client.worker.options import ProcessOptions
 from ottla.client.worker.partitions.completion import Completion
 from ottla.client.worker.partitions.offset_commits import OffsetCommits
 from ottla.client.worker.partitions.source import PartitionSource
 from ottla.client.worker.partitions.windows import ConsumerParts, Windows
+from ottla.client.worker.queue.acknowledgements import Acknowledgements
 from ottla.client.worker.queue.end import wait_for_end
+from ottla.client.worker.queue.releases import Releases
 from ottla.client.worker.queue.source import QueueSource
 from ottla.client.worker.schedule import Schedule
 from ottla.client.worker.stage.completion import TransactionCommits
 from ottla.client.worker.stage.output_keeper import OutputKeeper
 from ottla.client.worker.stage.outputs import Receipts
+from ottla.client.worker.throttle import Throttle
 from ottla.client.worker.worker import Worker
 
 
@@ -55,10 +59,13 @@ def assemble_for_partitions(
 ) -> PartitionSource:
     """Return the source of a worker for `process`, or for `transform` if the options have a producer."""
     options.check()
+    throttle = Throttle()
     group, keeper = parts.poller.group, None
-    dead_letters = _dead_letter_writer(options, host)
+    dead_letters = _dead_letter_writer(options, host, throttle)
     if options.producer is not None:
-        keeper = OutputKeeper(options.function, OutputWriter(options.producer), _patience(options, host), receipts)
+        keeper = OutputKeeper(
+            options.function, OutputWriter(options.producer), _patience(options, host), receipts, throttle
+        )
         options = options.with_function(keeper.handle_on_thread if options.uses_threads else keeper.handle)
     if dead_letters is not None and keeper is not None:
         dead_letters.keep = keeper.keep_letter
@@ -73,7 +80,9 @@ def assemble_for_partitions(
     handler_context = copy_context()
     if group is not None:
         handler_context.run(HANDLER_GROUP.set, group.commits.metadata())
-    worker = handler_context.run(Worker, options, new_schedule, dead_letters, host.letters, parts.poller.preparations)
+    worker = handler_context.run(
+        Worker, options, new_schedule, dead_letters, host.letters, parts.poller.preparations, throttle
+    )
     windows = Windows(worker, parts)
     completion: Completion
     if keeper is None:
@@ -92,6 +101,7 @@ def assemble_for_queue(
 ) -> QueueSource:
     """Return the source of a worker for `ShareConsumer.process`."""
     options.check()
+    throttle = Throttle()
     locks, membership = member.locks, member.membership
 
     def admits(record: Any) -> bool:
@@ -103,18 +113,22 @@ def assemble_for_queue(
         return Schedule(options.order, *limits, notify, lambda: True, False, *options.batching)
 
     options = options._replace(admits=admits, decode=deserialized_share_record)
-    if (dead_letters := _dead_letter_writer(options, host)) is not None:
+    if (dead_letters := _dead_letter_writer(options, host, throttle)) is not None:
         dead_letters.is_subscribed_to = lambda topic: topic in membership.topics
     preparations = deserializers if isinstance(deserializers, Preparations) else None
-    worker = Worker(options, new_schedule, dead_letters, host.letters, preparations)
+    worker = Worker(options, new_schedule, dead_letters, host.letters, preparations, throttle)
     end = partial(wait_for_end, cluster, member) if options.until_end else None
-    return QueueSource(worker, member, deserializers, end)
+    acknowledgements = Acknowledgements(member)
+    releases = Releases(cluster, member, acknowledgements, worker)
+    return QueueSource(worker, member, acknowledgements, releases, deserializers, end)
 
 
-def _dead_letter_writer(options: ProcessOptions, host: Host) -> DeadLetterWriter | None:
+def _dead_letter_writer(options: ProcessOptions, host: Host, throttle: Throttle) -> DeadLetterWriter | None:
     if not isinstance(options.on_error, DeadLetters):
         return None
-    return DeadLetterWriter(options.on_error, host.new_producer, host.group_id, host.letters, _patience(options, host))
+    return DeadLetterWriter(
+        options.on_error, host.new_producer, host.group_id, host.letters, throttle, _patience(options, host)
+    )
 
 
 def _patience(options: ProcessOptions, host: Host) -> float:

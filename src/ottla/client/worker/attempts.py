@@ -28,12 +28,28 @@ from ottla.client.worker.letters.policy import DeadLetters
 from ottla.client.worker.letters.tally import LetterTally
 from ottla.client.worker.letters.writer import DeadLetterWriter
 from ottla.client.worker.options import ProcessOptions
+from ottla.client.worker.reasons import reason_of
+from ottla.client.worker.retries import RetryRequested, explain_raised_retry
 from ottla.client.worker.schedule import Schedule
 
 _log = client_logger("ottla.client.consumer.workers")
 
-CURRENT: Final[ContextVar[Work | None]] = ContextVar("work", default=None)
-"""The handler's record or batch. The tasks that a handler creates inherit it, as do its calls of a blocking client."""
+
+class Attempt:
+    """Names a handler's record or batch, until the attempt ends.
+
+    Each timer and task that starts during the attempt copies the handler's context, and even a cancelled timer may keep
+    that copy for minutes. If the context named the records directly, they would stay in memory for as long.
+    """
+
+    __slots__ = ("work",)
+
+    def __init__(self, work: Work | None) -> None:
+        self.work = work
+
+
+CURRENT: Final[ContextVar[Attempt]] = ContextVar("attempt")
+"""Set in handlers. The tasks that a handler creates inherit it, as do its calls of a blocking client."""
 _NOT_RUN: Final = (CoroutineType, GeneratorType, AsyncGeneratorType)
 """A function that returns one of these has not run its body."""
 
@@ -42,6 +58,11 @@ class _Split(NamedTuple):
     """The decision to run a batch again in parts."""
 
     parts: list[list[Job]]
+
+
+def _halves(jobs: list[Job]) -> _Split:
+    middle = len(jobs) // 2
+    return _Split([jobs[:middle], jobs[middle:]])
 
 
 class _MustRunAlone(Exception):
@@ -81,19 +102,14 @@ class Attempts:
         self._post = post
         self._dispatch = dispatch
         self._loop = asyncio.get_running_loop()
-        self._on_error: Callable[[FailedRecord], Any] | None
-        self._admits: Callable[[ConsumerRecord], bool]
-        """A raw record that this refuses is finished without a handler."""
-        if dead_letters is None:
-            assert not isinstance(options.on_error, DeadLetters)
-            self._on_error, self._admits = options.on_error, options.admits or is_no_receipt
-        else:
-            self._on_error = dead_letters.decide_on_thread if options.uses_threads else dead_letters.decide
-            self._admits = options.admits or dead_letters.admits
+        self._on_error = None if isinstance(options.on_error, DeadLetters) else options.on_error
+        usual_check = is_no_receipt if dead_letters is None else dead_letters.admits
+        self._admits: Callable[[ConsumerRecord], bool] = options.admits or usual_check
+        """Returns whether the handler gets a raw record. Any other record is finished at once."""
 
     def call(self, work: Work) -> object:
         """Return what the handler returns."""
-        CURRENT.set(work)
+        CURRENT.set(Attempt(work))
         if isinstance(work, Batch):
             records = self._records_of(work)
             return self._handler(work.lend(records)) if records else None
@@ -136,20 +152,32 @@ class Attempts:
         jobs = work.jobs
         if isinstance(error, _MustRunAlone):
             return _Split([jobs[: error.index], [jobs[error.index]], jobs[error.index + 1 :]])
-        if self._on_error is None or work.is_abandoned or any(job.is_blameless for job in jobs):
+        if work.is_abandoned or any(job.is_blameless for job in jobs):
             return None
+        explain_raised_retry(error)
         failed = FailedRecord(jobs[0].record, error, jobs[0].attempts)
+        if self._dead_letters is not None:
+            return self._consult_dead_letters(self._dead_letters, failed, jobs)
+        if isinstance(error, RetryRequested):
+            return error.retry
+        if self._on_error is None:
+            return None
+        return _halves(jobs) if len(jobs) > 1 else self._on_error(failed)
+
+    def _consult_dead_letters(self, dead_letters: DeadLetterWriter, failed: FailedRecord, jobs: list[Job]) -> object:
         if len(jobs) == 1:
-            return self._on_error(failed)
-        if self._dead_letters is None or self._dead_letters.is_bad(failed):
-            return _Split([jobs[: len(jobs) // 2], jobs[len(jobs) // 2 :]])
-        return self._dead_letters.retry_or_give_up(failed, len(jobs))
+            if self._uses_threads:
+                return dead_letters.decide_on_thread(failed, jobs[0])
+            return dead_letters.decide(failed, jobs[0])
+        if dead_letters.is_bad(failed, jobs):
+            return _halves(jobs)
+        return dead_letters.retry_or_give_up(failed, jobs)
 
     # ---- the ways in which an attempt ends
 
     def finish(self, work: Work) -> None:
         self._letters.run = 0
-        self._schedule.end(work, is_finished=True)
+        self._end(work, is_finished=True)
 
     def end_interrupted(self, work: Work) -> None:
         """End an attempt that does not count, because one of its records or the whole call is given up."""
@@ -159,28 +187,40 @@ class Attempts:
         """The schedule leaves out the records that are given up, as a single record here always is."""
         if isinstance(work, Batch):
             work.repeat_in(parts)
-        self._schedule.end(work, is_finished=False)
+        self._end(work, is_finished=False)
 
     def end_failed(self, work: Work, error: BaseException, decision: object = None) -> None:
         """Carry out what `consult` has returned. What is no decision ends the call with `error`."""
         if isinstance(decision, _Split):
             self._repeat(work, decision.parts)
         elif work.is_abandoned:
-            if not isinstance(error, asyncio.CancelledError):
-                _log.warning("the abandoned handler of %s has failed: %r", describe(work), error)
+            if not isinstance(error, asyncio.CancelledError | RetryRequested):
+                _log.warning("the abandoned handler of %s has failed: %r", describe(work), reason_of(error).text)
             self.end_interrupted(work)
         elif isinstance(decision, Skip):
-            self._schedule.end(work, is_finished=True)
+            self._end(work, is_finished=True)
         elif isinstance(decision, Retry):
-            self._schedule.end(work, is_finished=False)
-            self.retry_later(work, error, decision)
+            self._note_failure(work, error)  # first, because a queue looks for it when the attempt ends
+            self._end(work, is_finished=False)
+            self._start_retry_timer(work, error, decision)
         else:
-            with suppress(AttributeError):  # a frozen dataclass
-                error.add_note(f"while processing {describe(work)}, which is not committed")
-                if decision is not None:
-                    error.add_note(f"on_error returned {decision!r}; expected Retry(...), Skip() or None")
-            self._fail(error)
-            self._schedule.end(work, is_finished=False)
+            self._stop_worker(work, error, decision)
+            self._end(work, is_finished=False)
+
+    def _stop_worker(self, work: Work, error: BaseException, decision: object) -> None:
+        """Have `process` raise `error`, with a note that names the record."""
+        explain_raised_retry(error)
+        reason = reason_of(error).text
+        for job in work.jobs:
+            job.last_failure = reason
+        if isinstance(error, SystemExit):  # Python prints neither its traceback nor its notes
+            message = "the worker stops and leaves %s unfinished, because its handler has raised %r"
+            _log.warning(message, describe(work), error, exc_info=error)
+        with suppress(AttributeError):  # a frozen dataclass
+            error.add_note(f"while processing {describe(work)}, which is not committed")
+            if decision is not None:
+                error.add_note(f"on_error returned {decision!r}; expected Retry(...), Skip() or None")
+        self._fail(error)
 
     def end_undone(self, work: Work, result: object) -> None:
         """Refuse a result for which `is_undone` holds. No `on_error` may skip that, since it affects every record."""
@@ -192,17 +232,27 @@ class Attempts:
             message = "the handler has returned outputs; to write them, use `transform`, or give `replay` a producer"
         self.end_failed(work, TypeError(message))
 
+    def _end(self, work: Work, *, is_finished: bool) -> None:
+        CURRENT.get().work = None
+        self._schedule.end(work, is_finished=is_finished)
+
     # ---- retries
 
-    def retry_later(self, work: Work, error: BaseException, decision: Retry) -> None:
-        """Run a record or batch again that has failed and is not running."""
-        now, first = self._loop.time(), work.jobs[0]
-        outage = Outage(now, now, type(error).__name__).after(first.outage)  # the error's text may quote the record
+    def retry_later(self, job: Job, error: BaseException, decision: Retry) -> None:
+        """Retry a record that has failed after its attempt had ended, as when a transaction's letter is refused."""
+        self._note_failure(job, error)
+        self._start_retry_timer(job, error, decision)
+
+    def _note_failure(self, work: Work, error: BaseException) -> None:
+        """Record a failure for the status. That gets only the error's type, since its text may quote the record."""
+        now = self._loop.time()
+        outage = Outage(now, now, type(error).__name__).after(work.jobs[0].outage)
         for job in work.jobs:
             job.outage = outage
-        self._post(
-            self._loop.call_later, decision.delay_ms / 1000, self._retry, work, is_undecoded(first.record, error)
-        )
+
+    def _start_retry_timer(self, work: Work, error: BaseException, decision: Retry) -> None:
+        was_undecoded = is_undecoded(work.jobs[0].record, error)
+        self._post(self._loop.call_later, decision.delay_ms / 1000, self._retry, work, was_undecoded)
 
     def _retry(self, work: Work, was_undecoded: bool) -> None:
         if was_undecoded:  # it has not failed in the handler, so it need not stay in a batch of its own
@@ -240,6 +290,6 @@ def _is_or_holds_output(result: object) -> bool:
 
 def current_work() -> Work:
     """Return the record or batch whose handler or `on_error` is calling."""
-    work = CURRENT.get()
+    work = CURRENT.get().work
     assert work is not None
     return work

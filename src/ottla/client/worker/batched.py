@@ -22,8 +22,8 @@ class Batched(Generic[HandledT, ResultT]):
     """Wraps a handler that takes a list of records, for `process`, `transform` and `replay`.
 
     A batch has records of any partitions, those of each partition in offset order, and is never empty. It may hold many
-    records of one key. Two batches that run at once never share a key, or with `order="partition"` a partition.
-    `concurrency` counts batches.
+    records of one key. `concurrency` counts batches. Two that run at once share no key of a partition with
+    `order="key"`, and no partition with `order="partition"`. With `order="none"`, and in a queue, they may share both.
 
     When the handler returns, all its records are finished. For `transform` it returns one entry for each record, in the
     same order, and must not change its list. An entry is what a plain handler returns.
@@ -31,7 +31,8 @@ class Batched(Generic[HandledT, ResultT]):
     If the handler raises one of the `bad` errors of `DeadLetters`, the batch is split in halves, which run in order,
     until the bad record is alone. So the handler must be atomic or idempotent. After any other error, `DeadLetters`
     retries the same batch. An `on_error` function decides about single records, so for it every error splits the batch.
-    A record that cannot be decoded goes to `on_error` alone, and never reaches the handler.
+    A record that cannot be decoded goes to `on_error` alone, and never reaches the handler. If the handler returns
+    `Retry`, also as one entry of a list, the whole batch runs again.
 
     Attributes:
         handler: The function that takes a batch.

@@ -27,6 +27,9 @@ class FailedRecord:
 class Retry:
     """Try the record again. Until then it holds back its key and the commit, but no worker.
 
+    A handler or an `on_error` function returns this; it cannot be raised. A handler's `Retry` counts as an attempt,
+    repeats a whole batch, and is not passed to an `on_error` function.
+
     Attributes:
         delay_ms: How long to wait first.
     """

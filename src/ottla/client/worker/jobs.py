@@ -24,6 +24,7 @@ HEADERS: Final = 6
 """Positions in `RecordFields`."""
 OVERHEAD_BYTES: Final = 400
 """The approximate size of a pending record's objects, and of each header's, without the data."""
+_NEVER: Final = math.inf
 
 
 class Intake(NamedTuple):
@@ -49,13 +50,16 @@ class Job:
     __slots__ = (
         "attempts",
         "batch",
+        "counted_failures",
         "fields",
+        "give_up_at",
         "intake",
         "is_blameless",
         "is_blocked",
         "is_dead_letter",
         "is_finished",
         "lane",
+        "last_failure",
         "next",
         "number",
         "outage",
@@ -81,6 +85,12 @@ class Job:
         self.batch: Batch | None = None
         """The batch in which it runs or will run again. That batch starts it, so it is never ready by itself."""
         self.attempts = 0
+        self.counted_failures = 0
+        """The attempts that were retried and count toward `max_attempts`."""
+        self.give_up_at = _NEVER
+        """The loop time at which a run with `until_end` stops retrying a bug or a refused dead letter."""
+        self.last_failure: str | None = None
+        """The description of the latest error, for a dead letter."""
         self.outage: Outage | None = None
         """The failed attempts, once one has been followed by a retry."""
         self.is_finished = False
@@ -181,8 +191,6 @@ class JobWindow:
         """While the application has paused the partition, the records that would be ready."""
         self.deferred: list[Job] = []
         """The records that would be ready, if the outputs that wait left room for theirs."""
-        self.reported_at = -math.inf
-        """When a stuck record was last logged."""
 
 
 def describe(work: Work) -> str:

@@ -18,8 +18,9 @@ from types import CoroutineType
 from typing import Any, Final
 
 from ottla.client.consumer import poller
-from ottla.client.worker.attempts import CURRENT, Attempts, is_undone
+from ottla.client.worker.attempts import CURRENT, Attempt, Attempts, is_undone
 from ottla.client.worker.jobs import Job, Work
+from ottla.client.worker.retries import raise_if_retry
 from ottla.client.worker.schedule import Schedule
 from ottla.clock import real_monotonic
 
@@ -39,7 +40,7 @@ class Runner(ABC):
         self._loop = asyncio.get_running_loop()
         self._context = copy_context()
         self._context.run(_RUNNER.set, self)
-        self._context.run(CURRENT.set, None)
+        self._context.run(CURRENT.set, Attempt(None))
         self._awake = 0
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = math.inf
@@ -53,7 +54,7 @@ class Runner(ABC):
     @property
     def work_of_caller(self) -> Work | None:
         """The record or batch of the handler that is calling, if one is."""
-        return CURRENT.get() if self.is_caller else None
+        return CURRENT.get().work if self.is_caller else None
 
     def dispatch(self) -> None:
         """Wake as many tasks or threads as there are records or batches to run."""
@@ -167,6 +168,8 @@ class TaskRunner(Runner):
                 result = attempts.call(work)
                 if type(result) is CoroutineType or inspect.isawaitable(result):
                     result = await result
+                if result is not None:
+                    raise_if_retry(result)
             except Exception as error:
                 decision = attempts.consult(work, error)
                 attempts.end_failed(work, error, await decision if inspect.isawaitable(decision) else decision)
@@ -244,6 +247,8 @@ class ThreadRunner(Runner):
         try:
             try:
                 result = attempts.call(work)
+                if result is not None:
+                    raise_if_retry(result)
             except Exception as error:
                 attempts.end_failed(work, error, attempts.consult(work, error))
                 return

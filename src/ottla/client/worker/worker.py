@@ -22,13 +22,14 @@ from ottla.client.worker.letters.writer import DeadLetterWriter
 from ottla.client.worker.options import ProcessOptions
 from ottla.client.worker.runner import TaskRunner, ThreadRunner
 from ottla.client.worker.schedule import Schedule
+from ottla.client.worker.throttle import Throttle
 from ottla.system.timeouts import timeout_after
 
 _log = client_logger("ottla.client.consumer.processing")
 
 CHECK_SECONDS: Final = 1.0
-QUIET_SECONDS: Final = 60.0
-"""A warning about a lasting condition repeats at this interval."""
+STUCK_SECONDS: Final = 60.0
+"""A record is logged once it has been unfinished for this long."""
 FAILING_ATTEMPTS: Final = 4
 """From this attempt on, a record that keeps failing is a problem. A handler may use a retry or two just to wait."""
 
@@ -71,8 +72,10 @@ class Worker:
         dead_letters: DeadLetterWriter | None,
         letters: LetterTally,
         preparations: Preparations | None,
+        throttle: Throttle,
     ) -> None:
         self.options = options
+        self.throttle = throttle
         self.dead_letters = dead_letters
         self._loop = asyncio.get_running_loop()
         self._post = self._loop.call_soon_threadsafe if options.uses_threads else self._loop.call_soon
@@ -91,7 +94,6 @@ class Worker:
         self._runner = runner(self.schedule, self.attempts, self.fail)
         self._source: Source | None = None
         self._errors: list[BaseException] = []
-        self._outage_reported_at = -math.inf
         self._is_notified = False
         self._progress = asyncio.Event()
         self._stopping = asyncio.Event()
@@ -137,6 +139,7 @@ class Worker:
             await source.complete()
             await self._runner.wait_closed()
         finally:
+            self.throttle.close()
             if self.dead_letters is not None:
                 await self.dead_letters.close()
 
@@ -152,6 +155,7 @@ class Worker:
         if not self.is_stopping:
             self._loop.call_later(CHECK_SECONDS, self._check, source)
             source.check()
+            self.throttle.log_counts()
 
     # ---- the stop
 
@@ -229,9 +233,7 @@ class Worker:
         self._progress.set()
 
     def report_outage(self, error: Exception) -> None:
-        if self._loop.time() - self._outage_reported_at >= QUIET_SECONDS:
-            self._outage_reported_at = self._loop.time()
-            _log.warning("the consumer cannot read records, and keeps trying: %s", error)
+        self.throttle.remind(_log, "the consumer cannot read records, and keeps trying: %s", error)
 
     def describe_failing(self, windows: Iterable[JobWindow]) -> str | None:
         """Describe the oldest record of one of these windows, if it keeps failing."""

@@ -10,8 +10,9 @@ from collections.abc import Iterator
 from http import HTTPStatus
 from typing import Final
 
-from ottla.client.registry.errors import RegistryError
-from ottla.errors import KafkaError
+from ottla.client.registry.errors import RegistryError, RegistryUnavailable
+from ottla.client.runtime.outage import is_outage
+from ottla.errors import KafkaError, UnknownTopicId, UnknownTopicOrPartition
 
 HTTP_PACKAGES: Final = frozenset({"aiohttp", "http", "httpcore", "httpx", "httpx2", "requests", "urllib", "urllib3"})
 """Their errors need not come from an `OSError`, as when a proxy closes the connection without a response."""
@@ -55,6 +56,15 @@ def is_outside_failure(error: BaseException) -> bool:
     if isinstance(error, OSError):  # gzip and bz2 also raise it for bad data, but without a number
         return error.errno is not None or isinstance(error, ConnectionError | TimeoutError)
     return isinstance(error, ImportError) or (isinstance(error, KafkaError) and error.retriable)
+
+
+def is_cluster_outage(error: BaseException) -> bool:
+    """Return whether Ottla's client has raised this error because the brokers or the registry are unavailable."""
+    if isinstance(error, BaseExceptionGroup):
+        return any(map(is_cluster_outage, error.exceptions))
+    if isinstance(error, UnknownTopicOrPartition | UnknownTopicId):  # retriable, but the topic may never exist
+        return False
+    return isinstance(error, RegistryUnavailable) or (isinstance(error, KafkaError) and is_outage(error))
 
 
 def is_bug(error: BaseException) -> bool:

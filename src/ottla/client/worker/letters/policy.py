@@ -1,7 +1,7 @@
 """`DeadLetters`: an `on_error` policy that moves bad records to another topic and retries all others.
 
-A record is bad by the type of its error, and never by the number of attempts. An outage of a database would otherwise
-use up the attempts of every record, and move a whole topic.
+By default only the type of its error makes a record bad. With a limit on attempts, a long outage of a database uses up
+the attempts of every record, and moves a whole topic.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from dataclasses import dataclass, fields
 from typing import Annotated, NamedTuple
 
 from ottla.client.arguments.forms import subscribed_topics
-from ottla.client.arguments.validation import check_fields, wrong_type
+from ottla.client.arguments.validation import POSITIVE_INT32, check_settings, wrong_type
 
 ErrorTypes = type[Exception] | tuple[type[Exception], ...]
 
@@ -30,8 +30,9 @@ class DeadLetters:
     skipped only after the topic has acknowledged its key, value and headers. The headers `ottla.dead.origin`,
     `ottla.dead.timestamp`, `ottla.dead.group` and `ottla.dead.error` are added.
 
-    Any other failure, also one to store the record, is retried for ever. The delay doubles from 0.1 s to 30 s. With
-    `until_end`, an error that shows a bug, such as `AttributeError`, is raised after `api_timeout_ms`.
+    Any other failure is retried, for ever unless `max_attempts` is set. So is a failure to store the record. The delay
+    doubles from 0.1 s to 30 s. With `until_end`, two errors are raised after `api_timeout_ms`: the topic's refusal of a
+    letter and, without `max_attempts`, an error that shows a bug.
 
     The errors that show a bug are Python's own `AttributeError`, `TypeError`, `NameError`, `KeyError`, `IndexError`,
     `ValueError`, `ArithmeticError`, `AssertionError`, `ImportError`, `SyntaxError`, `NotImplementedError` and
@@ -51,21 +52,26 @@ class DeadLetters:
         bad: The exceptions by which the handler says that no later attempt can succeed.
         retry_undecodable: Retry a record that a deserializer rejects, unless the error is one of `bad`. A registry that
             has lost its schemas then holds the records back, and so does a record that nobody can decode.
+        max_attempts: A record is also bad when this many attempts in one worker have raised or returned `Retry`. A
+            batch is then split, and each part gets one more call. An attempt does not count if Ottla's client cannot
+            reach the brokers or the registry, or a serializer or deserializer cannot reach a service. The count starts
+            again after a restart, a revocation or a lost lock, and in each `replay`.
     """
 
     topic: str
     bad: Annotated[ErrorTypes, _error_types] = ()
     retry_undecodable: bool = False
+    max_attempts: int | None = None
 
     def __post_init__(self) -> None:
-        check_fields(self)
+        check_settings(self, max_attempts=POSITIVE_INT32)
         subscribed_topics([self.topic])  # refuses an illegal name now, and not at the first bad record
 
 
 def _set_state(policy: DeadLetters, state: list[object]) -> None:
-    """A pickle of 0.8.0 ends before `retry_undecodable`."""
-    for field, value in zip(fields(policy), [*state, False], strict=False):
-        object.__setattr__(policy, field.name, value)
+    """Restore a pickled policy. Fields that an earlier release did not have get their defaults."""
+    for index, field in enumerate(fields(policy)):
+        object.__setattr__(policy, field.name, state[index] if index < len(state) else field.default)
 
 
 # In Python 3.11.2, `dataclass` would replace a method of this name.

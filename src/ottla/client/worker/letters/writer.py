@@ -1,4 +1,11 @@
-"""Applies `DeadLetters` during one call of `process`: stores bad records, and delays the retries of others."""
+"""Applies `DeadLetters` during one call of `process`. After a failed attempt, the first row that fits decides:
+
+| The failure | Decision |
+|---|---|
+| The record is bad, by the type of its error or because this was the last of `max_attempts` | Store it, then `Skip` |
+| With `until_end`, a bug or a refusal of the letter has lasted for `api_timeout_ms` | Stop the worker |
+| Any other, including a failure to store the letter | `Retry` |
+"""
 
 from __future__ import annotations
 
@@ -6,51 +13,35 @@ import asyncio
 import math
 import random
 import sys
-import traceback
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
-from typing import Final, Protocol
+from typing import Final
 
 from ottla.client.consumer.decoding import is_undecoded
 from ottla.client.consumer.records import ConsumerRecord
-from ottla.client.errors import ClientClosed
-from ottla.client.group.membership import race
 from ottla.client.network.retry import Backoff
-from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.client.runtime.logs import client_logger
 from ottla.client.worker.failures import FailedRecord, Retry, Skip
+from ottla.client.worker.jobs import Job
 from ottla.client.worker.letters import letter_format
-from ottla.client.worker.letters.outside_failures import causes, is_bug, is_outside_failure
+from ottla.client.worker.letters.outside_failures import causes, is_bug, is_cluster_outage, is_outside_failure
 from ottla.client.worker.letters.policy import DeadLetters, ErrorTypes
+from ottla.client.worker.letters.sender import LetterSender, ProducerFactory
 from ottla.client.worker.letters.tally import LetterTally
-from ottla.config.values import INT32_MAX
-from ottla.errors import KafkaError, MessageTooLarge, RecordListTooLarge, UnknownTopicOrPartition
+from ottla.client.worker.reasons import reason_of
+from ottla.client.worker.retries import RetryRequested
+from ottla.client.worker.throttle import Throttle, subject_of
+from ottla.errors import KafkaError, MessageTooLarge, RecordListTooLarge
 from ottla.records.record import Headers
 
 _log = client_logger("ottla.client.consumer.dead_letter_writer")
 
-MAX_ERROR_CHARACTERS: Final = 1000
-"""An error may quote the whole record, which would double its size."""
 RETRY_BACKOFF: Final = Backoff(initial_ms=100, maximum_ms=30_000)
-QUIET_SECONDS: Final = 60.0
-"""Each warning is logged once in this time for each type of error, since a fault may affect every record."""
-
-PLAIN: Final = ProducerSettings(linger_ms=0, max_block_ms=5000)
-"""A handler's place is occupied while its record is stored, so a missing topic is not awaited for long."""
-COMPRESSED: Final = replace(PLAIN, compression_type="zstd", max_request_size=INT32_MAX)
-"""For large records, where only the topic's limit counts. The source topic may have taken them only compressed."""
-
-
-class ProducerFactory(Protocol):
-    """Makes a producer with the consumer's connection settings."""
-
-    def __call__(self, *, settings: ProducerSettings) -> Producer: ...
 
 
 class DeadLetterWriter:
-    """Connects at the first bad record. `tally` counts the records that the topic has acknowledged.
+    """Decides about failed records, and stores the bad ones. `tally` counts the stored letters.
 
-    A record is retried for at most `bug_seconds` while its errors show a bug.
+    A failure that waiting does not cure, such as a bug, is retried for `patience_seconds`.
     """
 
     def __init__(
@@ -59,25 +50,21 @@ class DeadLetterWriter:
         new_producer: ProducerFactory,
         group_id: str | None,
         tally: LetterTally,
-        bug_seconds: float,
+        throttle: Throttle,
+        patience_seconds: float,
     ) -> None:
         self.keep: Callable[[str, ConsumerRecord, Headers], Awaitable[None]] | None = None
         """For `transform`, takes a letter's topic, record and headers, to write it in the record's transaction."""
         self.is_subscribed_to: Callable[[str], bool] = lambda _: False
         self._policy = policy
-        self._new_producer = new_producer
+        self._sender = LetterSender(policy.topic, new_producer)
         self._group_id = group_id
         self._tally = tally
-        self._bug_seconds = bug_seconds
-        self._bugs_since: dict[str, float] = {}
-        """For the place of each such record, the loop time of the first of those errors."""
-        self._is_topic_missing = False
+        self._throttle = throttle
+        self._patience_seconds = patience_seconds
         self._loop = asyncio.get_running_loop()
-        self._producers: dict[ProducerSettings, Producer] = {}
-        self._warned_at: dict[tuple[str, type], float] = {}
-        self._is_closed = False
         self._earlier_errors = {id(error): error for error in causes(sys.exception())}
-        """If the program runs in an `except ImportError:` block, Python makes that error the context of all others."""
+        """The errors that the caller of `process` is handling, by id. Python makes them the context of all others."""
 
     def admits(self, record: ConsumerRecord) -> bool:
         """Return whether the handler gets a record, and warn if that is another group's letter in our topic."""
@@ -85,85 +72,132 @@ class DeadLetterWriter:
             group_id = letter_format.header_text(record, letter_format.GROUP)
             if group_id not in (None, self._group_id):
                 message = "dead letter %s is handled, although it belongs to group %r; `replay` would leave it out"
-                self._warn(None, message, letter_format.place_of(record), group_id)
+                self._throttle.warn(_log, message, letter_format.place_of(record), group_id)
         return letter_format.is_no_receipt(record)
 
-    async def decide(self, failed: FailedRecord) -> Retry | Skip | None:
-        """The `on_error` of the asyncio consumer."""
-        record, topic = failed.record, self._policy.topic
-        if not self.is_bad(failed):
-            return self.retry_or_give_up(failed)
-        origin, reason = letter_format.place_of(record), _describe(failed.error)
-        if self._would_circulate(record):
-            self._warn(failed.error, "dead letter %s is still bad, and stays where it is: %r", origin, reason)
+    async def close(self) -> None:
+        await self._sender.close()
+
+    # ---- decisions
+
+    async def decide(self, failed: FailedRecord, job: Job) -> Retry | Skip | None:
+        """Store a record if it is bad, and return what happens to it next. None stops the worker."""
+        if not self.is_bad(failed, [job]):
+            return self.retry_or_give_up(failed, [job])
+        origin = letter_format.place_of(failed.record)
+        if self._would_circulate(failed.record):
+            self._warn(failed, "dead letter %s is still bad, and stays where it is: %r", origin)
             return Skip()
+        job.last_failure = reason_of(failed.error, self._earlier_errors).text
         try:
-            await self._store(record, letter_format.letter_headers(record, topic, self._group_id, reason))
+            await self._store(failed.record, job.last_failure)
         except KafkaError as error:
-            return self.note_unstored(record, error, failed.attempts)
+            if (retry := self.retry_unstored(job, error)) is None:
+                raise
+            return retry
         self._tally.add(failed.error, self._loop.time(), is_stored=self.keep is None)
-        self._warn(failed.error, "bad record %s is stored in %s: %r", origin, topic, reason)
+        self._warn(failed, "bad record %s is stored in %s: %r", origin, self._policy.topic)
         return Skip()
 
-    def note_unstored(self, record: ConsumerRecord, error: Exception, attempts: int) -> Retry:
-        """Warn that a record's letter cannot be stored, and return when to try the record again."""
-        origin, topic, remedy = letter_format.place_of(record), self._policy.topic, ""
+    def decide_on_thread(self, failed: FailedRecord, job: Job) -> Retry | Skip | None:
+        """Run `decide` on the loop, and wait for it. That is safe because no signal interrupts a handler's thread."""
+        return asyncio.run_coroutine_threadsafe(self.decide(failed, job), self._loop).result()
+
+    def retry_or_give_up(self, failed: FailedRecord, jobs: list[Job]) -> Retry | None:
+        """Count a failure of records that are not bad, and return their retry, or None to stop the worker.
+
+        `failed` describes the first of `jobs`. Any thread may call this.
+        """
+        error, is_counted = failed.error, self._uses_up_attempt(failed)
+        reason = reason_of(error, self._earlier_errors).text
+        for job in jobs:
+            job.last_failure = reason
+            if is_counted:
+                job.counted_failures += 1
+        # A counted failure needs no time limit, since it ends in a dead letter.
+        retry = self._next_retry(jobs[0], is_incurable=not is_counted and self._shows_bug(error))
+        if isinstance(error, RetryRequested):
+            return error.retry
+        if retry is None:
+            error.add_note(f"retried for {self._patience_seconds:.0f} s; no outage causes this error, so the run ends")
+            return None
+        origin = letter_format.place_of(failed.record)
+        what = f"record {origin}" if len(jobs) == 1 else f"the batch of {len(jobs)} records that begins with {origin}"
+        self._warn(failed, "%s has failed and is retried: %r", what)
+        return retry
+
+    def retry_unstored(self, job: Job, error: Exception) -> Retry | None:
+        """Return the retry of a record whose letter has failed with `error`, or None if that error stops the worker."""
+        origin, topic, remedy = letter_format.place_of(job.record), self._policy.topic, ""
         if isinstance(error, MessageTooLarge | RecordListTooLarge):
             remedy = "; raise that topic's max.message.bytes"
             if self.keep is not None:
                 remedy += " and the producer's max_request_size"
-        self._warn(error, "cannot store bad record %s in %s, so it is retried: %s%s", origin, topic, error, remedy)
-        return Retry(round(1000 * retry_delay_seconds(attempts)))
+        details = f"{remedy}; the record has failed with {job.last_failure!r}"
+        retry = self._next_retry(job, is_incurable=not is_cluster_outage(error))
+        if retry is None:
+            seconds = self._patience_seconds
+            error.add_note(f"{topic} has refused bad record {origin} for {seconds:.0f} s, so the run ends{details}")
+        else:
+            message = "cannot store bad record %s in %s, so it is retried: %s%s"
+            subject = subject_of(job.record, job.attempts)
+            self._throttle.warn(_log, message, origin, topic, str(error), details, kind=type(error), subject=subject)
+        return retry
 
-    def count_stored(self, count: int) -> None:
-        """Count the letters that a transaction has committed."""
-        self._tally.total += count
-
-    def retry_or_give_up(self, failed: FailedRecord, batch_size: int = 1) -> Retry | None:
-        """Decide about a record that is not bad, or about the batch that begins with it. Any thread may call this.
-
-        It gives up once every attempt for `bug_seconds` has shown a bug. Any other error starts that time again.
-        """
-        now, origin = self._loop.time(), letter_format.place_of(failed.record)
-        since = self._bugs_since.pop(origin, now)
-        seconds_left = math.inf
-        if math.isfinite(self._bug_seconds) and self._shows_bug(failed.error):
-            self._bugs_since[origin] = since
-            seconds_left = since + self._bug_seconds - now
-        if seconds_left <= 0:
-            failed.error.add_note(f"retried for {now - since:.0f} s; no outage causes this error, so the run ends")
+    def _next_retry(self, job: Job, *, is_incurable: bool) -> Retry | None:
+        """Return a retry with a growing delay, or None once all failures for `patience_seconds` were incurable."""
+        now = self._loop.time()
+        job.give_up_at = min(job.give_up_at, now + self._patience_seconds) if is_incurable else math.inf
+        if now >= job.give_up_at:
             return None
-        what = f"record {origin}" if batch_size == 1 else f"the batch of {batch_size} records that begins with {origin}"
-        self._warn(failed.error, "%s has failed and is retried: %r", what, _describe(failed.error), has_traceback=True)
-        return Retry(math.ceil(1000 * min(retry_delay_seconds(failed.attempts), seconds_left)))
+        seconds = min(retry_delay_seconds(job.attempts), job.give_up_at - now)
+        return Retry(math.ceil(1000 * seconds))
 
-    def decide_on_thread(self, failed: FailedRecord) -> Retry | Skip | None:
-        """The `on_error` of the blocking consumer. No signal interrupts its threads, so they may wait for a future."""
-        return asyncio.run_coroutine_threadsafe(self.decide(failed), self._loop).result()
+    def _warn(self, failed: FailedRecord, message: str, *arguments: object) -> None:
+        """Log a failure, with its reason as the last argument. An error that nobody has expected gets a traceback."""
+        reason = reason_of(failed.error, self._earlier_errors)
+        is_expected = isinstance(failed.error, RetryRequested) or self._is_bad_by_type(failed)
+        self._throttle.warn(
+            _log,
+            message,
+            *arguments,
+            reason.text,
+            kind=reason.types,
+            subject=subject_of(failed.record, failed.attempts),
+            traceback_of=None if is_expected else failed.error,
+        )
 
-    async def close(self) -> None:
-        """Disconnect. Only abandoned records can still be on their way, and those are read again."""
-        self._is_closed = True
-        await asyncio.gather(*(producer.abandon() for producer in self._producers.values()))
+    # ---- judging a failure
 
-    def is_bad(self, failed: FailedRecord) -> bool:
-        """Return whether the record itself is at fault."""
-        is_retried = self._policy.retry_undecodable and failed.record.topic != self._policy.topic
-        if not is_undecoded(failed.record, failed.error) or is_retried:
-            return _consists_of(failed.error, self._policy.bad)
-        return not any(map(is_outside_failure, self._causes(failed.error)))
+    def is_bad(self, failed: FailedRecord, jobs: list[Job]) -> bool:
+        """Return whether one of the records that have failed together should become a dead letter."""
+        attempt = max(job.counted_failures for job in jobs) + 1
+        is_last_attempt = attempt == self._policy.max_attempts and self._uses_up_attempt(failed)
+        return is_last_attempt or self._is_bad_by_type(failed)
 
-    def _would_circulate(self, record: ConsumerRecord) -> bool:
-        """A letter may pass down a chain of topics, but never returns to one.
+    def _is_bad_by_type(self, failed: FailedRecord) -> bool:
+        """Return whether a deserializer has rejected the record, or the error is one of the policy's `bad`."""
+        if isinstance(failed.error, RetryRequested):  # even with `bad=Exception`
+            return False
+        retries_undecodable = self._policy.retry_undecodable and failed.record.topic != self._policy.topic
+        if is_undecoded(failed.record, failed.error) and not retries_undecodable:
+            return not any(map(is_outside_failure, self._causes(failed.error)))
+        return _consists_of(failed.error, self._policy.bad)
 
-        If services read each other's dead letters, a record is stored along every route. So a consumer that reads its
-        own dead-letter topic never forwards a letter twice.
+    def _uses_up_attempt(self, failed: FailedRecord) -> bool:
+        """Return whether a failure counts toward `max_attempts`. An outage of the brokers or the registry does not.
+
+        Any service that a serializer or deserializer cannot reach is taken for a registry.
         """
-        path, topic = letter_format.path_of(record), self._policy.topic
-        return topic in path or (len(path) > 1 and self.is_subscribed_to(topic))
+        if self._policy.max_attempts is None:
+            return False
+        if is_undecoded(failed.record, failed.error):
+            return not any(map(is_outside_failure, self._causes(failed.error)))
+        is_serializer_cut_off = getattr(failed.error, "is_of_output", None) is False
+        return not is_serializer_cut_off and not any(map(is_cluster_outage, self._causes(failed.error)))
 
     def _shows_bug(self, error: BaseException) -> bool:
-        """An error that follows from another kind, such as a refused connection, may pass with that."""
+        """Return whether the program is at fault. A `KeyError` that follows from a refused connection shows no bug."""
         if isinstance(error, BaseExceptionGroup):
             return any(map(self._shows_bug, error.exceptions))
         return getattr(error, "is_of_output", False) or all(map(is_bug, self._causes(error)))
@@ -171,48 +205,35 @@ class DeadLetterWriter:
     def _causes(self, error: BaseException) -> list[BaseException]:
         return [one for one in causes(error) if id(one) not in self._earlier_errors]
 
-    async def _store(self, record: ConsumerRecord, headers: Headers) -> None:
-        if self.keep is not None:
+    # ---- storing letters
+
+    async def store_at_stop(self, record: ConsumerRecord, attempts: int, reason: str) -> None:
+        """Store a queue's job that the broker would give up, unless it is a receipt or stays as a letter anyway."""
+        if letter_format.is_no_receipt(record) and not self._would_circulate(record):
+            await self._store(record, reason)
+            self.count_stored(1)
+            origin, subject = letter_format.place_of(record), subject_of(record, attempts)
+            self._throttle.warn(_log, "job %s is stored in %s: %r", origin, self._policy.topic, reason, subject=subject)
+
+    def count_stored(self, count: int) -> None:
+        """Add letters to the total in the consumer's status."""
+        self._tally.total += count
+
+    def _would_circulate(self, record: ConsumerRecord) -> bool:
+        """Return whether a record is a letter already, and storing it again could send it round in a circle.
+
+        A letter may pass down a chain of topics, but never returns to one. Services that read all dead-letter topics
+        would still copy it along every route, so a consumer of its own topic stores no letter that was forwarded.
+        """
+        path, topic = letter_format.path_of(record), self._policy.topic
+        return topic in path or (len(path) > 1 and self.is_subscribed_to(topic))
+
+    async def _store(self, record: ConsumerRecord, reason: str) -> None:
+        headers = letter_format.letter_headers(record, self._policy.topic, self._group_id, reason)
+        if self.keep is None:
+            await self._sender.send(record, headers)
+        else:
             await self.keep(self._policy.topic, record, headers)
-            return
-        try:
-            await self._send(PLAIN, record, headers)
-        except (MessageTooLarge, RecordListTooLarge):
-            await self._send(COMPRESSED, record, headers)
-
-    async def _send(self, settings: ProducerSettings, record: ConsumerRecord, headers: Headers) -> None:
-        """The copy gets the current time. With the record's own, retention could delete it at once."""
-        if self._is_closed:
-            raise ClientClosed
-        if settings not in self._producers:
-            self._producers[settings] = self._new_producer(settings=settings)
-        producer, topic = self._producers[settings], self._policy.topic
-        if self._is_topic_missing:  # each attempt would occupy a handler's place for `max_block_ms`
-            await producer.partitions_of(topic, patience_ms=0)
-            self._is_topic_missing = False
-        try:
-            sending = producer.send_and_wait(topic, record.value, key=record.key, headers=headers)
-            await race(sending, self._raise_once_deleted(producer))
-        except UnknownTopicOrPartition:
-            self._is_topic_missing = True
-            raise
-
-    async def _raise_once_deleted(self, producer: Producer) -> None:
-        """A producer that has known the topic would wait for it during the whole `delivery_timeout_ms`."""
-        while True:
-            await asyncio.sleep(PLAIN.max_block_ms / 1000)
-            try:
-                await producer.partitions_of(self._policy.topic, patience_ms=0)
-            except UnknownTopicOrPartition:
-                raise
-            except KafkaError:  # an outage is left to the send
-                continue
-
-    def _warn(self, error: Exception | None, message: str, *arguments: object, has_traceback: bool = False) -> None:
-        kind, now = (message, type(error)), self._loop.time()
-        if not self._is_closed and now - self._warned_at.get(kind, -math.inf) >= QUIET_SECONDS:
-            self._warned_at[kind] = now
-            _log.warning(message, *arguments, exc_info=error if has_traceback else None)
 
 
 def retry_delay_seconds(failures: int) -> float:
@@ -225,8 +246,3 @@ def _consists_of(error: BaseException, types: ErrorTypes) -> bool:
     if isinstance(error, types):
         return True
     return isinstance(error, ExceptionGroup) and all(_consists_of(one, types) for one in error.exceptions)
-
-
-def _describe(error: Exception) -> str:
-    """Return an error's type and text. Unlike `str`, this cannot fail."""
-    return "".join(traceback.format_exception_only(error)).strip()[:MAX_ERROR_CHARACTERS]

@@ -8,15 +8,14 @@ from typing import Final
 from ottla.client.runtime.logs import client_logger
 from ottla.client.worker.jobs import Job, JobWindow, describe
 from ottla.client.worker.partitions.windows import ConsumerParts, Windows
-from ottla.client.worker.worker import QUIET_SECONDS, Worker
+from ottla.client.worker.throttle import subject_of
+from ottla.client.worker.worker import STUCK_SECONDS, Worker
 from ottla.errors import KafkaError
 
 _log = client_logger("ottla.client.consumer.processing")
 
 FULL_SECONDS: Final = 3.0
 """A record is reported after it has kept its partition at the limit for this long, while handlers could run."""
-STUCK_SECONDS: Final = 60.0
-"""Any record is reported after it has held back the commit for this long."""
 
 
 class Watch:
@@ -67,17 +66,19 @@ class Watch:
             self._report_if_stuck(job, now - since)
 
     def _report_if_stuck(self, job: Job, seconds: float) -> None:
-        window, now = job.window, self._loop.time()
+        window = job.window
         is_blocking = window.is_full and self._schedule.active < self._schedule.concurrency
         limit_seconds = FULL_SECONDS if is_blocking else STUCK_SECONDS
-        if seconds >= limit_seconds and now - window.reported_at >= QUIET_SECONDS:
-            window.reported_at = now
+        if seconds >= limit_seconds:
             limit = "; the partition is not read on, because max_pending_records or max_buffered_bytes is reached"
-            _log.warning(
+            self._worker.throttle.remind(
+                _log,
                 "%s is unfinished after %d s in attempt %d, and holds back the commit of %d later records%s",
                 describe(job),
                 seconds,
                 job.attempts,
                 len(window.jobs) - 1,
                 limit if window.is_full else "",
+                kind=window.partition,
+                subject=subject_of(job.record, job.attempts),
             )

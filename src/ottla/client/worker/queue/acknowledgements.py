@@ -41,10 +41,11 @@ class Acknowledgements:
         if failed := await confirmation:
             warn_of_redelivery(failed, f"cannot {kind.name.lower()}", str(next(iter(failed.values()))))
 
-    async def wait(self) -> None:
+    async def wait(self, deadline: float) -> None:
         """Wait until all are confirmed or have failed, or log those that are not."""
         if self._unconfirmed:
-            _, late = await asyncio.wait(self._unconfirmed, timeout=STOP_SECONDS)
+            seconds = deadline - asyncio.get_running_loop().time()
+            _, late = await asyncio.wait(self._unconfirmed, timeout=seconds)
             if locks := [lock for task in late for lock in self._unconfirmed.get(task, ())]:
                 warn_of_redelivery(locks, "cannot acknowledge", f"no confirmation within {STOP_SECONDS:.0f} s")
 

@@ -16,19 +16,18 @@ from typing import Final, cast
 
 from ottla.client.consumer.deserializing import Deserializers, Preparations
 from ottla.client.registry.errors import RegistryError
-from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import is_outage
 from ottla.client.share.locks import RecordLock
 from ottla.client.share.member import ShareGroupMember
 from ottla.client.share.records import ShareRecord
-from ottla.client.worker.jobs import Intake, Job, JobWindow, describe
-from ottla.client.worker.queue.acknowledgements import Acknowledgements, warn_of_redelivery
+from ottla.client.worker.jobs import Intake, Job, JobWindow
+from ottla.client.worker.queue.acknowledgements import STOP_SECONDS, Acknowledgements, warn_of_redelivery
+from ottla.client.worker.queue.releases import Releases
+from ottla.client.worker.queue.watch import QueueWatch
 from ottla.client.worker.registry_wait import RegistryWait
 from ottla.client.worker.worker import Worker
 from ottla.errors import KafkaError
 from ottla.model import NO_LEADER_EPOCH, AcknowledgeType, TopicPartition
-
-_log = client_logger("ottla.client.share.consumer")
 
 WAITING_JOBS: Final = 100
 """How many jobs may wait for a retry while all handlers are busy, unless the handlers take more than this at once."""
@@ -41,8 +40,8 @@ the attempts of others. A worker would defeat that by fetching more. So it acqui
 SUSPECT_SECONDS: Final = 10.0
 """In its fourth delivery, a job keeps the worker from acquiring others only this long, since it may just be a long one.
 
-A later delivery may be the last, for the job and for its neighbours. So the job stays alone until it is finished, also
-while it waits for a retry. It is logged after this time.
+A later delivery may be the last, for the job and for its neighbours. So the job stays alone until its first attempt
+ends. It is logged after this time.
 """
 
 
@@ -53,6 +52,8 @@ class QueueSource:
         self,
         worker: Worker,
         member: ShareGroupMember,
+        acknowledgements: Acknowledgements,
+        releases: Releases,
         deserializers: Deserializers | Preparations,
         wait_for_end: Callable[[], Awaitable[None]] | None,
     ) -> None:
@@ -65,7 +66,9 @@ class QueueSource:
         self._loop = asyncio.get_running_loop()
         preparations = deserializers if isinstance(deserializers, Preparations) else None
         self._registry = RegistryWait(worker, preparations, self._locks.changed.set)
-        self._acknowledgements = Acknowledgements(member)
+        self._acknowledgements = acknowledgements
+        self._releases = releases
+        self._watch = QueueWatch(worker)
         self._unprepared: deque[RecordLock] = deque()
         """The jobs that wait for their deserializers."""
         self._windows: dict[tuple[str, int, int], JobWindow] = {}
@@ -92,6 +95,10 @@ class QueueSource:
         """Report a lost lock when it is lost, and not only when its job ends."""
         self._take_held([job for job, lock in self._lock_of.items() if not self._locks.is_held(lock)])
         self._ask_for_jobs()
+        unfinished = self._unfinished_jobs()
+        self._watch.check_jobs(unfinished)
+        if self._room() <= 0:
+            self._watch.check_full(unfinished)
 
     async def drain(self) -> None:
         """The waiting jobs are released first, since the running ones may take long."""
@@ -112,10 +119,13 @@ class QueueSource:
     async def complete(self) -> None:
         await self._member.wait_for_fetches()
         self._release([])
-        await self._acknowledgements.wait()
+        deadline = self._loop.time() + STOP_SECONDS
+        await self._releases.wait()
+        await self._acknowledgements.wait(deadline)
 
     def close(self) -> None:
         self._locks.end_worker()
+        self._releases.close()
         self._acknowledgements.close()
         if self._end is not None:
             self._end.cancel()
@@ -184,26 +194,27 @@ class QueueSource:
         if is_suspect:
             self._suspects.append(job)
 
+    def _room(self) -> int:
+        """Return how many more jobs the worker may hold, whether they run or wait for a retry."""
+        capacity = self._schedule.capacity
+        return capacity + max(WAITING_JOBS, capacity) - len(self._windows)
+
     def _ask_for_jobs(self) -> None:
-        schedule = self._schedule
-        room = schedule.capacity + max(WAITING_JOBS, schedule.capacity) - len(self._windows)
-        wanted = min(schedule.count_vacancies(), room) - len(self._unprepared)
+        wanted = min(self._schedule.count_vacancies(), self._room()) - len(self._unprepared)
         self._suspects = [job for job in self._suspects if self._is_still_suspect(job)]
         has_suspect = bool(self._suspects) or any(map(_is_suspect, self._unprepared))
         self._locks.demand = 0 if has_suspect else max(0, wanted)
         self._member.wake_sessions()
 
     def _is_still_suspect(self, job: Job) -> bool:
-        if job.is_finished:
+        if job.is_finished or job.outage is not None:  # it has been tried, and has not ended the worker
             return False
-        is_recent = self._loop.time() - job.intake.read_at < SUSPECT_SECONDS
+        if self._loop.time() - job.intake.read_at < SUSPECT_SECONDS:
+            return True
         deliveries = cast(ShareRecord, job.record).delivery_count
         if deliveries == SUSPECT_DELIVERIES:
-            return is_recent and job.outage is None  # a job that has failed has been tried
-        if not is_recent and job.window.reported_at < job.intake.read_at:
-            job.window.reported_at = self._loop.time()
-            message = "no job is acquired until %s has ended, because it is in delivery %d and may end this worker"
-            _log.warning(message, describe(job), deliveries)
+            return False
+        self._watch.report_suspect(job, deliveries)
         return True
 
     # ---- finishing jobs
@@ -219,9 +230,10 @@ class QueueSource:
     def _release(self, jobs: list[Job]) -> None:
         """Release these jobs, and all that have not reached the schedule."""
         self._take_acquired()
+        job_of = {self._lock_of[job]: job for job in jobs}
         locks = [*self._take_held(jobs), *filter(self._locks.is_held, self._unprepared)]
         self._unprepared.clear()
-        self._acknowledgements.send(AcknowledgeType.RELEASE, locks)
+        self._releases.give_back({lock: job_of.get(lock) for lock in locks})
 
     def _take_held(self, jobs: Iterable[Job]) -> list[RecordLock]:
         """Forget the locks of these jobs. Return those that are still held, and report the lost ones."""
@@ -239,14 +251,17 @@ class QueueSource:
             warn_of_redelivery(lost, "lost the lock of", reason)
         return held
 
+    def _unfinished_jobs(self) -> list[Job]:
+        """Return the oldest unfinished delivery of each job, in the order in which they were acquired."""
+        return [job for window in self._windows.values() if (job := self._schedule.oldest(window)) is not None]
+
     # ---- called by the consumer
 
     def pending(self) -> dict[TopicPartition, list[float]]:
         """Return the loop times at which the unfinished jobs of each partition were acquired."""
         times: dict[TopicPartition, list[float]] = {}
-        for window in self._windows.values():
-            if (job := self._schedule.oldest(window)) is not None:
-                times.setdefault(window.partition, []).append(job.intake.read_at)
+        for job in self._unfinished_jobs():
+            times.setdefault(job.window.partition, []).append(job.intake.read_at)
         return times
 
     def problems(self) -> dict[str, str | None]:

@@ -47,6 +47,7 @@ class TransactionCommits(Completion):
             None if group is None else group.commits,
             self,
             patience_seconds=keeper.patience_seconds,
+            throttle=worker.throttle,
             fail=worker.fail,
         )
 
@@ -127,7 +128,10 @@ class TransactionCommits(Completion):
         if worker.is_stopping or not job.window.is_open:
             _log.warning("%s is not committed, because an output is refused: %s", describe(job), error)
         elif was_letter and worker.dead_letters is not None:  # `on_error` would make the same letter again at once
-            worker.attempts.retry_later(job, error, worker.dead_letters.note_unstored(job.record, error, job.attempts))
+            if (retry := worker.dead_letters.retry_unstored(job, error)) is None:
+                worker.fail(error)
+            else:
+                worker.attempts.retry_later(job, error, retry)
         else:
             job.refusal = mark_as_of_output(error)
             job.attempts -= 1  # this retry only passes the refusal to `on_error`, so it is not a new attempt

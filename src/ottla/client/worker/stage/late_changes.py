@@ -3,24 +3,32 @@
 Such a change is not written, but 0.9.0 wrote it. No rule tells a generator that fills in its output late from one that
 empties a buffer for reuse, so both get the warning.
 
-Objects are compared by their `repr`. A serializer cannot be called again, because it may count or encrypt.
+Objects are compared by their `repr` and their attributes. A serializer cannot be called again, because it may count or
+encrypt.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from types import GeneratorType
+import sys
+from collections import deque
+from collections.abc import Iterable, Iterator
+from functools import cached_property
+from itertools import islice
+from types import GeneratorType, MemberDescriptorType, SimpleNamespace
 from typing import Final
 
 from ottla.client.producer.new_record import NewRecord
 from ottla.client.runtime.logs import client_logger
 from ottla.client.worker.attempts import current_work
 from ottla.client.worker.jobs import Job
+from ottla.client.worker.retries import checking_return
 
 _log = client_logger(__name__)
 
 WATCHED_OUTPUTS: Final = 1000
 """Only a stage's first outputs are compared, because that costs more than serializing them."""
+WATCHED_OBJECTS: Final = 200
+"""The most objects within one output whose attributes are compared, since an output may refer to a whole program."""
 
 
 class LateChanges:
@@ -33,7 +41,7 @@ class LateChanges:
     def watched(self, result: object) -> object:
         """Return a handler's result, or a generator with the same outputs. 0.9.0 had no batches, so none is watched."""
         if type(result) is GeneratorType and self._remaining > 0 and isinstance(current_work(), Job):
-            return self._watch(result)
+            return self._watch(checking_return(result))
         return result
 
     def _watch(self, outputs: Iterator[object]) -> Iterator[object]:
@@ -57,7 +65,46 @@ class LateChanges:
 
 
 def _state_of(part: object) -> int | None:
+    """Return a hash that changes with an object's content, or None if the object cannot be inspected."""
     try:
-        return hash(repr(part))
+        return hash((repr(part), *islice(_attribute_texts(part), WATCHED_OBJECTS)))
     except Exception:  # the output itself is valid
         return None
+
+
+def _attribute_texts(part: object) -> Iterator[str]:
+    """Yield the attributes of an object as text, and then those of the objects in its items and public attributes."""
+    waiting, seen = deque([part]), {id(part)}
+    while waiting:
+        one = waiting.popleft()
+        attributes = _attributes_of(one)
+        yield repr(attributes)
+        public = [value for name, value in attributes.items() if not name.startswith("_")]
+        for inner in (*public, *islice(_items_of(one), WATCHED_OBJECTS)):
+            if id(inner) not in seen and not isinstance(inner, str | bytes | int | float):
+                seen.add(id(inner))
+                waiting.append(inner)
+
+
+def _items_of(one: object) -> Iterable[object]:
+    if isinstance(one, dict):
+        return one.values()
+    return one if isinstance(one, list | tuple | set | frozenset | deque) else ()
+
+
+def _attributes_of(one: object) -> dict[str, object]:
+    """Return an object's attributes and slots, without those that mere use changes.
+
+    These are cached properties, and the insides of the standard library's objects, such as a logger or a path.
+    """
+    kind = type(one)
+    if kind.__module__.partition(".")[0] in sys.stdlib_module_names and kind is not SimpleNamespace:
+        return {}
+    attributes = dict(getattr(one, "__dict__", {}))
+    for base in kind.__mro__:
+        for name, member in vars(base).items():
+            if type(member) is MemberDescriptorType:
+                attributes[name] = getattr(one, name, None)
+            elif isinstance(member, cached_property):
+                attributes.pop(name, None)
+    return attributes

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import math
 from collections.abc import Callable
 from types import AsyncGeneratorType, CoroutineType
 from typing import Any, Final
@@ -22,12 +21,12 @@ from ottla.client.worker.attempts import current_work
 from ottla.client.worker.stage.late_changes import LateChanges
 from ottla.client.worker.stage.outputs import OutputSteps, Preparation, Receipts, mark_as_of_output
 from ottla.client.worker.stage.transaction_failures import Remedy, remedy_for
+from ottla.client.worker.throttle import Throttle
 from ottla.records.record import Headers
 
 _log = client_logger("ottla.client.consumer.output_keeper")
 
 RETRY_SECONDS: Final = 1.0
-QUIET_SECONDS: Final = 60.0
 _NOT_RUN: Final = (AsyncGeneratorType, CoroutineType)
 
 
@@ -40,6 +39,7 @@ class OutputKeeper:
         writer: OutputWriter,
         patience_seconds: float,
         receipts: Receipts | None,
+        throttle: Throttle,
     ) -> None:
         self.outage: Outage | None = None
         """The failures of the registry, while a record waits for it."""
@@ -50,7 +50,7 @@ class OutputKeeper:
         self.patience_seconds = patience_seconds
         self.receipts = receipts
         self._loop = asyncio.get_running_loop()
-        self._warned_at = -math.inf
+        self._throttle = throttle
 
     async def handle(self, given: object) -> object:
         """The handler for the asyncio consumer, of a record or a batch."""
@@ -107,6 +107,4 @@ class OutputKeeper:
     def _note_outage(self, error: Exception, now: float) -> None:
         if isinstance(error, RegistryUnavailable):
             self.outage = Outage(now, now, str(error)).after(self.outage)
-        if now - self._warned_at >= QUIET_SECONDS:
-            self._warned_at = now
-            _log.warning("the producer cannot prepare an output, and keeps trying: %s", error)
+        self._throttle.remind(_log, "the producer cannot prepare an output, and keeps trying: %s", error)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Iterable, Iterator
 from copy import deepcopy
+from types import GeneratorType
 from typing import Any, Protocol, TypeGuard, cast
 
 from ottla.client.consumer.records import ConsumerRecord
@@ -20,6 +21,7 @@ from ottla.client.registry.errors import RegistryError
 from ottla.client.runtime.logs import records_text
 from ottla.client.worker.jobs import Batch, Job, Work
 from ottla.client.worker.letters.outside_failures import causes, is_outside_failure
+from ottla.client.worker.retries import RetryRequested, checking_return, raise_if_retry
 from ottla.errors import KafkaError
 
 
@@ -63,16 +65,19 @@ class OutputSteps:
         """The error of one entry becomes the refusal of its record, so that the other records need no further call."""
         jobs = batch.handled
         if isinstance(result, NewRecord) or not _is_listing(result):
+            raise_if_retry(result)
             raise _wrong_entries("None" if result is None else f"a {type(result).__name__}", len(jobs))
         entries: list[list[Output | Preparation]] = []
         waiting: list[Preparation] = []
         refusals: dict[Job, Exception] = {}
-        for entry in result:
+        for entry in _items_of(result):
             if len(entries) == len(jobs):
                 raise _wrong_entries(f"more than {len(jobs)} entries", len(jobs))
             job = jobs[len(entries)]
             try:
                 entries.append(self._take_all(job, entry, waiting, is_lazy=_is_lazy(result)))
+            except RetryRequested:
+                raise
             except Exception as error:
                 refusals[job] = error
                 entries.append([])
@@ -109,6 +114,7 @@ class OutputSteps:
                 continue
             try:
                 if not isinstance(output, NewRecord):
+                    raise_if_retry(output)
                     failure = _wrong_output(result, output)
                 elif self._serializer.is_prepared(output):
                     taken.append(self._serialize(output))
@@ -178,13 +184,20 @@ def _is_listing(result: object) -> TypeGuard[Iterable[object]]:
     return isinstance(result, Iterable) and not isinstance(result, str | bytes | dict | Awaitable)
 
 
+def _items_of(result: Iterable[object]) -> Iterable[object]:
+    return checking_return(result) if isinstance(result, GeneratorType) else result
+
+
 def _outputs_of(result: object) -> Iterable[object]:
     if result is None:
         return ()
     if isinstance(result, NewRecord):
         return (result,)
-    if isinstance(result, list) or _is_listing(result):
+    if isinstance(result, list):
         return result
+    if _is_listing(result):
+        return _items_of(result)
+    raise_if_retry(result)
     raise _wrong_output(result, result)
 
 

@@ -18,7 +18,6 @@ for that topic. The record is refused once it is the first of its window, and th
 from __future__ import annotations
 
 import asyncio
-import math
 import random
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
@@ -35,6 +34,7 @@ from ottla.client.runtime.outage import Outage, outage_from
 from ottla.client.worker.jobs import Job, JobWindow
 from ottla.client.worker.schedule import Schedule
 from ottla.client.worker.stage.transaction_failures import Remedy, remedy_for, shows_abort
+from ottla.client.worker.throttle import Throttle
 from ottla.errors import KafkaError, RebalanceInProgress, UnknownTopicOrPartition
 from ottla.model import NO_OFFSET
 from ottla.system.timeouts import timeout_after
@@ -49,7 +49,6 @@ GIVE_WAY_SECONDS: Final = 1.5
 """A newer producer first aborts the open transaction, and gets the id only if no other begins before its retry."""
 ABORT_SECONDS: Final = 2.0
 """How long the end of the call waits for the abort of a transaction that has not committed in time."""
-QUIET_SECONDS: Final = 60.0
 MOST_RECORDS: Final = 1 << 20
 BACKOFF: Final = Backoff(initial_ms=100, maximum_ms=2000)
 
@@ -88,6 +87,7 @@ class Stage:
         owner: StageOwner,
         *,
         patience_seconds: float,
+        throttle: Throttle,
         fail: Callable[[BaseException], None],
     ) -> None:
         self._writer = writer
@@ -109,7 +109,7 @@ class Stage:
         self._limit = MOST_RECORDS
         self._outage: Outage | None = None
         self._failures = 0
-        self._warned_at: dict[str, float] = {}
+        self._throttle = throttle
         self._flushes = 0
         self._woken = asyncio.Event()
         self._changed = asyncio.Event()
@@ -329,7 +329,7 @@ class Stage:
         if outage.failed_at - outage.began_at >= self._patience_seconds:
             raise error
         if outage.is_lasting:
-            self._warn("the consumer cannot commit its transaction, and keeps trying: %s", error)
+            self._throttle.remind(_log, "the consumer cannot commit its transaction, and keeps trying: %s", error)
 
     def _warn_of_timeout(self, error: Exception) -> None:
         """No error code means a timeout, and any error may come first. So an aborted transaction's age decides.
@@ -344,19 +344,13 @@ class Stage:
                 "a transaction has timed out after %.1f s and is repeated; "
                 "if this recurs, raise transaction_timeout_ms, which is %d: %s"
             )
-            self._warn(message, seconds, timeout_ms, error)
+            self._throttle.warn(_log, message, seconds, timeout_ms, str(error))
         elif shows_abort(error):
             message = (
                 "a transaction was aborted after %.1f s and is repeated; another client may have ended it, "
                 "or transaction_timeout_ms (%d) has passed on the broker's clock: %s"
             )
-            self._warn(message, seconds, timeout_ms, error)
-
-    def _warn(self, message: str, *arguments: object) -> None:
-        now = self._loop.time()
-        if now - self._warned_at.get(message, -math.inf) >= QUIET_SECONDS:
-            self._warned_at[message] = now
-            _log.warning(message, *arguments)
+            self._throttle.warn(_log, message, seconds, timeout_ms, str(error))
 
 
 def _outputs_of(shares: Sequence[Share]) -> list[Output]:

@@ -1,0 +1,77 @@
+"""Sends dead letters to their topic, with producers that last for one call of `process`."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from typing import Final, Protocol
+
+from ottla.client.consumer.records import ConsumerRecord
+from ottla.client.errors import ClientClosed
+from ottla.client.group.membership import race
+from ottla.client.producer.producer import Producer, ProducerSettings
+from ottla.config.values import INT32_MAX
+from ottla.errors import KafkaError, MessageTooLarge, RecordListTooLarge, UnknownTopicOrPartition
+from ottla.records.record import Headers
+
+PLAIN: Final = ProducerSettings(linger_ms=0, max_block_ms=5000)
+"""A handler's place is occupied while its record is stored, so a missing topic is not awaited for long."""
+COMPRESSED: Final = replace(PLAIN, compression_type="zstd", max_request_size=INT32_MAX)
+"""For large records, where only the topic's limit counts. The source topic may have taken them only compressed."""
+
+
+class ProducerFactory(Protocol):
+    """Makes a producer with the consumer's connection settings."""
+
+    def __call__(self, *, settings: ProducerSettings) -> Producer: ...
+
+
+class LetterSender:
+    """Writes to one dead-letter topic. It connects at the first letter."""
+
+    def __init__(self, topic: str, new_producer: ProducerFactory) -> None:
+        self._topic = topic
+        self._new_producer = new_producer
+        self._producers: dict[ProducerSettings, Producer] = {}
+        self._is_topic_missing = False
+        self._is_closed = False
+
+    async def send(self, record: ConsumerRecord, headers: Headers) -> None:
+        """Store a copy of a record with these headers, compressed if it is too large otherwise."""
+        try:
+            await self._send(PLAIN, record, headers)
+        except (MessageTooLarge, RecordListTooLarge):
+            await self._send(COMPRESSED, record, headers)
+
+    async def close(self) -> None:
+        """Disconnect. Only abandoned records can still be on their way, and those are read again."""
+        self._is_closed = True
+        await asyncio.gather(*(producer.abandon() for producer in self._producers.values()))
+
+    async def _send(self, settings: ProducerSettings, record: ConsumerRecord, headers: Headers) -> None:
+        """The copy gets the current time. With the record's own, retention could delete it at once."""
+        if self._is_closed:
+            raise ClientClosed
+        if settings not in self._producers:
+            self._producers[settings] = self._new_producer(settings=settings)
+        producer, topic = self._producers[settings], self._topic
+        if self._is_topic_missing:  # each attempt would occupy a handler's place for `max_block_ms`
+            await producer.partitions_of(topic, patience_ms=0)
+            self._is_topic_missing = False
+        try:
+            sending = producer.send_and_wait(topic, record.value, key=record.key, headers=headers)
+            await race(sending, self._raise_once_deleted(producer))
+        except UnknownTopicOrPartition:
+            self._is_topic_missing = True
+            raise
+
+    async def _raise_once_deleted(self, producer: Producer) -> None:
+        """A producer that has known the topic would wait for it during the whole `delivery_timeout_ms`."""
+        while True:
+            await asyncio.sleep(PLAIN.max_block_ms / 1000)
+            try:
+                await producer.partitions_of(self._topic, patience_ms=0)
+            except UnknownTopicOrPartition:
+                raise
+            except KafkaError:  # an outage is left to the send
+                continue
