@@ -17,7 +17,7 @@ import pytest
 
 from ottla.cli.main import main
 from ottla.cli.registry import COMMANDS
-from ottla.config.documentation import SECTIONS
+from ottla.config.documentation import SECTIONS, has_effect
 from ottla.dialects.kafka.router import Router
 from ottla.errors import ERRORS
 from ottla.protocol.apis import API
@@ -192,7 +192,10 @@ def test_every_command_setting_error_and_api_is_documented() -> None:
         for parameter in context.command.params:
             if isinstance(parameter, click.Option):
                 assert parameter.help, f"{path}: {parameter.name} has no help"
-    assert all(f"\n### {name}\n" in settings for _, _, _, table in SECTIONS for name in table)
+    effective, ignored = settings.split("\n## Settings without effect\n")
+    for _, _, scope, table in SECTIONS:
+        for name in table:
+            assert f"\n### {name}\n" in effective if has_effect(scope, name) else f"`{name}`" in ignored
     assert all(f"| {code} | `{error.name}` |" in errors for code, error in ERRORS.items())
     assert all(f"| {key} | {api.name} |" in apis for key, api in API.items())
     assert set(Router().served()) <= set(API)
