@@ -689,14 +689,14 @@ KAFKA_BROKER_SETTINGS: Final = table(
     Setting("share.coordinator.cold.partition.snapshot.interval.ms", INT, 300_000, at_least(1), LOW, READ_ONLY,
             internal=True,
             doc="Interval in milliseconds between snapshots of share partitions that do not change. No effect: "
-                "pruning writes them."),
+                "pruning writes snapshots."),
     Setting("share.coordinator.load.buffer.size", INT, 5_242_880, at_least(1), HIGH, READ_ONLY,
             doc="Bytes read at a time when the share coordinator loads. " + notes.OWN_READS),
     Setting("share.coordinator.snapshot.update.records.per.snapshot", INT, 500, between(0, 500), MEDIUM, READ_ONLY,
             doc="Changes of a share partition's state between two of its snapshots."),
     Setting("share.coordinator.state.topic.compression.codec", INT, 0, None, HIGH, READ_ONLY,
             doc="Compression codec of `__share_group_state`: 0 is none, 1 gzip, 2 snappy, 3 lz4, 4 zstd. No effect: "
-                "its batches are small."),
+                "state batches are small."),
     Setting("share.coordinator.state.topic.min.isr", SHORT, 2, at_least(1), HIGH, READ_ONLY, ottla_default=1,
             doc="Minimum in-sync replicas of `__share_group_state`. Ottla's default is 1, since it has one broker."),
     Setting("share.coordinator.state.topic.num.partitions", INT, 50, at_least(1), HIGH, READ_ONLY,

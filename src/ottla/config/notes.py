@@ -25,5 +25,5 @@ NO_BACKOFF: Final = "No effect: the request waits for the previous transaction t
 NO_WARMUP: Final = "No effect: as in Kafka 4.4, no warm-up tasks are assigned."
 NO_CLIENT_METRICS: Final = "No effect: Ottla does not collect client metrics."
 NO_DELAY: Final = "No effect: files are deleted immediately."
-WITH_RECOVERY_POINTS: Final = "No effect: they are written with the recovery points."
-NOTHING_UNSTABLE: Final = "No effect: Ottla has none."
+WITH_RECOVERY_POINTS: Final = "No effect: these checkpoints are written with the recovery points."
+NOTHING_UNSTABLE: Final = "No effect: Ottla has no unstable versions."
