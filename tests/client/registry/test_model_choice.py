@@ -31,8 +31,8 @@ from pydantic import (
 from pydantic_core import SchemaValidator
 from typing_extensions import TypeAliasType, TypedDict
 
-from ottla.client.registry import InvalidValue, model_validation
-from ottla.client.registry.pydantic_models import ModelReader, ModelWriter
+from ottla.client.registry import InvalidValue
+from ottla.client.registry.pydantic_models import ModelReader, ModelWriter, schema_copy
 from ottla.schemas.named import branch_record
 
 T = TypeVar("T")
@@ -340,7 +340,7 @@ def test_another_thread_finds_a_model_complete_while_its_schema_is_copied(monkey
             rebuilds.append(pool.submit(model.model_rebuild).result())
         return SchemaValidator(*arguments)
 
-    monkeypatch.setattr(model_validation, "SchemaValidator", build)
+    monkeypatch.setattr(schema_copy, "SchemaValidator", build)
     assert read(model, {"event": named("Refunded", cents=5)}).event == Refunded(cents=5)
     assert rebuilds == [None]
 

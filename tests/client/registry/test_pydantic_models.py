@@ -40,8 +40,8 @@ from ottla.client.registry import (
     RegistrySettings,
     RegistryUnavailable,
     Schema,
-    pydantic_models,
 )
+from ottla.client.registry.pydantic_models import analysis
 from tests.client.registry.scripted import scripted_registry
 
 
@@ -427,7 +427,7 @@ def test_wrong_arguments_are_named(monkeypatch):
             RegistryDeserializer(registry, into=wrong)
     with pytest.raises(ValueError, match="cannot be combined with `into`"):
         RegistryDeserializer(registry, into=Order, as_json=True)
-    monkeypatch.setattr(pydantic_models, "VERSION", "2.9.2")
+    monkeypatch.setattr(analysis, "VERSION", "2.9.2")
     with pytest.raises(ImportError, match=r"need 2\.11 or later"):
         RegistrySerializer(registry, Order)
 

@@ -17,7 +17,7 @@ from ottla.client.registry.client import RegistryClient, context_of, context_pre
 from ottla.client.registry.decoder import NO_SCHEMA_ID, named_schema
 from ottla.client.registry.errors import RegistryError
 from ottla.client.registry.model import Schema
-from ottla.client.registry.model_types import ModelType, models_of
+from ottla.client.registry.pydantic_models.model_types import ModelType, models_of
 from ottla.client.runtime.outage import Outage
 from ottla.client.runtime.threads import in_thread
 from ottla.client.runtime.type_variables import ReadT
@@ -28,7 +28,8 @@ from ottla.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, Refer
 from ottla.schemas.wire import frame
 
 if TYPE_CHECKING:
-    from ottla.client.registry.pydantic_models import ModelReader, ModelWriter
+    from ottla.client.registry.pydantic_models.reader import ModelReader
+    from ottla.client.registry.pydantic_models.writer import ModelWriter
 
 RETRY_AFTER_SECONDS: Final = 30.0
 
@@ -306,7 +307,7 @@ def _asyncio_form(registry: Any) -> RegistryClient:
 
 
 def _model_writer(model: Any) -> ModelWriter:
-    from ottla.client.registry.pydantic_models import ModelWriter
+    from ottla.client.registry.pydantic_models.writer import ModelWriter
 
     return ModelWriter(model)
 
@@ -314,7 +315,7 @@ def _model_writer(model: Any) -> ModelWriter:
 def _model_reader(model: Any) -> ModelReader:
     if not models_of(model):
         raise wrong_type("into", model, "a Pydantic model class or a union of such classes")
-    from ottla.client.registry.pydantic_models import ModelReader
+    from ottla.client.registry.pydantic_models.reader import ModelReader
 
     return ModelReader(model)
 

@@ -21,8 +21,8 @@ from typing import Any, Final
 
 from pydantic_core import PydanticCustomError, PydanticSerializationError, to_json, to_jsonable_python
 
-from ottla.client.registry.model_inputs import EditedRecord
-from ottla.client.registry.model_places import Model, Place
+from ottla.client.registry.pydantic_models.inputs import EditedRecord
+from ottla.client.registry.pydantic_models.places import Model, Place
 from ottla.inputs.doubts import Doubts
 from ottla.schemas.named import BranchRecord, is_named
 
@@ -57,7 +57,11 @@ class Chooser:
         return best if follows_fit else []  # a tie has been reported either way
 
     def _after_edit(self, place: Place, models: list[Model], named: list[Model], data: EditedRecord) -> list[Model]:
-        """A validator that makes a record fit another model, such as its next version, outweighs the record's name."""
+        """Return the models that remain for a record that a validator has handled.
+
+        They are the `named` ones, unless the validator has made the record fit another model, such as its next version.
+        Warn if the name is uncertain or overruled, and several models fit equally well.
+        """
         if data.is_traced and data == data.original and not place.is_ordered:
             return named
         taken = self._winner(place, None, data)
@@ -72,6 +76,7 @@ class Chooser:
         return named
 
     def _by_fit(self, place: Place, models: list[Model], data: dict[str, Any]) -> list[Model]:
+        """Return the models that an object fits best, or none to leave the choice to Pydantic. Report a tie."""
         is_programs_choice = place.is_guarded or place.is_ordered
         if is_programs_choice and not any(model.has_unions for model in place.models):
             return []  # with inner unions, a model that Pydantic only tries could report a tie
@@ -89,13 +94,19 @@ class Chooser:
         return best
 
     def _report_tie(self, place: Place, tied: list[Model], data: dict[str, Any]) -> None:
+        """Refuse a tie for a whole record, or when writing models that ask the same. Warn of any other tie."""
         remedy = f'{_REMEDY}, or set union_mode="left_to_right"'
         if place.has_own_schemas or (self._is_writing and all(each.asks_the_same(tied[0], data) for each in tied[1:])):
             raise PydanticCustomError("union_tie", f"the value fits {_listed(tied)} equally; {remedy}")
         self._doubts.report(f"a value fits {_listed(tied)} equally, and is taken for the first; {remedy}")
 
     def _best_fits(self, place: Place, models: Sequence[Model], data: dict[str, Any]) -> list[Model]:
-        """Pydantic ranks models by the fields that they use and by their types. Only in a tie does the order count."""
+        """Return the model that an object fits best, or all those that tie.
+
+        Pydantic takes the first of equally good models, so trying several orders reveals a tie. Among equals, prefer
+        the model with more `Literal` fields, then the one with exactly the object's fields, then the one that changes
+        no value.
+        """
         first = self._winner(place, models, data)
         if first is None or first is self._winner(place, models[::-1], data):
             return [] if first is None else [first]
@@ -119,6 +130,7 @@ class Chooser:
         return self._trial(place, order, data)[0]
 
     def _trial(self, place: Place, order: Sequence[Model] | None, data: dict[str, Any]) -> tuple[Model | None, Any]:
+        """Validate a copy of an object, and return the model and its instance. Both are None if nothing fits."""
         validator = place.trial(None if order is None else tuple(order), self.is_json)
         model = instance = None
         with suppress(Exception):  # a validator may need `info.data`, which only the real validation has
@@ -134,6 +146,7 @@ def _listed(models: Sequence[Model]) -> str:
 
 
 def _allowed_by_name(place: Place, models: list[Model], record: BranchRecord) -> list[Model]:
+    """Return the models that a record's name allows by rule 2, or all models if none has that name."""
     in_full = [model for model in models if record.name in model.names]
     named = in_full or [model for model in models if is_named(record.name, model.names)] or models
     if record.is_chosen or place.has_own_schemas:

@@ -1,4 +1,4 @@
-"""Builds a record's instance in one pass of Pydantic, with the models that `Chooser` names.
+"""Makes Pydantic build the models that `Chooser` names.
 
 The model's core schema is copied, and each union of models in the copy gets a callable discriminator. A result is
 never corrected afterwards, because a second validation would run a validator again, and turn -350 into +350.
@@ -17,111 +17,27 @@ from functools import cache
 from types import SimpleNamespace
 from typing import Any, Final
 
-from pydantic import ValidationError
 from pydantic_core import PydanticCustomError, SchemaError, SchemaValidator, core_schema, from_json
 
-from ottla.client.registry.model_choice import Chooser
-from ottla.client.registry.model_inputs import copied, edited, keeping_names
-from ottla.client.registry.model_places import Model, Outline, Part, Place, choices_of, class_part_of, runs_first
-from ottla.inputs.doubts import Doubts
-from ottla.schemas.mismatch import Mismatch
-from ottla.schemas.model import InvalidValue
+from ottla.client.registry.pydantic_models.choice import Chooser
+from ottla.client.registry.pydantic_models.inputs import copied, edited, keeping_names
+from ottla.client.registry.pydantic_models.places import (
+    Model,
+    Outline,
+    Part,
+    Place,
+    choices_of,
+    class_part_of,
+    runs_first,
+)
 from ottla.schemas.named import branch_record
 
 _BUILDING: Final = threading.RLock()
-_TAG: Final = "ottla choice "
+TAG_PREFIX: Final = "ottla choice "
 """Begins the tags of the added discriminators, which Pydantic also puts in the path of an error."""
-_UNDECIDED, _TIE = f"{_TAG}undecided", f"{_TAG}tie"
+_UNDECIDED, _TIE = f"{TAG_PREFIX}undecided", f"{TAG_PREFIX}tie"
 _WRAPPED: Final = ("schema", "json_schema", "python_schema", "lax_schema", "strict_schema", "arguments_schema")
-_JSON_TYPE_ERRORS: Final = ("bool_type", "int_type", "float_type", "string_type")
-_DOCUMENT: Final[ContextVar[tuple[str | None, bytes]]] = ContextVar("title and payload of the JSON being read")
-
-
-class ModelValidator:
-    """Makes instances of a model, or of a union of models. Its methods raise `InvalidValue`."""
-
-    def __init__(self, label: str, outline: Outline, validator: Any, *, is_writing: bool) -> None:
-        self._label = label
-        self._root = outline.root
-        self._plain = validator
-        self._is_writing = is_writing
-        self.has_unions = bool(self._root.unions)
-        self._tries_plain = not self.has_unions or (outline.is_tagged and not outline.may_edit_input)
-        self._outline = outline
-        self._doubts = Doubts()
-        self._copies: dict[bool, SchemaValidator] = {}
-
-    def _choosing(self, *, is_json: bool) -> SchemaValidator:
-        if is_json not in self._copies:
-            chooser = Chooser(self._doubts, is_json=is_json, is_writing=self._is_writing)
-            self._copies[is_json] = _Copy(self._outline, chooser).validator()
-        return self._copies[is_json]
-
-    def from_json(self, payload: bytes, title: str | None = None) -> Any:
-        """Read JSON whose schema has this title."""
-        if self._tries_plain:
-            try:
-                return self._plain.validate_json(payload, by_alias=True, by_name=True)
-            except ValidationError as error:
-                self._raise_unless_tag_is_missing(error)
-        token = _DOCUMENT.set((title, payload))
-        try:
-            return self._with_chosen_models(payload, is_json=True)
-        finally:
-            _DOCUMENT.reset(token)
-
-    def from_python(self, data: Any, validate: Callable[..., Any] | None = None) -> Any:
-        """Read Python's values, with a model's own `validate` if given. A record with a name is a `BranchRecord`."""
-        if self._is_writing and not self._tries_plain:
-            data = copied(data)  # a trial would use up an iterator
-        if self._tries_plain or (validate is not None and self._pydantic_agrees(data)):
-            try:
-                return (validate or self._plain.validate_python)(data, by_alias=True, by_name=True)
-            except ValidationError as error:
-                self._raise_unless_tag_is_missing(error)
-        return self._with_chosen_models(data, is_json=False)
-
-    def _pydantic_agrees(self, data: Any) -> bool:
-        """Return whether Pydantic alone chooses the right models. A model's own `validate` cannot be told them."""
-        try:
-            plain = self._plain.validate_python(copied(data, with_instances=True), by_alias=True, by_name=True)
-        except Exception:  # the data may be in a form that only `validate` takes
-            return True
-        chosen = self.from_python(copied(data, with_instances=True))
-        first, second = ([model for model, _ in self._root.instances(each)] for each in (plain, chosen))
-        return first == second
-
-    def _raise_unless_tag_is_missing(self, error: ValidationError) -> None:
-        """A record's name may stand in for the tag that a discriminator did not find."""
-        if not any(each["type"].startswith("union_tag") for each in error.errors(include_input=False)):
-            raise _mismatch(error).public(self._label) from error
-
-    def _with_chosen_models(self, data: Any, *, is_json: bool) -> Any:
-        """Validate with the copy of the schema. If Pydantic alone refuses the record too, report Pydantic's error."""
-
-        def validate(validator: SchemaValidator, strict: bool | None = None) -> Any:
-            if is_json:
-                return validator.validate_json(data, strict=strict, by_alias=True, by_name=True)
-            given = copied(data) if self._outline.may_edit_input else data
-            return validator.validate_python(given, by_alias=True, by_name=True)
-
-        try:
-            try:
-                return validate(self._choosing(is_json=is_json))
-            except ValidationError as error:
-                validate(self._plain)
-                if not (is_json and self._outline.may_edit_input and _lacks_only_python_types(error)):
-                    raise
-            instance = validate(self._choosing(is_json=True), strict=False)
-            self._doubts.report(
-                f"a {self._label} is read without strict mode, because Pydantic refuses JSON's form of a type such as "
-                "a date after a `before` or `wrap` validator; set strict=False on such fields"
-            )
-            return instance
-        except ValidationError as error:
-            raise _mismatch(error).public(self._label) from error
-        except RecursionError:
-            raise InvalidValue(f"the {self._label} is nested too deeply") from None
+DOCUMENT: Final[ContextVar[tuple[str | None, bytes]]] = ContextVar("title and payload of the JSON being read")
 
 
 class _TrueInOtherThreads:
@@ -134,7 +50,7 @@ class _TrueInOtherThreads:
         return threading.get_ident() != self._thread
 
 
-class _Copy:
+class SchemaCopy:
     """Copies the parts of a core schema that lead to a union of models.
 
     The argument `tag` is the choice that has been made at a place, or None above the place's discriminator.
@@ -154,9 +70,11 @@ class _Copy:
         self._own_copies: dict[object, Part] = {}
 
     def validator(self) -> SchemaValidator:
+        """Copy the whole schema, and return its validator."""
         return self._built(self._part(self._whole.schema, self._whole.root), self._whole.class_part.get("config"))
 
     def _built(self, root: Any, config: Any) -> SchemaValidator:
+        """Return the validator of a copied schema."""
         schema = core_schema.definitions_schema(root, list(self._definitions.values()))
         # For a complete class, Pydantic would ignore the copy and reuse the class's validator. `_use_prebuilt=False`
         # would also rebuild all other models, and give the enums and aliases that they share the root's configuration.
@@ -171,6 +89,7 @@ class _Copy:
                     cls.__pydantic_complete__ = True
 
     def _part(self, part: Part, place: Place, tag: str | None = None) -> Any:
+        """Return the copy of any part, or the part itself if it leads to no union of models."""
         kind = part["type"]
         if kind == "definitions":
             return self._part(part["schema"], place, tag)
@@ -191,6 +110,7 @@ class _Copy:
         return self._union(part, place, tag) if is_union else self._container(part, place, tag)
 
     def _needs_own_validator(self, part: Part) -> bool:
+        """Return whether a class must be copied separately, to keep its own configuration."""
         return part["cls"] not in self._owners and _is_reused(part)
 
     def _own_copy(self, cls: Any, *, is_guarded: bool) -> Part:
@@ -202,7 +122,10 @@ class _Copy:
         return self._own_copies[key]
 
     def _nested(self, part: Part, place: Place, tag: str | None, outline: Outline) -> Part:
-        """Build a class's copy separately. Pydantic includes a finished validator only if it finds it in a class."""
+        """Build the validator of a class's copy separately, and return a schema that includes it.
+
+        Pydantic includes a finished validator only if it finds it in a class, so a dummy class holds it.
+        """
         copy = shallow_copy(self)
         copy._outline, copy._definitions, copy._classes = outline, dict(outline.definitions), set()
         copy._owners = {*self._owners, part["cls"]}
@@ -211,6 +134,7 @@ class _Copy:
         return core_schema.model_schema(holder, core_schema.invalid_schema())
 
     def _definition(self, part: Part, place: Place, tag: str | None) -> Any:
+        """Copy the part to which a reference points."""
         inner = part
         while inner["type"].startswith("function-") and "schema" in inner:
             inner = inner["schema"]
@@ -219,7 +143,7 @@ class _Copy:
         return self._shared(f"{id(part)} {id(place)} {tag}", lambda: self._part(part, place, tag))
 
     def _shared(self, name: str, make: Callable[[], Part]) -> Part:
-        """Copy a part only once, because it may contain itself."""
+        """Return a reference to the copy that `make` returns. It is made only once, since a part may contain itself."""
         name += " fallback" * self._is_fallback
         if name not in self._definitions:
             self._definitions[name] = None
@@ -227,6 +151,10 @@ class _Copy:
         return core_schema.definition_reference_schema(name)
 
     def _discriminated(self, part: Part, place: Place) -> Any:
+        """Return a tagged union whose discriminator asks `Chooser`.
+
+        It has a choice for each model, one that leaves the decision to Pydantic, and one that refuses a tie.
+        """
         if self._whole.is_tagged and not place.has_discriminator:
             return self._part(part, place, _UNDECIDED)
         chooser = self._chooser
@@ -252,9 +180,11 @@ class _Copy:
         )
 
     def _tags_in(self, part: Part) -> list[str]:
+        """Return the tags of the models that a part allows."""
         return [_tag(model) for model in self._outline.place([(part, False)]).models]
 
     def _union(self, part: Part, place: Place, tag: str | None) -> Any:
+        """Copy a union. If `tag` names a model, keep only the members that allow that model."""
         if tag not in (None, _UNDECIDED):
             chosen = {id(each): self._part(each, place, tag) for each in choices_of(part) if tag in self._tags_in(each)}
             return core_schema.union_schema(list(chosen.values()), mode=part.get("mode"))
@@ -282,6 +212,7 @@ class _Copy:
         return copy, _UNDECIDED
 
     def _container(self, part: Part, place: Place, tag: str | None) -> Part:
+        """Copy a collection or a wrapper, such as a list, a default or a validator, with the parts inside it."""
         copy = self._with_names(part)
         for key, inner in part.items():
             if key in _WRAPPED and isinstance(inner, dict):
@@ -303,6 +234,7 @@ class _Copy:
         return copy
 
     def _model(self, part: Part, model: Model, place: Place) -> Part:
+        """Copy a model or dataclass if its fields contain a union of models."""
         if not model.has_unions:
             return part
         if part.get("custom_init") and not (self._is_for_init and place is self._whole.root):
@@ -313,6 +245,7 @@ class _Copy:
         return self._fields(part, model)
 
     def _fields(self, part: Part, model: Model) -> Part:
+        """Copy a model's fields, and the validators around them."""
         if "schema" in part:
             return self._with_names(part) | {"schema": self._fields(part["schema"], model)}
         fields = part["fields"]
@@ -324,14 +257,17 @@ class _Copy:
         return {**field, "schema": self._part(field["schema"], place)}
 
     def _with_names(self, part: Part) -> dict[str, Any]:
+        """Return a shallow copy of a part. A `before` or `wrap` validator is made to keep the records' names."""
         if self._chooser.is_json or not runs_first(part):
             return dict(part)
         function = keeping_names(part["function"]["function"], is_wrap=part["type"] == "function-wrap")
         return {**part, "function": part["function"] | {"function": function}}
 
     def _initializer(self, cls: Any) -> Callable[..., Any]:
-        """Call a model's own `__init__`. Its `super().__init__` must find a copy, instead of the class's validator."""
-        own = cache(lambda: _Copy(Outline(cls.__pydantic_core_schema__), self._chooser, is_for_init=True).validator())
+        """Return a `wrap` validator that calls a model's own `__init__`, and has `super().__init__` use the copy."""
+        own = cache(
+            lambda: SchemaCopy(Outline(cls.__pydantic_core_schema__), self._chooser, is_for_init=True).validator()
+        )
 
         def initialize(data: dict[str, Any], validate: Callable[..., Any]) -> Any:
             instance = cls.__new__(cls)
@@ -353,11 +289,13 @@ def _is_reused(part: Part) -> bool:
 
 
 def _tag(model: Model) -> str:
-    return f"{_TAG}{id(model.cls)}"
+    """Return the tag under which an added discriminator lists a model."""
+    return f"{TAG_PREFIX}{id(model.cls)}"
 
 
 def _titled(data: dict[str, Any], root: Place) -> dict[str, Any]:
-    title, payload = _DOCUMENT.get()
+    """Return the root object of the JSON being read, named by its schema's title if there is one."""
+    title, payload = DOCUMENT.get()
     original = from_json(payload) if root.is_guarded else data
     if not title or not isinstance(original, dict):
         return data
@@ -365,20 +303,6 @@ def _titled(data: dict[str, Any], root: Place) -> dict[str, Any]:
     return edited(data, record) if root.is_guarded else record
 
 
-def _lacks_only_python_types(error: ValidationError) -> bool:
-    """Return whether each fault asks for a type that JSON does not have, such as a date or a tuple."""
-    kinds = {fault["type"] for fault in error.errors(include_input=False)}
-    return all(kind.endswith(("_type", "is_instance_of")) for kind in kinds) and kinds.isdisjoint(_JSON_TYPE_ERRORS)
-
-
-def _mismatch(error: ValidationError) -> Mismatch:
-    """Describe the first fault. Pydantic's own message quotes the input, which may be large or secret."""
-    faults = error.errors(include_url=False, include_context=False, include_input=False)
-    first = max(faults, key=lambda fault: sum(map(_is_decision, fault["loc"])))
-    others = f" (and {len(faults) - 1} more)" if len(faults) > 1 else ""
-    return Mismatch(first["msg"] + others, tuple(step for step in first["loc"] if not str(step).startswith(_TAG)))
-
-
-def _is_decision(step: str | int) -> bool:
+def is_decision(step: str | int) -> bool:
     """Return whether a step of an error's path leads to a chosen model or a tie, and not to a type that was tried."""
-    return str(step).startswith(_TAG) and step != _UNDECIDED
+    return str(step).startswith(TAG_PREFIX) and step != _UNDECIDED

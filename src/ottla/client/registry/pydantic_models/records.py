@@ -17,11 +17,19 @@ from typing import Any, Final
 from pydantic import BaseModel
 from pydantic_core import PydanticSerializationError, to_jsonable_python
 
-from ottla.client.registry.model_places import Model, Outline, Place, is_custom, names_of, parts_of, without_root
+from ottla.client.registry.pydantic_models.places import (
+    Model,
+    Outline,
+    Place,
+    is_custom,
+    names_of,
+    parts_of,
+    without_root,
+)
 from ottla.schemas.named import ModelRecord
 
 MAX_EXPONENT: Final = 1000
-"""A decimal with a larger one keeps it, because `1E+700000000` has 700 MB of digits. No Avro decimal is that long."""
+"""The largest exponent that is written out as digits. `1E+700000000` would take 700 MB, and fits no Avro decimal."""
 _UNCHANGED: Final = frozenset({NoneType, bool, int, float, str, bytes})
 
 
@@ -37,7 +45,10 @@ class RecordMaker:
         self._templates: dict[tuple[Place, type], tuple[Model | None, dict[str, Any]]] = {}
 
     def convert(self, dumped: Any, source: Any, place: Place) -> Any:
-        """Convert the dump of `source`, which is None if it is unknown. Logical types also take text."""
+        """Convert what Pydantic has dumped for `source`. Pass None as `source` if the original value is unknown.
+
+        Decimals and UUIDs become text, which both a string and a logical type accept.
+        """
         match dumped:
             case dict():
                 return self._object(dumped, without_root(source), place)
@@ -57,7 +68,7 @@ class RecordMaker:
             return dumped  # the schema refuses it, and names its place
 
     def _sources(self, dumped: Any, source: Any) -> list[Any]:
-        """Return what each item is the dump of. A custom serializer may have sorted or filtered them."""
+        """Return the original of each dumped item, or all None if a custom serializer has sorted or filtered them."""
         if not isinstance(source, list | tuple | deque) or len(source) != len(dumped):
             return [None] * len(dumped)
         if self._may_reorder:
@@ -69,6 +80,7 @@ class RecordMaker:
         return list(source)
 
     def _object(self, dumped: dict[Any, Any], source: Any, place: Place) -> dict[Any, Any]:
+        """Convert a dumped dict: to a `ModelRecord` if it has fields, and to a plain dict if it is a map."""
         if (place, type(source)) in self._templates or isinstance(source, BaseModel) or is_dataclass(source):
             return self._record(dumped, source, place)
         entries = source if isinstance(source, dict) else {}
@@ -80,6 +92,7 @@ class RecordMaker:
         return ModelRecord(converted) if is_nameless_model else converted
 
     def _record(self, dumped: dict[Any, Any], source: Any, place: Place) -> ModelRecord:
+        """Convert the dump of a model or dataclass to a `ModelRecord` that has its names."""
         key = place, type(source)
         model, attributes = self._templates.get(key) or self._templates.setdefault(key, _template(source, place))
         record = ModelRecord(dumped)

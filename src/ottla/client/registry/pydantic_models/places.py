@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from pydantic import RootModel
 from pydantic_core import SchemaValidator, core_schema
 
-from ottla.client.registry.model_inputs import copied
+from ottla.client.registry.pydantic_models.inputs import copied
 
 Part = Mapping[str, Any]
 """A core schema, or one of those in it."""
@@ -33,7 +33,11 @@ class _Option(NamedTuple):
 
 
 class ModelField(NamedTuple):
-    """`keys` are the names under which a record may have the field. It is written under the first."""
+    """A field of a model, dataclass or typed dict.
+
+    `keys` are the names under which a record may have the field, and it is written under the first. `needs_key` says
+    whether a record is invalid without one of them.
+    """
 
     attribute: str
     keys: tuple[str, ...]
@@ -48,9 +52,9 @@ class Place:
         models: The models and dataclasses that may stand here.
         has_discriminator: Whether a declared discriminator chooses among them.
         is_guarded: Whether one of the program's validators runs first, and so may choose among them.
-        has_inner_discriminator: Whether one chooses among some of them, as in `Tagged | dict`.
+        has_inner_discriminator: Whether a discriminator chooses among only some of the types, as in `Tagged | dict`.
         allows_dict: Whether an object may also become something other than one of the models.
-        is_ordered: Whether the program has asked for the first that fits.
+        is_ordered: Whether the program has asked for the first type that fits, with `union_mode="left_to_right"`.
         has_own_schemas: Whether each of the models may have a schema of its own, as at the root of a union.
     """
 
@@ -74,6 +78,10 @@ class Place:
         self._trials: dict[tuple[tuple[Model, ...] | None, bool], SchemaValidator] = {}
 
     def _flattened(self, part: Part, choice: Part, is_guarded: bool, above: tuple[int, ...]) -> Iterator[_Option]:
+        """Yield the types that a part allows, looking through unions, references and validators.
+
+        Also note each union, and whether a validator runs before it. `above` has the ids of the enclosing parts.
+        """
         if id(part) in above:  # an alias that contains itself
             return
         kind, above = part["type"], (*above, id(part))
@@ -158,9 +166,10 @@ class Place:
         return False
 
     def trial(self, order: tuple[Model, ...] | None, is_json: bool) -> SchemaValidator:
-        """Return a validator for a union of these models, or for the declared union.
+        """Return a validator that tries the models in `order`, or the declared union if `order` is None.
 
-        It returns the model that it took, or None for another type, and the result. It leaves its input unchanged.
+        The validator returns a pair: the model that it took (None for any other type) and the validated value. It
+        leaves its input unchanged.
         """
         if (order, is_json) not in self._trials:
             declared = [(self.by_class.get(option.part.get("cls")), option.choice) for option in self._options]
@@ -208,6 +217,7 @@ class Place:
 
     @cached_property
     def _entries(self) -> dict[object, Place]:
+        """The place of each key that a typed dict declares. The key None stands for all other keys."""
         values = [
             (each.part["values_schema"], each.is_guarded) for each in self._options if "values_schema" in each.part
         ]
@@ -224,6 +234,7 @@ class Place:
         return [place for place in self.with_inner_places() if len(place.models) > 1]
 
     def with_inner_places(self) -> list[Place]:
+        """Return this place, followed by all places inside it at any depth."""
         seen, pending = {self: None}, [self]
         while pending:
             for place in pending.pop()._inner_places():
@@ -287,6 +298,7 @@ class Model:
         }
 
     def allows_tag(self, key: str, value: object) -> bool:
+        """Return whether the `Literal` field with this key allows a value."""
         return _stored(value) in self.literals[key]
 
     def may_fit(self, data: dict[str, Any]) -> bool:
@@ -411,10 +423,12 @@ def is_custom(function: object) -> bool:
 
 
 def runs_first(part: Part) -> bool:
+    """Return whether a part is one of the program's `before` or `wrap` validators."""
     return part["type"] in _EARLY_VALIDATORS and is_custom(part["function"]["function"])
 
 
 def _item_schemas(part: Part) -> list[Part]:
+    """Return the schema of a collection's items, or one schema for each position of a tuple."""
     if part["type"] in ("arguments", "named-tuple"):  # a named tuple, depending on Pydantic's version
         return [field["schema"] for field in part.get("arguments_schema") or part.get("fields", ())]
     schemas = part.get("items_schema", [])
@@ -422,6 +436,7 @@ def _item_schemas(part: Part) -> list[Part]:
 
 
 def _fields(part: Part) -> Iterator[ModelField]:
+    """Yield the fields that a part declares."""
     fields = part.get("fields", ())
     for name, field in fields.items() if isinstance(fields, dict) else [(each["name"], each) for each in fields]:
         alias = field.get("validation_alias")  # a name, a path, or a list of paths
@@ -434,4 +449,5 @@ def _fields(part: Part) -> Iterator[ModelField]:
 
 
 def _stored(value: object) -> object:
+    """Return a `Literal`'s value as a record has it, which for an enum's member is the member's value."""
     return value.value if isinstance(value, Enum) else value

@@ -15,6 +15,7 @@ def models_of(annotation: Any) -> list[Any]:
 
 
 def _members(annotation: Any) -> list[type]:
+    """Return the classes that an annotation allows. `object` stands for a member that is not a class."""
     origin = get_origin(annotation)
     if origin is Annotated:
         return _members(get_args(annotation)[0])
@@ -26,6 +27,7 @@ def _members(annotation: Any) -> list[type]:
 
 
 def _check(name: str, value: object) -> object:
+    """Return an argument that is a model or a union of models. Raise `TypeError` for any other."""
     if not models_of(value):
         raise wrong_type(name, value, "a Pydantic model class or a union of such classes")
     return value

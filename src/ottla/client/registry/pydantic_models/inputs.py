@@ -40,6 +40,7 @@ _SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 
 
 def edited(fields: dict[str, Any], source: BranchRecord, *, is_traced: bool = True) -> EditedRecord:
+    """Return a validator's output `fields` as a record that has the name of `source`."""
     record = EditedRecord(fields)
     record.original = source
     vars(record).update(vars(source))
@@ -79,6 +80,7 @@ def copied(value: Any, *, with_instances: bool = False, origins: _Origins | None
 
 
 def _own_key(name: object, record: BranchRecord, origins: _Origins | None) -> Any:
+    """Return a new string that equals a record's key, and note in `origins` which record it belongs to."""
     if origins is None or type(name) is not str or len(name) < 2:  # Python shares all strings of one character
         return name
     key = name[0] + name[1:]
@@ -148,10 +150,12 @@ def _paired(items: Collection[Any], source: Any) -> tuple[list[Any], bool]:
 
 
 def _values(value: Any) -> object:
+    """Return a hashable form of nested values, without their keys."""
     return tuple(map(_values, _children(value))) or repr(value)
 
 
 def _has_names(value: Any) -> bool:
+    """Return whether a value is a named record or contains one."""
     return isinstance(value, BranchRecord) or any(map(_has_names, _children(value)))
 
 
