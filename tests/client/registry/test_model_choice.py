@@ -342,7 +342,7 @@ def test_another_thread_finds_a_model_complete_while_its_schema_is_copied(monkey
 
     monkeypatch.setattr(schema_copy, "SchemaValidator", build)
     assert read(model, {"event": named("Refunded", cents=5)}).event == Refunded(cents=5)
-    assert rebuilds == [None]
+    assert set(rebuilds) == {None}
 
 
 class Currency(Enum):
@@ -464,17 +464,26 @@ def test_an_instance_of_a_subclass_is_written_without_a_second_validation(model)
 
 
 @pytest.mark.parametrize("model", [Charge, Charge | Repayment])
-def test_a_subclass_with_a_tag_of_its_own_is_refused(model):
-    with pytest.raises(InvalidValue, match="a Tip has the kind 'tip', which Charge does not allow"):
-        ModelWriter(model).as_json(Tip(cents=5))
-    holder = entry(dict[str, list[model]])
-    with pytest.raises(InvalidValue, match="Tip"):
-        ModelWriter(holder).as_json(holder(event={"all": [Tip(cents=5)]}))
+def test_a_subclass_with_a_tag_of_its_own_is_written_with_one_warning(model, caplog):
+    holder = entry(dict[str, list[Charge]])
+    for annotation, value in ((model, Tip(cents=5)), (holder, holder(event={"all": [Tip(cents=5)]}))):
+        caplog.clear()
+        writer = ModelWriter(annotation)
+        assert all(b'"tip"' in writer.as_json(value) for _ in range(2))
+        assert ["a Tip has the kind 'tip', which Charge does not allow" in each for each in caplog.messages] == [True]
+
+
+def test_a_subclass_is_refused_only_if_the_unions_discriminator_rejects_it():
+    with pytest.raises(InvalidValue, match="a Tip has the kind 'tip'"):
+        ModelWriter(Annotated[Charge | Repayment, Discriminator("kind")]).as_json(Tip(cents=5))
+    union = Annotated[Charge, Tag("in")] | Annotated[Repayment, Tag("out")]
+    assert b'"tip"' in ModelWriter(Annotated[union, Discriminator(lambda _: "in")]).as_json(Tip(cents=5))
 
 
 @pytest.mark.parametrize(
     "annotation", [Charge | Tip, Annotated[Charge, PlainSerializer(lambda event: {**vars(event)})]]
 )
-def test_a_subclass_is_written_where_the_schema_allows_its_tag(annotation):
+def test_a_subclass_is_written_where_the_schema_allows_its_tag(annotation, caplog):
     holder = entry(annotation)
     assert b'"tip"' in ModelWriter(holder).as_json(holder(event=Tip(cents=5)))
+    assert not caplog.messages

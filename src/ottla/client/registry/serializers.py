@@ -101,10 +101,13 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
     registered or found. Records that were sent before are not affected.
 
     With a Pydantic model, `send` validates a dict. In an instance it refuses a field of the wrong type (also a default,
-    as in `note: str = None`), a float that is NaN or infinite, and a subclass that adds fields or has a tag
-    that the schema lacks. Beyond that it trusts Pydantic, so a constraint is not checked again after an assignment,
-    unless the model has `validate_assignment`. A `SecretStr` is written as asterisks, and a field of a nested model's
-    subclass is left out.
+    as in `note: str = None`), a float that is NaN or infinite, and a subclass that adds fields. It also refuses an
+    instance that has lost all its fields, as a SQLModel row does at a commit. An instance that breaks the derived
+    schema in another way, as after an assignment, is sent with one warning. That check runs no validators, and skips
+    formats, the items of fixed tuples, keywords added by hand, and recursion in a schema with an untagged union.
+
+    A `SecretStr` is written as asterisks, and a field of a nested model's subclass is left out. An overridden
+    `model_dump_json` is not called, and draws a warning.
 
     A custom serializer needs a return annotation, or the schema allows any value in its place. A model with a `Json`
     field, or with a computed field and `extra="forbid"` or `"allow"`, is written without its computed fields. Other
@@ -276,8 +279,8 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
         return last, await self._id_of(subject, last)
 
     async def _encoder(self, subject: str, schema: Schema) -> Callable[[Any], bytes]:
-        if self._writer is not None and schema.type is SchemaType.JSON:
-            self._writer.warn_of_twins()
+        if self._writer is not None:
+            self._writer.warn_of_declarations(schema.type)
         if self._writer is not None and self._version is None and not self._writer.may_break_schema:
             return self._writer.as_json
         parsed = await self._registry.parse(schema, subject=subject)
@@ -344,7 +347,7 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
     `into` finds each field by its alias or its name. Avro and Protobuf records are validated as the Python values that
     they decode to, so a strict model needs `Field(strict=False)` on an enum, for example. A model is refused if its
     `serialization_alias` is not also a name that it reads, or if it sets `ser_json_bytes` without the same
-    `val_json_bytes`.
+    `val_json_bytes`. A field whose alias is another field's name draws a warning.
 
     Args:
         registry: The registry's client, in either form.
@@ -357,6 +360,7 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
 
     Raises:
         ValueError: `into` is combined with `as_json`, or would misread its own records.
+        ImportError: The installed Pydantic is too old, or would misread a union without tags.
     """
 
     @overload

@@ -25,6 +25,7 @@ def analysed(annotation: Any, *, is_writing: bool) -> tuple[str, Outline, ModelV
             )
     label = " | ".join(model.__name__ for model in models)
     adapter: TypeAdapter[Any] = TypeAdapter(annotation)
+    adapter.rebuild()  # the adapter of a model with `defer_build` is deferred too
     outline = Outline(adapter.core_schema)
     outline.root.has_own_schemas = len(models) > 1
     return label, outline, ModelValidator(label, outline, adapter.validator, is_writing=is_writing)

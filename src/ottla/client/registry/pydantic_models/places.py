@@ -12,7 +12,7 @@ from functools import cached_property, partial
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
-from pydantic import RootModel
+from pydantic import BaseModel, RootModel
 from pydantic_core import SchemaValidator, core_schema
 
 from ottla.client.registry.pydantic_models.inputs import copied
@@ -190,7 +190,7 @@ class Place:
         if (model := self.model_of(value)) is not None:
             yield model, value
             for attribute, key in {field.attribute: key for key, field in model.fields.items()}.items():
-                yield from model.places[key].instances(getattr(value, attribute, None))
+                yield from model.places[key].instances(field_value(value, attribute))
         elif isinstance(value, dict):
             for key, item in value.items():
                 yield from self.entry(key).instances(item)
@@ -223,7 +223,7 @@ class Place:
         ]
         schemas: dict[object, list[tuple[Part, bool]]] = {None: []}
         for part, _, is_guarded in self._of_type("typed-dict"):
-            for field in _fields(part):
+            for field in fields_of(part):
                 for key in field.keys:
                     schemas.setdefault(key, []).append((field.schema, is_guarded))
         return {key: self._outline.place([*own, *values]) for key, own in schemas.items()}
@@ -256,6 +256,7 @@ class Model:
     Attributes:
         schema: Its core schema, with its validators.
         fields: Its fields, under each of their keys.
+        attributes: The names of its fields in Python.
         is_guarded: Whether one of the program's validators runs before its fields are validated.
     """
 
@@ -270,8 +271,8 @@ class Model:
         while "schema" in part:
             self.is_guarded |= runs_first(part)
             part = part["schema"]
-        self.fields = {key: field for field in _fields(part) for key in field.keys}
-        self._attributes = {field.attribute for field in self.fields.values()}
+        self.fields = {key: field for field in fields_of(part) for key in field.keys}
+        self.attributes = {field.attribute for field in self.fields.values()}
         self._computed = {each.get("alias") or each["property_name"] for each in part.get("computed_fields", ())}
 
     @cached_property
@@ -330,7 +331,7 @@ class Model:
         given = {
             self.fields[key].attribute if key in self.fields else None for key in keys if key not in self._computed
         }
-        return given == self._attributes
+        return given == self.attributes
 
 
 class Outline:
@@ -361,6 +362,13 @@ class Outline:
         self.class_part = class_part_of(schema)
         self.is_tagged = all(place.has_discriminator or place.requires_tags for place in self.root.unions)
 
+    @cached_property
+    def unreached_unions(self) -> list[Place]:
+        """The unions of models that no place leads to, as in a kind of core schema that this module does not know."""
+        reached = {id(part) for place in self.root.unions for part in place._union_parts}
+        others = [part for part in parts_of(self.schema) if part["type"] == "union" and id(part) not in reached]
+        return [place for part in others if len((place := self.place([(part, False)])).models) > 1]
+
     def place(self, schemas: Sequence[tuple[Part, bool]]) -> Place:
         """Return the place that allows all of these schemas. Each comes with whether a validator runs before it."""
         distinct = {(id(schema), is_guarded): (schema, is_guarded) for schema, is_guarded in schemas}
@@ -390,6 +398,11 @@ def without_root(value: Any) -> Any:
     while RootModel in type(value).__mro__:  # `isinstance` is slow for a model
         value = value.root
     return value
+
+
+def field_value(instance: object, attribute: str) -> Any:
+    """Return a field's value, or None if it is missing. Unlike `getattr`, this never makes a SQLModel row reload."""
+    return vars(instance).get(attribute) if BaseModel in type(instance).__mro__ else getattr(instance, attribute, None)
 
 
 def parts_of(schema: object) -> Iterator[Part]:
@@ -435,7 +448,7 @@ def _item_schemas(part: Part) -> list[Part]:
     return schemas if isinstance(schemas, list) else [schemas]
 
 
-def _fields(part: Part) -> Iterator[ModelField]:
+def fields_of(part: Part) -> Iterator[ModelField]:
     """Yield the fields that a part declares."""
     fields = part.get("fields", ())
     for name, field in fields.items() if isinstance(fields, dict) else [(each["name"], each) for each in fields]:

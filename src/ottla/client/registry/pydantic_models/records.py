@@ -26,6 +26,7 @@ from ottla.client.registry.pydantic_models.places import (
     parts_of,
     without_root,
 )
+from ottla.client.registry.pydantic_models.record_checks import RecordChecks
 from ottla.schemas.named import ModelRecord
 
 MAX_EXPONENT: Final = 1000
@@ -36,7 +37,8 @@ _UNCHANGED: Final = frozenset({NoneType, bool, int, float, str, bytes})
 class RecordMaker:
     """Converts the instances of one model."""
 
-    def __init__(self, model: type[BaseModel], outline: Outline) -> None:
+    def __init__(self, model: type[BaseModel], outline: Outline, checks: RecordChecks) -> None:
+        self._checks = checks
         self._nowhere = outline.nowhere
         serializers = [
             part["serialization"] for part in parts_of(model.__pydantic_core_schema__) if "serialization" in part
@@ -95,6 +97,8 @@ class RecordMaker:
         """Convert the dump of a model or dataclass to a `ModelRecord` that has its names."""
         key = place, type(source)
         model, attributes = self._templates.get(key) or self._templates.setdefault(key, _template(source, place))
+        if model is not None and len(dumped) < len(model.attributes):  # the encoder would fill in defaults
+            self._checks.warn_if_incomplete(model, source)
         record = ModelRecord(dumped)
         vars(record).update(attributes)
         for name, item in dumped.items():

@@ -17,6 +17,7 @@ from functools import cache
 from types import SimpleNamespace
 from typing import Any, Final
 
+from pydantic import VERSION
 from pydantic_core import PydanticCustomError, SchemaError, SchemaValidator, core_schema, from_json
 
 from ottla.client.registry.pydantic_models.choice import Chooser
@@ -38,6 +39,16 @@ TAG_PREFIX: Final = "ottla choice "
 _UNDECIDED, _TIE = f"{TAG_PREFIX}undecided", f"{TAG_PREFIX}tie"
 _WRAPPED: Final = ("schema", "json_schema", "python_schema", "lax_schema", "strict_schema", "arguments_schema")
 DOCUMENT: Final[ContextVar[tuple[str | None, bytes]]] = ContextVar("title and payload of the JSON being read")
+
+
+class UnsupportedPydantic(ImportError):
+    """Pydantic's internals are not as this package expects. `DeadLetters` blames no record for an `ImportError`."""
+
+    def __str__(self) -> str:
+        return (
+            f"with Pydantic {VERSION}, this release of Ottla could read a record as the wrong model of a union; "
+            "upgrade Ottla, install Pydantic 2.14, or give each model a Literal field whose value is in every record"
+        )
 
 
 class _TrueInOtherThreads:
@@ -64,7 +75,8 @@ class SchemaCopy:
         self._is_for_init = is_for_init
         self._is_fallback = False
         self._definitions: dict[str, Any] = dict(outline.definitions)
-        self._classes: set[Any] = set()
+        self._classes: dict[Any, Part] = {}
+        """The classes that have been copied, each with its original part."""
         self._owners = {outline.class_part.get("cls")}
         """The classes whose validators are being built. One that contains itself cannot wait for its own."""
         self._own_copies: dict[object, Part] = {}
@@ -74,7 +86,7 @@ class SchemaCopy:
         return self._built(self._part(self._whole.schema, self._whole.root), self._whole.class_part.get("config"))
 
     def _built(self, root: Any, config: Any) -> SchemaValidator:
-        """Return the validator of a copied schema."""
+        """Return the validator of a copied schema. Raise `UnsupportedPydantic` if Pydantic would ignore the copy."""
         schema = core_schema.definitions_schema(root, list(self._definitions.values()))
         # For a complete class, Pydantic would ignore the copy and reuse the class's validator. `_use_prebuilt=False`
         # would also rebuild all other models, and give the enums and aliases that they share the root's configuration.
@@ -83,6 +95,8 @@ class SchemaCopy:
             try:
                 for cls in complete:
                     cls.__pydantic_complete__ = _TrueInOtherThreads()
+                if any(map(_is_reused, self._classes.values())):
+                    raise UnsupportedPydantic
                 return SchemaValidator(schema, config)
             finally:
                 for cls in complete:
@@ -127,7 +141,7 @@ class SchemaCopy:
         Pydantic includes a finished validator only if it finds it in a class, so a dummy class holds it.
         """
         copy = shallow_copy(self)
-        copy._outline, copy._definitions, copy._classes = outline, dict(outline.definitions), set()
+        copy._outline, copy._definitions, copy._classes = outline, dict(outline.definitions), {}
         copy._owners = {*self._owners, part["cls"]}
         validator = copy._built(copy._part(part, place, tag), part.get("config"))
         holder = type("Holder", (), {"__pydantic_complete__": True, "__pydantic_validator__": validator})
@@ -230,7 +244,7 @@ class SchemaCopy:
             elif key in ("fields", "arguments_schema"):  # of a named tuple
                 copy[key] = [self._field(field, place.item(index)) for index, field in enumerate(inner)]
         if part.get("root_model"):
-            self._classes.add(part["cls"])
+            self._classes[part["cls"]] = part
         return copy
 
     def _model(self, part: Part, model: Model, place: Place) -> Part:
@@ -241,7 +255,7 @@ class SchemaCopy:
             return core_schema.no_info_wrap_validator_function(self._initializer(model.cls), dict(part))
         if self._needs_own_validator(part):
             return self._own_copy(model.cls, is_guarded=model.is_guarded)
-        self._classes.add(model.cls)
+        self._classes[model.cls] = part
         return self._fields(part, model)
 
     def _fields(self, part: Part, model: Model) -> Part:

@@ -6,14 +6,21 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from pydantic import ValidationError
-from pydantic_core import SchemaValidator
+from pydantic_core import SchemaValidator, core_schema
 
+from ottla.client.registry.pydantic_models.assumptions import check_assumptions
 from ottla.client.registry.pydantic_models.choice import Chooser
 from ottla.client.registry.pydantic_models.inputs import copied
 from ottla.client.registry.pydantic_models.places import (
     Outline,
 )
-from ottla.client.registry.pydantic_models.schema_copy import DOCUMENT, TAG_PREFIX, SchemaCopy, is_decision
+from ottla.client.registry.pydantic_models.schema_copy import (
+    DOCUMENT,
+    TAG_PREFIX,
+    SchemaCopy,
+    UnsupportedPydantic,
+    is_decision,
+)
 from ottla.inputs.doubts import Doubts
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue
@@ -34,13 +41,34 @@ class ModelValidator:
         self._outline = outline
         self._doubts = Doubts()
         self._copies: dict[bool, SchemaValidator] = {}
+        unions = (*self._root.unions, *outline.unreached_unions)
+        self._has_tags = all(place.has_discriminator or place.is_tagged for place in unions)
+        if not (is_writing or self._has_tags):
+            check_assumptions(outline)  # fail at startup, instead of at each record
 
     def _choosing(self, *, is_json: bool) -> SchemaValidator:
         """Return the validator that asks `Chooser` at each union. It is built on first use."""
         if is_json not in self._copies:
             chooser = Chooser(self._doubts, is_json=is_json, is_writing=self._is_writing)
-            self._copies[is_json] = SchemaCopy(self._outline, chooser).validator()
+            try:
+                check_assumptions(self._outline)
+                self._copies[is_json] = SchemaCopy(self._outline, chooser).validator()
+            except UnsupportedPydantic:
+                if not self._has_tags:
+                    raise
+                by_tags = core_schema.no_info_after_validator_function(self._require_tags, dict(self._outline.schema))
+                self._copies[is_json] = SchemaValidator(by_tags)
         return self._copies[is_json]
+
+    def _require_tags(self, value: Any) -> Any:
+        """Return what Pydantic alone has built. Raise `UnsupportedPydantic` if the record left out a model's tag."""
+        tags = {model: place.tags for place in self._root.unions for model in place.models}
+        for model, instance in self._root.instances(value):
+            given = getattr(instance, "model_fields_set", ())
+            fields = [model.fields[tag] for tag in tags.get(model, ())]
+            if not all(field.needs_key or field.attribute in given for field in fields):
+                raise UnsupportedPydantic
+        return value
 
     def from_json(self, payload: bytes, title: str | None = None) -> Any:
         """Read JSON whose schema has this title."""

@@ -1,0 +1,186 @@
+"""No instance loses its fields or breaks its schema in silence, and a correct one draws no warning."""
+
+import json
+from decimal import Decimal
+from enum import IntEnum
+from functools import partial, reduce
+from typing import Annotated, Any, Literal
+
+import pytest
+from jsonschema import Draft202012Validator
+from pydantic import AliasPath, BaseModel, Field, WithJsonSchema, create_model, model_serializer
+
+from ottla.client.registry import InvalidValue, SchemaType
+from ottla.client.registry.pydantic_models import ModelReader, ModelWriter
+from ottla.client.registry.pydantic_models.schema_check import SchemaCheck
+from ottla.schemas.model import Source
+from ottla.schemas.parsing import parse
+
+
+class Row(BaseModel):
+    id: int = 0
+    name: str = ""
+
+
+class Line(BaseModel):
+    count: int = Field(gt=0)
+
+
+class Sum(BaseModel):
+    kind: Literal["sum"] = "sum"
+    term: "Sum | Product | None" = None
+
+
+class Product(BaseModel):
+    kind: Literal["product"] = "product"
+    term: "Sum | Product | None" = None
+
+
+def holder(annotation, **config):
+    return create_model("Holder", __config__=config, row=(annotation, ...))
+
+
+def without(instance, *names):
+    """Remove fields, as a commit does from a SQLModel row."""
+    for name in names:
+        del vars(instance)[name]
+    return instance
+
+
+def assert_one_warning(caplog, text):
+    assert len(caplog.messages) == 1
+    assert text in caplog.messages[0]
+
+
+ROW_FIELDS = [{"name": "id", "type": "long", "default": 0}, {"name": "name", "type": "string", "default": ""}]
+ROW_FIELDS.append({"name": "row", "type": ["null", "Row"], "default": None})
+SCHEMAS = {
+    SchemaType.JSON: "{}",
+    SchemaType.AVRO: json.dumps({"type": "record", "name": "Row", "fields": ROW_FIELDS}),
+}
+
+
+@pytest.fixture(params=[None, *SCHEMAS])
+def encoder(request):
+    """Make a model's encoder for the derived schema, or for one in which every field is optional."""
+    if (kind := request.param) is None:
+        return lambda model: ModelWriter(model).as_json
+    return lambda model: partial(ModelWriter(model).with_schema, kind, parse(Source(kind, SCHEMAS[kind])), None)
+
+
+def test_a_record_that_has_lost_all_its_fields_is_refused(encoder):
+    with pytest.raises(InvalidValue, match=r"this Row has lost all its fields.*session\.refresh"):
+        encoder(Row)(without(Row(id=1), "id", "name"))
+
+
+@pytest.mark.parametrize("value", [without(Row(), "id"), holder(Row)(row=without(Row(), "id", "name"))])
+def test_a_record_that_has_lost_some_fields_is_sent_with_one_warning(encoder, value, caplog):
+    encode = encoder(type(value))
+    assert encode(value) == encode(value)
+    assert_one_warning(caplog, "which it has lost: id")
+
+
+def test_a_record_may_be_empty_on_purpose(caplog):
+    class Patch(Row):
+        @model_serializer
+        def changes(self):
+            return {name: getattr(self, name) for name in self.model_fields_set}
+
+    hidden = create_model("Hidden", secret=(str, Field("", exclude=True)))
+    for model in (create_model("Ping"), hidden, Patch):
+        assert ModelWriter(model).as_json(model()) == b"{}"
+    assert not caplog.messages
+
+
+def test_a_later_record_that_breaks_the_schema_is_sent_with_one_warning(caplog):
+    order = holder(list[Line])(row=[Line(count=1)])
+    writer = ModelWriter(type(order))
+    writer.as_json(order)
+    assert not caplog.messages
+    order.row[0].count = -77
+    assert writer.as_json(order) == writer.as_json(order) == b'{"row":[{"count":-77}]}'
+    assert_one_warning(caplog, "Holder.row[0].count: Input should be greater than 0")
+    assert "77" not in caplog.messages[0]
+
+
+TYPES = [int, float, str, bool, Any, Decimal, Row, Line, Row | Line, Sum, int | str | None, Literal["a", "b"]]
+TYPES += [list[int], tuple[int, ...], dict[str, int], list[Line] | dict[str, Line], Annotated[float, Field(le=1.5)]]
+TYPES += [Annotated[int, Field(multiple_of=2, lt=2**63)], Annotated[str, Field(max_length=1, pattern="^[aé]")]]
+TYPES += [Annotated[list, Field(min_length=1)], Annotated[dict, Field(max_length=1)], IntEnum("Size", {"L": 2})]
+VALUES = [None, True, 0, 2, 3, 4.0, 1.5, 2**63 - 2, 10**30, "", "a", "é", "b", "ab", "2", [], [1], ["a"], {}]
+VALUES += [{"id": 1}, {"id": None}, {"id": 1, "other": 2}, {"count": 1}, {"count": 0}, [{"count": 0}]]
+VALUES += [{"term": {"kind": "product", "term": {"kind": kind}}} for kind in ("sum", "other")] + [{"term": {}}]
+
+
+@pytest.mark.parametrize("annotation", TYPES, ids=str)
+def test_the_check_agrees_with_jsonschema(annotation):
+    text = ModelWriter(holder(annotation)).schemas[-1].text
+    check, oracle = SchemaCheck(text), Draft202012Validator(json.loads(text))
+    for record in ({"row": value} for value in VALUES):
+        assert (check.fault_in(json.dumps(record).encode()) is None) == oracle.is_valid(record), record
+
+
+@pytest.mark.parametrize("schema", [{"type": "string", "pattern": "^(?!b)"}, {"anyOf": [True]}, {"type": ["string"]}])
+def test_a_handwritten_schema_draws_no_false_warning(schema, caplog):
+    model = holder(Annotated[str, WithJsonSchema(schema)])
+    assert ModelWriter(model).as_json(model(row="a")) == b'{"row":"a"}'
+    assert not caplog.messages
+
+
+class Left(BaseModel):
+    inner: "Left | Right | None"
+    left: int
+
+
+class Right(BaseModel):
+    inner: "Left | Right | None"
+
+
+def test_the_check_of_a_deep_tree_without_tags_ends():
+    tree = reduce(lambda inner, _: {"inner": inner}, range(60), None)
+    assert SchemaCheck(ModelWriter(Right).schemas[-1].text).fault_in(json.dumps(tree).encode()) is None
+
+
+def test_a_deferred_model_may_use_another_model_twice():
+    inner = holder(Row | Line, defer_build=True)
+    model = create_model("Pair", __config__={"defer_build": True}, a=(inner, ...), b=(inner, ...))
+    data = {"a": {"row": {"count": 1}}, "b": {"row": {"id": 2}}}
+    assert ModelReader(model).from_json(None, ModelWriter(model).as_json(data)) == model(**data)
+
+
+class Discreet(Row):
+    def model_dump_json(self, **options):
+        return super().model_dump_json(**options, exclude={"name"})
+
+
+@pytest.mark.parametrize(("model", "value"), [(Discreet, {}), (Row, Discreet()), (holder(Discreet), {"row": {}})])
+def test_an_overridden_dump_draws_one_warning(model, value, caplog):
+    writer = ModelWriter(model)
+    for _ in range(2):
+        writer.warn_of_declarations(SchemaType.JSON)
+        assert b"name" in writer.as_json(value)
+    assert_one_warning(caplog, "Discreet overrides model_dump_json")
+
+
+class User(BaseModel):
+    login: str = Field(alias="name")
+    name: str | None = Field(None, alias="displayName")
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda: ModelReader(holder(list[User])),
+        lambda: ModelWriter(User).as_json({"name": "ann"}),
+        lambda: ModelWriter(create_model("User", __base__=User, name=(str, ""))).warn_of_declarations(SchemaType.AVRO),
+    ],
+    ids=["read", "dict", "written twice"],
+)
+def test_an_alias_that_is_another_fields_name_draws_one_warning(use, caplog):
+    use()
+    assert_one_warning(caplog, "in User, 'name' is both the name of a field and the alias of the field 'login'")
+
+
+def test_an_alias_may_lead_into_another_field(caplog):
+    ModelReader(create_model("Flat", row=(Row, ...), id=(int, Field(validation_alias=AliasPath("row", "id")))))
+    assert not caplog.messages
