@@ -46,9 +46,25 @@ def log_leave(group_id: str, protocol: str, member: Member, reason: str, client_
 def log_mismatch(group_id: str, client_id: str, offered: str, expected: str) -> None:
     """Log the protocols of a member that cannot join. The response has only an error code."""
     fields = {"group": group_id, "client": client_id, "offered": offered, "expected": expected}
-    _log.info(
-        "member refused: it shares no assignor with the group",
-        extra={name: text[:MAX_TEXT_LENGTH] for name, text in fields.items()},
+    _log.info("member refused: it shares no assignor with the group", extra=_shorten(fields))
+
+
+def warn_of_lost_user_data(group_id: str, assignor: str) -> None:
+    """Warn that an upgrade has discarded what a custom assignor sent to its members."""
+    _log.warning(
+        "a member with group.protocol=consumer converted a classic group, whose custom assignor no longer runs and "
+        "whose assignments lost their user data. Apache Kafka refuses such a member; to keep the assignor, restart "
+        "the member with group.protocol=classic",
+        extra=_shorten({"group": group_id, "assignor": assignor}),
+    )
+
+
+def warn_of_disabled_migration(group_id: str, client_id: str) -> None:
+    """Warn that a classic member was admitted to a consumer group against the migration policy."""
+    _log.warning(
+        "a classic member joined a consumer group although group.consumer.migration.policy is disabled. Apache Kafka "
+        "refuses such a member; give it group.protocol=consumer, or change the policy",
+        extra=_shorten({"group": group_id, "client": client_id}),
     )
 
 
@@ -68,4 +84,8 @@ def _write(event: str, group_id: str, protocol: str, member: Member, reason: str
         "reason": reason,
         "client_reason": client_reason,
     }
-    _log.info(event, extra={name: text[:MAX_TEXT_LENGTH] for name, text in fields.items() if text})
+    _log.info(event, extra=_shorten({name: text for name, text in fields.items() if text}))
+
+
+def _shorten(fields: dict[str, str]) -> dict[str, str]:
+    return {name: text[:MAX_TEXT_LENGTH] for name, text in fields.items()}

@@ -45,6 +45,11 @@ def decode_assignment(data: bytes, topics: GroupTopics) -> Assignment:
     )
 
 
+def has_user_data(assignment: bytes) -> bool:
+    """Return whether a valid or empty assignment carries data of its assignor besides the partitions."""
+    return bool(assignment and decode_versioned(ConsumerProtocolAssignment, assignment).user_data)
+
+
 def encode_assignment(partitions: Assignment, subscription: bytes, topics: GroupTopics) -> bytes:
     """Encode an assignment in the version of the member's subscription."""
     named = {topics.name_of(topic_id): numbers for topic_id, numbers in by_topic(partitions).items()}

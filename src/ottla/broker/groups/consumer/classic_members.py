@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
+from ottla.broker.groups.assignors import Assignment
 from ottla.broker.groups.classic.rebalance import GroupServices
 from ottla.broker.groups.classic.requests import (
     AssignmentProtocol,
@@ -24,14 +25,15 @@ from ottla.broker.groups.classic.requests import (
 )
 from ottla.broker.groups.consumer.classic_codec import decode_subscription, encode_assignment, owned_partitions
 from ottla.broker.groups.consumer.group import PROTOCOL_TYPE, ConsumerGroup
-from ottla.broker.groups.consumer.heartbeat import advance
+from ottla.broker.groups.consumer.heartbeat import HeartbeatContext, maybe_assign, reconcile_member, update_member
 from ottla.broker.groups.consumer.member import ClassicMetadata, ConsumerMember
 from ottla.broker.groups.consumer.service import ConsumerProtocol
 from ottla.broker.groups.group import GroupType
-from ottla.broker.groups.member_log import log_join, log_leave
+from ottla.broker.groups.member_log import log_join, log_leave, warn_of_disabled_migration
 from ottla.broker.groups.modern.draft import Draft, check_size
 from ottla.broker.groups.modern.member import MemberState
 from ottla.broker.groups.modern.membership import take_over_instance
+from ottla.broker.groups.modern.targets import is_assignment_due
 from ottla.broker.groups.shard import GroupShard
 from ottla.errors import (
     FencedInstanceId,
@@ -70,17 +72,18 @@ class ClassicMembers:
 
     def _join(self, group: ConsumerGroup, request: JoinRequest) -> JoinOutcome:
         context = self._consumer.heartbeat_context(group.group_id)
-        check_size(group, request.member_id, context.max_size)
+        check_size(group, request.member_id, context.max_size, request.group_instance_id)
         _check_protocols(group, request)
         instance_id = request.group_instance_id
         if not request.member_id and instance_id is None and request.must_know_member_id:
             return JoinOutcome(member_id=self._new_id(request), error=MemberIdRequired())
-        if request.member_id and instance_id is not None:
-            group.get_static_member(instance_id, request.member_id)
         draft = Draft(group)
         member_id = request.member_id or self._new_id(request)
         reason = None if member_id in group.members else group.explain_join(member_id, instance_id)
-        take_over_instance(draft, member_id, instance_id, is_classic=True)
+        if not request.member_id:
+            take_over_instance(draft, member_id, instance_id, is_classic=True)
+        elif instance_id is not None:
+            group.get_static_member(instance_id, member_id)
         before = draft.group.member_or_new(member_id)
         try:
             subscription = decode_subscription(request.protocols[0].metadata)
@@ -95,21 +98,41 @@ class ClassicMembers:
             rebalance_timeout_ms=request.rebalance_timeout_ms,
             subscribed_topics=frozenset(subscription.topics),
             subscribed_pattern="",
-            server_assignor=None,
             classic=ClassicMetadata(request.session_timeout_ms, tuple(request.protocols)),
         )
-        member = advance(draft, before, updated, owned_partitions(subscription, context.topics), context)
-        if self._consumer.maybe_downgrade(draft) is None:
-            self._consumer.commit(draft)
-            self._expect_sync(group.group_id, member)
+        member = self._commit_join(draft, before, updated, owned_partitions(subscription, context.topics), context)
         if reason is not None:
             log_join(group.group_id, GroupType.CLASSIC, member, reason, request.reason)
+            if self._consumer.settings.migration_policy == "disabled":
+                warn_of_disabled_migration(group.group_id, request.client_id)
         return JoinOutcome(
             member_id=member.member_id,
             generation_id=member.member_epoch,
             protocol_type=PROTOCOL_TYPE,
             protocol_name=request.protocols[0].name,
         )
+
+    def _commit_join(
+        self,
+        draft: Draft[ConsumerGroup],
+        before: ConsumerMember,
+        member: ConsumerMember,
+        owned: Assignment,
+        context: HeartbeatContext,
+    ) -> ConsumerMember:
+        """Store and reconcile a joining member, and return it. Downgrade the group if all members are now classic."""
+        update_member(draft, before, member, context)
+        if not self._consumer.is_downgrade_due(draft.group):
+            maybe_assign(draft, context)
+            member = reconcile_member(draft, before, member, owned, context)
+            self._consumer.commit(draft)
+            self._expect_sync(draft.group.group_id, member)
+        elif _has_undelivered_partitions(draft.group, member.member_id):
+            self._consumer.downgrade(draft, must_rebalance=True)
+        else:
+            member = reconcile_member(draft, before, member, owned, context)
+            self._consumer.downgrade(draft, must_rebalance=False)
+        return member
 
     def _new_id(self, request: JoinRequest) -> str:
         return f"{request.group_instance_id or request.client_id}-{self._services.new_uuid()}"
@@ -131,7 +154,7 @@ class ClassicMembers:
             protocol = classic.protocols[0]
             if request.protocol_type not in (None, PROTOCOL_TYPE) or request.protocol_name not in (None, protocol.name):
                 raise InconsistentGroupProtocol
-            if member.member_epoch < group.group_epoch and member.state is not MemberState.UNREVOKED_PARTITIONS:
+            if member.member_epoch < group.assignment_epoch and member.state is not MemberState.UNREVOKED_PARTITIONS:
                 self._expect_rejoin(group, member)
                 raise RebalanceInProgress
         except KafkaError as error:
@@ -140,7 +163,7 @@ class ClassicMembers:
         self._consumer.timers_of(group.group_id, member.member_id).cancel("sync")
         self._consumer.start_session(group.group_id, member)
         assignment = encode_assignment(frozenset(member.assigned), protocol.metadata, self._consumer.topics)
-        outcome = SyncOutcome(protocol_type=PROTOCOL_TYPE, protocol_name=protocol.name, assignment=assignment)
+        outcome = SyncOutcome(protocol_type=request.protocol_type, protocol_name=request.protocol_name, assignment=assignment)
         self._shard.when_durable(lambda error: reply(outcome if error is None else SyncOutcome(error=error)))
 
     def heartbeat(
@@ -150,9 +173,15 @@ class ClassicMembers:
         member, _ = _claimed(group, member_id, group_instance_id)
         _check_generation(member, generation_id)
         self._consumer.start_session(group.group_id, member)
-        if _should_rejoin(group, member):
+        if _should_rejoin(group, member) or self._needs_join_to_assign(group):
             self._expect_rejoin(group, member)
             raise RebalanceInProgress
+
+    def _needs_join_to_assign(self, group: ConsumerGroup) -> bool:
+        """Return whether an assignment is due that only a JoinGroup can start, because all members are classic."""
+        context = self._consumer.heartbeat_context(group.group_id)
+        is_due = is_assignment_due(group, context.assignment_interval_ms, context.now_ms)
+        return is_due and group.has_only_classic_members()
 
     def _expect_rejoin(self, group: ConsumerGroup, member: ConsumerMember) -> None:
         if "rejoin" not in self._consumer.timers_of(group.group_id, member.member_id).deadlines:
@@ -204,11 +233,21 @@ def _check_generation(member: ConsumerMember, generation_id: int) -> None:
 
 
 def _should_rejoin(group: ConsumerGroup, member: ConsumerMember) -> bool:
-    if member.member_epoch < group.group_epoch or member.state is MemberState.UNREVOKED_PARTITIONS:
+    if member.member_epoch < group.assignment_epoch or member.state is MemberState.UNREVOKED_PARTITIONS:
         return True
     missing = group.target_of(member.member_id) - member.assigned.keys()
     is_waiting = any(partition in group.holders for partition in missing)
     return member.state is MemberState.UNRELEASED_PARTITIONS and not is_waiting
+
+
+def _has_undelivered_partitions(group: ConsumerGroup, joining_id: str) -> bool:
+    """Return whether the target is outdated, or a member other than the joining one still waits for a part of it.
+
+    In a stable classic group, nothing would ever hand those partitions out.
+    """
+    others = (member for member in group.members.values() if member.member_id != joining_id)
+    is_waiting = any(member.state is MemberState.UNRELEASED_PARTITIONS for member in others)
+    return is_waiting or group.assignment_epoch < group.group_epoch
 
 
 def _check_protocols(group: ConsumerGroup, request: JoinRequest) -> None:

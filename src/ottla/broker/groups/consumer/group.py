@@ -63,7 +63,8 @@ class ConsumerGroup(OwnerGroup[ConsumerMember, TopicIdPartition]):
         return any(topic in self.topics_of(member) for member in self.members.values())
 
     def owned_since(self, member: ConsumerMember, offset: OffsetToCommit) -> int | None:
-        return member.assigned.get(TopicIdPartition(TopicId(offset.topic_id), offset.partition.partition))
+        partition = TopicIdPartition(TopicId(offset.topic_id), offset.partition.partition)
+        return member.assigned.get(partition, member.pending_revocation.get(partition))
 
     # -- members --------------------------------------------------------------------------------------------------
 

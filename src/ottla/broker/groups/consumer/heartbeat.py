@@ -51,7 +51,7 @@ def decide_heartbeat(
     draft: Draft[ConsumerGroup], beat: Heartbeat, context: HeartbeatContext
 ) -> tuple[ConsumerMember, ConsumerMember]:
     """Apply a heartbeat and return the member before and after it. Raises the error for the member."""
-    check_size(draft.group, beat.member_id, context.max_size)
+    check_size(draft.group, beat.member_id, context.max_size, beat.instance_id)
     admit(draft, beat)
     before = draft.group.member_or_new(beat.member_id)
     updated = replace(
@@ -63,17 +63,18 @@ def decide_heartbeat(
         server_assignor=newer(beat.server_assignor, before.server_assignor),
         classic=None,
     )
-    return before, advance(draft, before, updated, beat.owned, context)
+    update_member(draft, before, updated, context)
+    maybe_assign(draft, context)
+    return before, reconcile_member(draft, before, updated, beat.owned, context)
 
 
-def advance(
-    draft: Draft[ConsumerGroup],
-    before: ConsumerMember,
-    updated: ConsumerMember,
-    owned: AbstractSet[TopicIdPartition] | None,
-    context: HeartbeatContext,
-) -> ConsumerMember:
-    """Store a member's updated metadata, reconcile it one step and return the result."""
+# -- 2. and 3. the subscription and the group epoch --------------------------------------------------------------------
+
+
+def update_member(
+    draft: Draft[ConsumerGroup], before: ConsumerMember, updated: ConsumerMember, context: HeartbeatContext
+) -> None:
+    """Store a member's updated metadata, and bump the group epoch if the target assignment is now outdated."""
     has_new_names = updated.subscribed_topics != before.subscribed_topics
     has_new_pattern = updated.subscribed_pattern != before.subscribed_pattern
     if has_new_pattern:
@@ -88,11 +89,6 @@ def advance(
     has_new_topics = has_new_names or (has_new_pattern and is_pattern_known)
     has_new_assignor = draft.group.choose_assignor(default) != assignor
     maybe_raise_epoch(draft, context.topics, is_due=has_new_topics or has_new_assignor)
-    _maybe_assign(draft, context)
-    return _reconcile(draft, updated, owned, context, is_changed=has_new_names or has_new_pattern)
-
-
-# -- 2. subscriptions --------------------------------------------------------------------------------------------------
 
 
 def _check_new_pattern(group: ConsumerGroup, pattern: str) -> None:
@@ -133,7 +129,8 @@ def decide_patterns(
 # -- 4. the target ----------------------------------------------------------------------------------------------------
 
 
-def _maybe_assign(draft: Draft[ConsumerGroup], context: HeartbeatContext) -> None:
+def maybe_assign(draft: Draft[ConsumerGroup], context: HeartbeatContext) -> None:
+    """Replace an outdated target assignment, if the assignment interval has passed."""
     if not is_assignment_due(draft.group, context.assignment_interval_ms, context.now_ms):
         return
     names = draft.group.subscribed_topics()
@@ -157,15 +154,17 @@ def _subscribed_ids(group: ConsumerGroup, member: ConsumerMember, topics: GroupT
 # -- 5. the member's next step ----------------------------------------------------------------------------------------
 
 
-def _reconcile(
+def reconcile_member(
     draft: Draft[ConsumerGroup],
+    before: ConsumerMember,
     updated: ConsumerMember,
     owned: AbstractSet[TopicIdPartition] | None,
     context: HeartbeatContext,
-    *,
-    is_changed: bool,
 ) -> ConsumerMember:
+    """Move the updated member one step towards its target, and return the result."""
     group = draft.group
+    has_new_names = updated.subscribed_topics != before.subscribed_topics
+    is_changed = has_new_names or updated.subscribed_pattern != before.subscribed_pattern
     if updated.is_reconciled_to(group.assignment_epoch) and not is_changed:
         return updated
     following = reconcile(

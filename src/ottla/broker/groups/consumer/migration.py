@@ -1,8 +1,8 @@
 """Online conversion between classic and consumer groups (KIP-848), as records that replace one with the other.
 
-A classic group is *upgraded* when a member joins with the consumer protocol. Its members keep their partitions and
-rejoin after their next heartbeat. A consumer group is *downgraded* when only classic members remain; it keeps its epoch
-as the generation and rebalances.
+A classic group is *upgraded* when a member joins with the consumer protocol; its members keep their partitions. A
+consumer group is *downgraded* when only classic members remain; its epoch becomes the generation. Either way the group
+then rebalances, unless a static member has only changed its protocol and the assignment is complete.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Final
 from ottla.broker.groups.classic.group import ClassicGroup, ClassicMember, ClassicState
 from ottla.broker.groups.consumer.classic_codec import decode_assignment, decode_subscription, encode_assignment
 from ottla.broker.groups.consumer.group import PROTOCOL_TYPE, ConsumerGroup
-from ottla.broker.groups.consumer.member import ClassicMetadata, ConsumerMember
+from ottla.broker.groups.consumer.member import ClassicMetadata, ConsumerMember, of_topics
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.errors import GroupIdNotFound
 from ottla.protocol.internal.framing import CoordinatorRecord
@@ -46,6 +46,10 @@ def upgrade_records(group: ClassicGroup, topics: GroupTopics) -> list[Coordinato
         except DecodeError as error:
             raise GroupIdNotFound(f"group {group.group_id} cannot become a consumer group: {error}") from None
         upgraded.targets[member.member_id] = frozenset(moved.assigned)
+    names = {name for member in upgraded.members.values() for name in member.subscribed_topics}
+    subscribed = of_topics((topic.topic_id, range(len(topic.partitions))) for topic in topics.find(names))
+    if group.state is ClassicState.STABLE and subscribed == frozenset().union(*upgraded.targets.values()):
+        upgraded.metadata_hash = topics.hash(names)  # without the hash, the joining member causes a new assignment
     return [*group.tombstones(), *upgraded.records()]
 
 
@@ -67,19 +71,14 @@ def _upgrade_member(group: ClassicGroup, member: ClassicMember, topics: GroupTop
     )
 
 
-def is_downgrade_due(group: ConsumerGroup, policy: str, max_size: int) -> bool:
-    """Return whether a consumer group should be downgraded."""
-    return policy in DOWNGRADING and group.has_only_classic_members() and len(group.members) <= max_size
-
-
-def downgrade_records(group: ConsumerGroup, topics: GroupTopics, now_ms: int) -> list[CoordinatorRecord]:
-    """Return the records that downgrade a consumer group; its epoch becomes the generation."""
+def downgrade_records(group: ConsumerGroup, generation_id: int, topics: GroupTopics, now_ms: int) -> list[CoordinatorRecord]:
+    """Return the records that downgrade a consumer group."""
     downgraded = ClassicGroup(
         group.group_id,
         state=ClassicState.STABLE,
         state_timestamp_ms=now_ms,
         protocol_type=PROTOCOL_TYPE,
-        generation_id=group.group_epoch,
+        generation_id=generation_id,
     )
     assignments: dict[str, bytes] = {}
     for member in group.members.values():

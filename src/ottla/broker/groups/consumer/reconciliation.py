@@ -39,10 +39,9 @@ def reconcile(member: ConsumerMember, target: Target, context: ReconcileContext)
     """Return the member after its next step, unchanged if none is possible. Raises `FencedMemberEpoch`."""
     if member.state is MemberState.UNKNOWN:
         return _leave_unknown_state(member, target, context)
-    is_revoking = member.state is MemberState.UNREVOKED_PARTITIONS
-    if context.has_new_subscription and (is_revoking or member.is_reconciled_to(target.epoch)):
-        member = _revoke_unsubscribed(member, context)
-    return _step(member, target, context) if can_step(member, target.epoch, context.owned) else member
+    if can_step(member, target.epoch, context.owned):
+        return _step(member, target, context)
+    return _revoke_unsubscribed(member, context) if context.has_new_subscription else member
 
 
 def _step(member: ConsumerMember, target: Target, context: ReconcileContext) -> ConsumerMember:
@@ -59,15 +58,10 @@ def _revoke_unsubscribed(member: ConsumerMember, context: ReconcileContext) -> C
     if len(kept) == len(member.assigned):
         return member
     unwanted = {partition: since for partition, since in member.assigned.items() if partition not in kept}
-    if not may_own_any(context.owned, unwanted):
+    revoked = {**member.pending_revocation, **unwanted}
+    if not may_own_any(context.owned, revoked):
         return replace(member, assigned=kept)
-    return move(
-        member,
-        member.member_epoch,
-        MemberState.UNREVOKED_PARTITIONS,
-        kept,
-        {**member.pending_revocation, **unwanted},
-    )
+    return move(member, member.member_epoch, MemberState.UNREVOKED_PARTITIONS, kept, revoked)
 
 
 def _leave_unknown_state(member: ConsumerMember, target: Target, context: ReconcileContext) -> ConsumerMember:

@@ -16,6 +16,7 @@ from uuid import UUID
 
 from ottla.broker.groups.classic.group import ClassicGroup
 from ottla.broker.groups.classic.rebalance import ClassicProtocol, GroupServices
+from ottla.broker.groups.consumer.classic_codec import has_user_data
 from ottla.broker.groups.consumer.group import ConsumerGroup
 from ottla.broker.groups.consumer.heartbeat import (
     HeartbeatContext,
@@ -24,11 +25,11 @@ from ottla.broker.groups.consumer.heartbeat import (
     remove_members,
 )
 from ottla.broker.groups.consumer.member import ConsumerMember
-from ottla.broker.groups.consumer.migration import check_upgrade, downgrade_records, is_downgrade_due, upgrade_records
+from ottla.broker.groups.consumer.migration import DOWNGRADING, check_upgrade, downgrade_records, upgrade_records
 from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatOutcome
 from ottla.broker.groups.group_settings import LiveGroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
-from ottla.broker.groups.member_log import log_join
+from ottla.broker.groups.member_log import log_join, warn_of_lost_user_data
 from ottla.broker.groups.modern.draft import Draft, decide_after_removal
 from ottla.broker.groups.modern.group import NEVER
 from ottla.broker.groups.modern.member import JOIN_EPOCH, MemberState
@@ -89,6 +90,8 @@ class ConsumerProtocol(ModernProtocol[ConsumerGroup, ConsumerMember]):
             raise
         for member in draft.group.members.values():
             self.start_session(group_id, member)
+        if any(has_user_data(classic.assignment) for classic in replaced.members.values()):
+            warn_of_lost_user_data(group_id, replaced.protocol_name or "")
 
     def _forget_group(self, group_id: str) -> None:
         super()._forget_group(group_id)
@@ -146,23 +149,26 @@ class ConsumerProtocol(ModernProtocol[ConsumerGroup, ConsumerMember]):
         """Remove members, and downgrade the group if only classic members remain."""
         draft = Draft(group)
         remove_members(draft, member_ids)
-        classic = self.maybe_downgrade(draft)
-        if classic is None:
+        if self.is_downgrade_due(draft.group):
+            self.downgrade(draft, must_rebalance=True)
+        else:
             decide_after_removal(draft, self.topics)
             self.commit(draft)
-        elif classic.can_rebalance():
-            self._classic.prepare_rebalance(classic, "the last consumer protocol member left")
 
-    def maybe_downgrade(self, draft: Draft[ConsumerGroup]) -> ClassicGroup | None:
-        """Commit a draft as a classic group if all its members use that protocol."""
-        group = draft.group
-        if not is_downgrade_due(group, self.settings.migration_policy, self.settings.max_classic_size):
-            return None
+    def is_downgrade_due(self, group: ConsumerGroup) -> bool:
+        """Return whether all members use the classic protocol, and the settings let them form a classic group."""
+        fits = len(group.members) <= self.settings.max_classic_size
+        return self.settings.migration_policy in DOWNGRADING and fits and group.has_only_classic_members()
+
+    def downgrade(self, draft: Draft[ConsumerGroup], *, must_rebalance: bool) -> None:
+        """Commit a draft as a classic group, whose generation is the group epoch before the draft."""
+        generation_id = self.get(draft.group.group_id).group_epoch
         now_ms = self._services.clock.wall_ms()
-        self._shard.commit([*draft.records, *downgrade_records(group, self.topics, now_ms)])
-        classic = self._classic.find_or_create(group.group_id)
+        self._shard.commit([*draft.records, *downgrade_records(draft.group, generation_id, self.topics, now_ms)])
+        classic = self._classic.find_or_create(draft.group.group_id)
         self._classic.start_sessions(classic)
-        return classic
+        if must_rebalance and classic.can_rebalance():
+            self._classic.prepare_rebalance(classic, "the last consumer protocol member left")
 
     # -- time -----------------------------------------------------------------------------------------------------
 

@@ -39,9 +39,10 @@ class Draft(Generic[GroupT]):
             self.group.replay(record)
 
 
-def check_size(group: ModernGroup[Any, Any], member_id: str, max_size: int) -> None:
-    """Raise `GroupMaxSizeReached` for a new member of a full group."""
-    if len(group.members) >= max_size and member_id not in group.members:
+def check_size(group: ModernGroup[Any, Any], member_id: str, max_size: int, instance_id: str | None = None) -> None:
+    """Raise `GroupMaxSizeReached` for a new member of a full group. A static member that restarts is not new."""
+    is_new = member_id not in group.members and instance_id not in group.static_members
+    if is_new and len(group.members) >= max_size:
         raise GroupMaxSizeReached(f"group {group.group_id} has {max_size} members already")
 
 

@@ -69,14 +69,16 @@ def decide_heartbeat(
     if member != before:
         draft.apply(member.subscription_record(beat.group_id))
     has_new_topics = names != before.subscribed_topics
+    old_group_epoch = draft.group.group_epoch
     maybe_raise_epoch(draft, topics, is_due=has_new_topics or _has_unassigned_partitions(draft.group, topics))
     if is_assignment_due(draft.group, interval_ms, now_ms):
         _assign(draft, topics, now_ms)
     epoch = draft.group.assignment_epoch
     if member.member_epoch != epoch:
         member = replace(member, member_epoch=epoch, previous_member_epoch=member.member_epoch)
-    elif not has_new_topics:
+    elif draft.group.group_epoch == old_group_epoch:
         return member
+    # The target may predate a change of the subscription, or the deletion of a topic.
     subscribed = {topic.topic_id for topic in topics.find(names)}
     target = draft.group.targets.get(member.member_id, NO_PARTITIONS)
     member = replace(member, assigned=frozenset(one for one in target if one.topic_id in subscribed))

@@ -63,8 +63,8 @@ def decide_heartbeat(
     draft: Draft[StreamsGroup], beat: StreamsHeartbeat, context: StreamsHeartbeatContext
 ) -> HeartbeatDecision:
     """Apply a heartbeat that does not leave. Raises the error for the member."""
-    if beat.is_joining and beat.instance_id not in draft.group.static_members:
-        check_size(draft.group, beat.member_id, context.max_size)
+    if beat.is_joining:
+        check_size(draft.group, beat.member_id, context.max_size, beat.instance_id)
     admit(draft, beat)
     is_new = beat.member_id not in draft.group.members
     before = draft.group.member_or_new(beat.member_id)

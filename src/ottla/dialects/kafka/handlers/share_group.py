@@ -33,6 +33,7 @@ def heartbeat(request: ShareGroupHeartbeatRequest, context: RequestContext) -> S
         client_host(context),
     )
     try:
+        context.broker.shares.settings.check_share_groups_are_served()
         context.broker.check_writable()
         check_member_id(beat.member_id)
         if not all(context.allows(Operation.DESCRIBE, Resource.TOPIC, name) for name in beat.subscribed_topics or ()):
