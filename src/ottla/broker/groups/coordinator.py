@@ -349,8 +349,6 @@ class GroupCoordinator:
 
     def describe_classic(self, group_id: str) -> ClassicGroup:
         """Return a classic group. Raises `GroupIdNotFound` (also for another group type) or `NotCoordinator`."""
-        if not group_id:
-            raise InvalidGroupId
         group = self._get(group_id)
         if not isinstance(group, ClassicGroup):
             raise GroupIdNotFound(f"group {group_id} is not a classic group")

@@ -163,7 +163,9 @@ class ClassicMembers:
         self._consumer.timers_of(group.group_id, member.member_id).cancel("sync")
         self._consumer.start_session(group.group_id, member)
         assignment = encode_assignment(frozenset(member.assigned), protocol.metadata, self._consumer.topics)
-        outcome = SyncOutcome(protocol_type=request.protocol_type, protocol_name=request.protocol_name, assignment=assignment)
+        outcome = SyncOutcome(
+            protocol_type=request.protocol_type, protocol_name=request.protocol_name, assignment=assignment
+        )
         self._shard.when_durable(lambda error: reply(outcome if error is None else SyncOutcome(error=error)))
 
     def heartbeat(

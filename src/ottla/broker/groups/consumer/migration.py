@@ -71,7 +71,9 @@ def _upgrade_member(group: ClassicGroup, member: ClassicMember, topics: GroupTop
     )
 
 
-def downgrade_records(group: ConsumerGroup, generation_id: int, topics: GroupTopics, now_ms: int) -> list[CoordinatorRecord]:
+def downgrade_records(
+    group: ConsumerGroup, generation_id: int, topics: GroupTopics, now_ms: int
+) -> list[CoordinatorRecord]:
     """Return the records that downgrade a consumer group."""
     downgraded = ClassicGroup(
         group.group_id,
