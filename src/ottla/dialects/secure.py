@@ -55,19 +55,29 @@ class SecureListeners:
         return self.sasl[listener.name]
 
     def _with_tls(self, listener: Listener, inner: Dialect) -> TlsDialect:
+        from ottla.dialects.certificate_watch import CertificateWatch
         from ottla.dialects.tls import TlsDialect
         from ottla.security.tls.server import ServerTls
 
         tls = ServerTls(self._broker.config, listener)
         self._broker.metadata.settings.watch(tls.configure)
-        self._broker.health.add_check(partial(self._check_certificate, listener.name, tls))
+        health, name = self._broker.health, f"listener {listener.name}"
+        health.add_check(partial(_check_expiry, name, tls))
+        health.add_refresh(
+            CertificateWatch(name, tls, self._verified_name(listener), health, self._tls_workers).refresh
+        )
         self.tls[listener.name] = TlsDialect(inner, tls, self._broker, self._tls_workers)
         return self.tls[listener.name]
 
-    def _check_certificate(self, name: str, tls: ServerTls) -> list[Problem]:
-        # Otherwise only a handshake reloads the stores, and a broker that is not ready may get none.
-        self._tls_workers.submit(tls, tls.context, lambda _: None)
-        message = tls.find_expiry_problem()
-        return (
-            [] if message is None else [Problem(ProblemKind.CERTIFICATE, f"listener {name}", message, is_outage=True)]
-        )
+    def _verified_name(self, listener: Listener) -> str | None:
+        """Return the name that a listener is set to advertise, or None if the settings turn verification off."""
+        config = self._broker.config
+        algorithm = config.for_listener(listener.name).raw.get("ssl.endpoint.identification.algorithm", "https")
+        if algorithm.strip().lower() != "https":
+            return None
+        return next((one.host for one in config.advertised_listeners if one.name == listener.name and one.host), None)
+
+
+def _check_expiry(subject: str, tls: ServerTls) -> list[Problem]:
+    message = tls.find_expiry_problem()
+    return [] if message is None else [Problem(ProblemKind.CERTIFICATE, subject, message, is_outage=True)]

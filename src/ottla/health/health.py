@@ -89,8 +89,9 @@ class ProblemKind(StrEnum):
 
     # The broker
     CERTIFICATE = "certificate"
-    """Outage: a listener's certificate has expired, so clients reject new connections. Ends when you
-    [replace its key store](../security/tls.md)."""
+    """Outage: a listener's certificate has expired, so clients reject new connections. Warning: a changed store
+    cannot be used, or clients would reject the certificate. Ends when you
+    [replace the store](../security/tls.md#renew-a-certificate)."""
     CHILD = "child"
     """Warning: the process that serves `--http` or `--registry` has exited or hung. Ends when its successor runs."""
     COORDINATOR = "coordinator"

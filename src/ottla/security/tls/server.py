@@ -26,6 +26,7 @@ from ottla.security.tls.stores import (
     KEY_LOCATION,
     KEYSTORE_LOCATION,
     TRUSTSTORE_LOCATION,
+    KeyStore,
     install_trust_store,
     load_key_store,
 )
@@ -44,7 +45,8 @@ class ServerTls:
     """The TLS configuration of one listener.
 
     Attributes:
-        certificate: The certificate in use.
+        key_store: The key and the certificates in use.
+        refusal: Why the stores are not in use as they are now, or None.
         reload_failures: How many reloads have failed.
     """
 
@@ -55,8 +57,9 @@ class ServerTls:
         self._mapper = PrincipalMapper(self._properties.get(MAPPING_RULES) or "")
         self._lock = threading.Lock()
         self._loaded = _fingerprint(self._properties)
-        self._context, self.certificate = _load(self._properties)
+        self._context, self.key_store = _load(self._properties)
         self._retry_at = math.inf
+        self.refusal: str | None = None
         self.reload_failures = 0
         try:
             _check_validity(self.certificate)
@@ -65,6 +68,10 @@ class ServerTls:
         if CLIENT_AUTH not in self._properties and config.text(CLIENT_AUTH) != "none":
             key = f"listener.name.{listener.name.lower()}.{CLIENT_AUTH}"
             _log.warning("%s does not apply to SASL_SSL listeners; set %s to check certificates", CLIENT_AUTH, key)
+
+    @property
+    def certificate(self) -> x509.Certificate:
+        return self.key_store.chain[0]
 
     @property
     def requires_client_certificate(self) -> bool:
@@ -104,25 +111,26 @@ class ServerTls:
 
     def _reload(self, properties: Mapping[str, str], *, may_be_incomplete: bool) -> None:
         try:
-            context, certificate = _load(properties)
-            if certificate != self.certificate:
-                _check_validity(certificate)
+            context, key_store = _load(properties)
+            if key_store.chain[0] != self.certificate:
+                _check_validity(key_store.chain[0])
         except ConfigError as error:
             self._retry_at = time.monotonic() + (RENEWAL_SECONDS if may_be_incomplete else RETRY_SECONDS)
             if may_be_incomplete:
                 _log.info("listener %s waits for the rest of a renewal: %s", self._listener.name, error)
             else:
+                self.refusal = str(error)
                 self.reload_failures += 1
                 _log.error("listener %s keeps its previous certificates: %s", self._listener.name, error)
         else:
-            self._context, self.certificate = context, certificate
+            self._context, self.key_store, self.refusal = context, key_store, None
             _log.info("listener %s reloaded its certificates", self._listener.name)
 
 
 def check_stores(config: BrokerConfig, listener: Listener) -> None:
     """Raise `ConfigError` unless the listener could switch to the stores in `config`."""
-    _, certificate = _load(_tls_properties(config, listener))
-    _check_validity(certificate)
+    _, key_store = _load(_tls_properties(config, listener))
+    _check_validity(key_store.chain[0])
 
 
 def _tls_properties(config: BrokerConfig, listener: Listener) -> dict[str, str]:
@@ -133,7 +141,7 @@ def _tls_properties(config: BrokerConfig, listener: Listener) -> dict[str, str]:
     return properties
 
 
-def _load(properties: Mapping[str, str]) -> tuple[ssl.SSLContext, x509.Certificate]:
+def _load(properties: Mapping[str, str]) -> tuple[ssl.SSLContext, KeyStore]:
     key_store = load_key_store(properties)
     if key_store is None:
         raise ConfigError(
@@ -149,7 +157,7 @@ def _load(properties: Mapping[str, str]) -> tuple[ssl.SSLContext, x509.Certifica
     if context.verify_mode != ssl.CERT_NONE and not install_trust_store(context, properties):
         _log.warning("%s is not set, so client certificates from any public CA are trusted", TRUSTSTORE_LOCATION)
         context.load_default_certs(ssl.Purpose.CLIENT_AUTH)
-    return context, key_store.chain[0]
+    return context, key_store
 
 
 def _check_validity(certificate: x509.Certificate) -> None:

@@ -1,0 +1,74 @@
+"""Reports a certificate that cannot be loaded, or that clients would reject, until it is corrected."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from concurrent.futures import Future
+from typing import Final
+
+from ottla.dialects.work_queue import WorkQueue
+from ottla.health.health import Health, Problem, ProblemKind
+from ottla.security.tls.server import ServerTls
+from ottla.security.tls.stores import KeyStore
+from ottla.security.tls.trial import find_defect, find_lost_trust
+
+TRIAL_SECONDS: Final = 60.0
+"""How often an unchanged certificate is tried again, because the dates of its chain begin and end."""
+
+_log = logging.getLogger("ottla.security.tls.server")
+
+
+class CertificateWatch:
+    """Examines one port's key store on a thread, whenever the broker's problems are requested.
+
+    Otherwise only a handshake would reload the store, and a broker that is not ready may get none.
+    """
+
+    def __init__(self, port: str, tls: ServerTls, host_name: str | None, health: Health, workers: WorkQueue) -> None:
+        """`port` names the port in messages. `host_name` is the name that its clients verify, if that is known."""
+        self._port = port
+        self._tls = tls
+        self._host_name = host_name
+        self._health = health
+        self._workers = workers
+        self._is_examining = False
+        self._tried = self._last_accepted = tls.key_store
+        self._tried_at = -math.inf
+        self._rejection: str | None = None
+
+    def refresh(self) -> None:
+        """Start an examination, unless one is under way."""
+        if not self._is_examining:
+            self._is_examining = True
+            self._workers.submit(self, self._examine, self._report)
+
+    def _examine(self) -> str | None:
+        """Reload a changed store, and return the message of its problem. Blocks."""
+        self._tls.context()
+        if refusal := self._tls.refusal:
+            return f"{self._port} cannot use its changed stores ({refusal}); correct them before the next restart"
+        key_store = self._tls.key_store
+        if key_store is not self._tried or time.monotonic() >= self._tried_at + TRIAL_SECONDS:
+            self._try(key_store)
+        if self._rejection is None:
+            return None
+        return f"clients would reject the certificate of {self._port} ({self._rejection}); see docs/security/tls.md"
+
+    def _try(self, key_store: KeyStore) -> None:
+        rejection = find_defect(key_store, self._host_name)
+        if rejection is None and key_store is not self._last_accepted:
+            rejection = find_lost_trust(self._last_accepted, key_store)
+        if rejection is None:
+            self._last_accepted = key_store
+        self._tried, self._tried_at, self._rejection = key_store, time.monotonic(), rejection
+
+    def _report(self, outcome: Future[str | None]) -> None:
+        self._is_examining = False
+        error = outcome.exception()
+        message = outcome.result() if error is None else f"cannot check the certificate of {self._port}: {error}"
+        if message is None:
+            self._health.resolve(ProblemKind.CERTIFICATE, self._port)
+        else:
+            self._health.report(Problem(ProblemKind.CERTIFICATE, self._port, message), _log)
