@@ -16,6 +16,9 @@ def converse(stream):
     reply("220 localhost")
     for command in stream:
         verb = command[:4].decode().upper()
+        if verb in ("EHLO", "HELO") and command.split()[1:] == [b"localhost"]:  # as strict servers do
+            reply("504 need a full host name")
+            continue
         reply(REPLIES.get(verb, "250 ok"))
         if verb == "DATA":
             while (line := stream.readline()) not in (b".\r\n", b""):

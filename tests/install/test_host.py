@@ -26,6 +26,7 @@ OTTLA = "/opt/ottla/bin/ottla"
 ADMIN = "--config /etc/ottla/admin.properties"
 LIVE = "/etc/letsencrypt/live/kafka.example.com"
 NAMES = ("kafka.example.com", "smtp.example.com")
+TYPO = "kafak.example.com"  # the certificate covers it, as a wildcard would, but it does not resolve
 SETTINGS = "/etc/ottla/server.properties"
 RESTIC_ENV = "RESTIC_REPOSITORY=/srv/far-away\nexport RESTIC_PASSWORD='open $esame'\n"
 ALERT_SECONDS = 600  # a scrape and an evaluation each minute, and Alertmanager's delay
@@ -39,7 +40,7 @@ def supply_what_the_reader_has(
     host, restic_env="RESTIC_REPOSITORY=/srv/far-away\nRESTIC_PASSWORD=test\n", place="/etc/ottla"
 ):
     authority = create_authority()
-    pair = issue_certificate(authority, "broker", NAMES)
+    pair = issue_certificate(authority, "broker", [*NAMES, TYPO])
     host.write(f"{LIVE}/privkey.pem", pair.key)
     host.write(f"{LIVE}/fullchain.pem", pair.certificate)
     host.write("/usr/local/share/ca-certificates/test.crt", authority.certificate)
@@ -105,6 +106,15 @@ def subjects(host):
     return "\n".join(re.findall(r"(?m)^Subject: .*", host.run("cat /srv/mail")))
 
 
+def count_trials(host):
+    return subjects(host).count("[FIRING:1] Trial")
+
+
+def public_addresses(host):
+    listening = {line.split()[3] for line in host.run("ss --listening --tcp --numeric --no-header").splitlines()}
+    return {address for address in listening if not address.startswith("127.0.0.1:")}
+
+
 def make_a_new_release(host, number):
     host.run(f"""sed -i 's/^__version__ = .*/__version__ = "{number}"/' src/ottla/_version.py""")
 
@@ -149,8 +159,7 @@ def test_the_page_sets_up_a_secured_broker(production):
     assert host.run("systemd-analyze verify ottla{,-backup,-mirror}.service ottla-backup.timer 2>&1") == ""
     host.run("systemd-analyze security --threshold 15 ottla")
 
-    listening = {line.split()[3] for line in host.run("ss --listening --tcp --numeric --no-header").splitlines()}
-    assert {address for address in listening if not address.startswith("127.0.0.1:")} == {"0.0.0.0:9092"}
+    assert public_addresses(host) == {"0.0.0.0:9092"}
     wait_until(lambda: "Trial" in subjects(host), "the trial alert", seconds=ALERT_SECONDS)
 
     host.run(f"echo >> {LIVE}/privkey.pem; /etc/letsencrypt/renewal-hooks/deploy/ottla")  # as certbot runs it
@@ -161,16 +170,39 @@ def test_the_page_sets_up_a_secured_broker(production):
     assert "esame" not in host.run("journalctl")
 
 
+def check_that_a_bad_renewal_is_refused(host):
+    host.run(f"mv {LIVE}/privkey.pem /root/good.key")
+    host.write(f"{LIVE}/privkey.pem", create_authority().key)
+    refused = host.attempt("/etc/letsencrypt/renewal-hooks/deploy/ottla")
+    host.run(f"mv /root/good.key {LIVE}/privkey.pem; cmp {LIVE}/privkey.pem /etc/ottla/privkey.pem")
+    assert (refused.returncode, "matches the private key" in refused.stderr) == (2, True)
+
+
+def test_a_renewal_with_another_key_is_not_copied(production):
+    check_that_a_bad_renewal_is_refused(production)
+
+
+def test_a_mistyped_name_is_reported_and_corrected(production):
+    _, _, init, *_ = commands("production.md", "test_the_page_sets_up_a_secured_broker")
+    mistyped = production.attempt(init.replace("init kafka.example.com", f"init --strict {TYPO}"))
+    corrected = production.attempt(init)
+    assert (mistyped.returncode, f"cannot log in at {TYPO}" in mistyped.stderr) == (1, True)
+    assert f"still advertises {TYPO}" in corrected.stderr
+    assert "runs at kafka.example.com:9092, where admin has logged in" in corrected.stderr
+    assert "coffee" in orders(production)
+
+
 def test_repeating_the_installation_changes_nothing(production):
     def describe():
         return production.run("sha256sum /etc/ottla/*; ls /opt/ottla-releases"), production.show("ottla", "MainPID")
 
-    before = describe()
+    before, trials = describe(), count_trials(production)
     _, service, broker, _, alerts, nightly = commands("production.md", "test_the_page_sets_up_a_secured_broker")
     installation, *_ = commands("deployment.md", "test_the_script_installs_upgrades_and_rolls_back")
     for step in (service, broker, alerts, nightly, installation):
         follow(production, step)
     assert describe() == before
+    wait_until(lambda: count_trials(production) > trials, "another trial alert", seconds=ALERT_SECONDS)
 
 
 @pytest.mark.parametrize(
@@ -245,10 +277,15 @@ def test_the_timer_takes_a_backup_that_restores_the_lost_data(production):
     host.run(f"rm -r {drop_ins}; systemctl daemon-reload")
     assert host.show("ottla-backup", "Result") == "success"
 
-    *_, data, start, _ = commands("lost-host.md", "test_a_lost_host_is_rebuilt_from_the_repository_alone")
+    *_, data, start, nightly = commands("lost-host.md", "test_a_lost_host_is_rebuilt_from_the_repository_alone")
     host.run(f"systemctl stop ottla; find /var/lib/ottla -mindepth 1 -delete\n{data}\n{start}")
     produce(host, "after-the-restore")
     assert {"coffee", "before-the-night", "after-the-restore"} <= orders(host)
+    assert (host.show("ottla-backup.timer", "ActiveState"), host.show("ottla-backup.timer", "UnitFileState")) == (
+        "inactive",
+        "disabled",
+    )
+    host.run(nightly)
 
 
 def test_the_broker_and_the_nightly_job_wait_for_a_late_disk(production):
@@ -322,6 +359,7 @@ def test_a_lost_host_is_rebuilt_from_the_repository_alone(production, tmp_path):
         trust_and_resolve_the_names(host)
         host.run("groupadd --system first; groupadd --system second")  # the groups get other numbers
         host.run(program)
+        assert public_addresses(host) == set()
         assert host.run("id -g ottla") != production.run("id -g ottla")
         host.write("/root/restic.env", RESTIC_ENV)
         if "/mnt/disk2" in production.run(f"cat {SETTINGS}"):
@@ -342,8 +380,7 @@ def test_a_lost_host_is_rebuilt_from_the_repository_alone(production, tmp_path):
         produce(host, "on-the-new-host")
         assert orders(host) == orders(production) | {"on-the-new-host"}
         assert "AUTHORIZATION_FAILED" in host.attempt(as_user("shop", "consume orders --until end")).stderr
-        listening = {line.split()[3] for line in host.run("ss --listening --tcp --numeric --no-header").splitlines()}
-        assert {address for address in listening if not address.startswith("127.0.0.1:")} == {"0.0.0.0:9092"}
+        assert public_addresses(host) == {"0.0.0.0:9092"}
 
         assert host.attempt("mv /srv/far-away /srv/unreachable; systemctl start ottla-backup").returncode
         wait_until(lambda: "[FIRING:1] OttlaBackupFailed" in subjects(host), "the mail", seconds=ALERT_SECONDS)
@@ -417,6 +454,54 @@ def test_a_wheel_needs_no_compiler_and_uninstalling_leaves_the_data(tmp_path, wi
         assert host.attempt("pgrep --uid ottla").returncode == 1
         host.run(install)
         assert orders(host, login="") == {"kept"}
+
+
+def test_a_failed_check_of_the_mail_server_leaves_no_port_open(tmp_path, with_packages):
+    _, service, _, _, alerts, _ = commands("production.md", "test_the_page_sets_up_a_secured_broker")
+    with booted(tmp_path, with_packages) as host:
+        trust_and_resolve_the_names(host)
+        host.run(service)
+        host.write(SETTINGS, "ottla.http.address=127.0.0.1:9080")
+        assert "*:9090" in public_addresses(host)
+        assert "cannot reach the mail server" in host.attempt(f"{{\n{alerts}\n}} <<< sesame").stderr
+        assert public_addresses(host) == set()
+
+
+# ---- hosts that were set up for 0.10.0
+
+
+def test_a_host_of_0_10_0_gets_the_checks_through_the_upgrade_steps(tmp_path, with_packages):
+    """All its backups are made by that release, and the latest is of data that a restore had replaced."""
+    with booted(tmp_path, with_packages) as host:
+        (clone := host.root / "root/0.10.0").mkdir()
+        extract("0.10.0", clone)
+        supply_what_the_reader_has(host, RESTIC_ENV, "/root")
+        start_mail_server(host)
+        host.write("/root/shop.password", "shop-sesame\n")
+        _, *steps = left_to(clone / "docs/operations/production.md", NAME + "test_the_page_sets_up_a_secured_broker")
+        for step in steps:
+            follow(host, f"cd /root/0.10.0\n{step.text}")
+        host.run("systemctl stop ottla; mv /var/lib/ottla /srv/stale; ottla host restore; systemctl start ottla")
+        produce(host, "after-the-restore")
+        host.run("systemctl start ottla-backup; systemctl stop ottla; rm -r /var/lib/ottla")
+        host.run("mv /srv/stale /var/lib/ottla; systemctl start ottla; systemctl start ottla-backup")
+
+        assert "docs/upgrading.md#a-host-of-0100" in host.run("contrib/install 2>&1")
+        host.run("systemctl stop ottla; rm -r /var/lib/ottla")
+        _, good, stale = (one["id"] for one in snapshots(host))
+        assert f"{stale}, does not continue {good}" in host.attempt("ottla host restore").stderr
+        host.run(f"ottla host restore --snapshot {good}; systemctl start ottla")
+        assert orders(host) == {"after-the-restore"}
+
+        assert count_trials(host) == 0  # the mail server refuses the greeting `localhost`
+        follow(host, *commands("../upgrading.md", "test_a_host_of_0_10_0_gets_the_checks_through_the_upgrade_steps"))
+        assert "upgrading.md" not in host.run("contrib/install 2>&1")
+        check_that_a_bad_renewal_is_refused(host)
+        wait_until(lambda: count_trials(host), "the trial alert", seconds=ALERT_SECONDS)
+
+        host.run(f"contrib/install --rollback; echo >> {LIVE}/privkey.pem; /etc/ottla/copy-certificate")
+        host.run(f"cmp {LIVE}/privkey.pem /etc/ottla/privkey.pem")
+        assert (version(host), orders(host)) == ("0.10.0.dev0", {"after-the-restore"})
 
 
 # ---- hosts that were set up for 0.9.0
@@ -556,7 +641,7 @@ def test_a_disk_below_the_private_directory_is_moved_by_hand(old_host):
     assert "Assertion failed" in host.attempt("systemctl restart ottla").stderr
     host.run("cp /root/0.7.0/contrib/ottla.service /etc/systemd/system; systemctl daemon-reload; systemctl start ottla")
 
-    host.run(*commands("deployment.md", "test_a_disk_below_the_private_directory_is_moved_by_hand"))
+    host.run(*commands("../upgrading.md", "test_a_disk_below_the_private_directory_is_moved_by_hand"))
     host.run("mountpoint /var/lib/ottla")
     check_data_directory(host)
     assert (version(host), orders(host, login="")) == (__version__, {"old"})

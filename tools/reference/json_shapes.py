@@ -71,7 +71,7 @@ SHAPES: Final[dict[str, Shape]] = {
         }
     ],
     "security init": {"bootstrap": "text", "files": ["text"]},
-    **{f"host {verb}": {"files": ["text"]} for verb in ("init", "alerts", "backup", "restore")},
+    **{f"host {verb}": {"files": ["text"]} for verb in ("init", "certificate", "alerts", "backup", "restore")},
     "host snapshots": [{"id": "text", "time_ms": "number", "host": "text"}],
     "topics list": [
         {

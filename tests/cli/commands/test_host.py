@@ -5,10 +5,11 @@ import io
 import json
 import shlex
 import shutil
-import socket
 import sys
 import tarfile
+from datetime import UTC, datetime
 from pathlib import Path
+from socketserver import StreamRequestHandler, TCPServer
 from subprocess import CompletedProcess
 from threading import Thread
 
@@ -18,7 +19,10 @@ import yaml
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.broker.security.credentials import create_initial_users
 from ottla.cli.commands.host import command
-from ottla.cli.commands.host.machine import SERVICE_UNIT, SETTINGS, Machine
+from ottla.cli.commands.host.history import Origin, find_candidates
+from ottla.cli.commands.host.machine import ADMIN_LOGIN, CHAIN, KEY, SERVICE_UNIT, SETTINGS, Machine
+from ottla.cli.commands.host.renewal_script import RENEWAL_SCRIPT
+from ottla.cli.commands.host.repository import Snapshot
 from ottla.client.config.properties import ClientProperties
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.properties import read_properties
@@ -27,6 +31,7 @@ from tests.broker.metadata.harness import start
 from tests.cli.harness import Ottla
 from tests.cli.json_shapes import misfit
 from tests.install import mail_server
+from tests.support.process import started
 from tools.reference.commands import example_lines, leaf_commands
 from tools.reference.json_shapes import SHAPES
 
@@ -34,6 +39,9 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the commands ar
 
 INIT = "init kafka.example.com --tls-cert fullchain.pem --tls-key privkey.pem --tls-ca ca.pem"
 PROMETHEUS = "/etc/prometheus/prometheus.yml"
+RENEW = "certificate --tls-cert new.pem --tls-key new.key"
+AUTHORITY = create_authority()
+ALERTMANAGER = "/etc/prometheus/alertmanager.yml"
 META = "/var/lib/ottla/meta.properties"
 SNAPSHOTS = [
     {"short_id": "bbbbbbbb", "time": "2026-05-04T03:00:00.123456789Z", "hostname": "old", "tags": ["ottla"]},
@@ -50,6 +58,8 @@ class Host(Machine):
         self.ottla, self.is_running, self.steps_left, self.commands = ottla, False, -1, []
         self.saved = {SETTINGS: "log.retention.hours=-1", "/etc/prometheus/ottla-alerts.yml": "", PROMETHEUS: "saved"}
         self.cluster_ids = {"aaaaaaaa": "old", "bbbbbbbb": "old"}
+        self.backed_up = {}  # by snapshot, the data directory of a real broker
+        self.advertised, self.unknown_names, self.job_states = None, [], []
         for name in (SERVICE_UNIT, PROMETHEUS, "/opt/ottla/share/ottla/alerts.yml", "/var/lib/other"):
             self.put(name, "example")
 
@@ -74,13 +84,30 @@ class Host(Machine):
     def require_program(self, program):
         pass
 
+    def fetch_metadata(self, snapshot, target):
+        if snapshot in self.backed_up:
+            shutil.copytree(self.backed_up[snapshot], target)
+        elif snapshot in self.cluster_ids:
+            (target / "__cluster_metadata-0").mkdir(parents=True)
+            (target / "meta.properties").write_text(f"version=1\nnode.id=1\ncluster.id={self.cluster_ids[snapshot]}")
+
+    def ran(self, text):
+        return [words for words, _ in self.commands if text in words]
+
     def attempt(self, *words, environment=None, is_quiet=True):
         self.take_step()
         self.commands.append((" ".join(words), environment))
         code, out = 0, b""
         match words:
+            case ("systemctl", "is-active", "ottla-backup") if self.job_states:
+                code, out = 3, self.job_states.pop(0)
             case ("systemctl", "is-active", _):
                 code = 0 if self.is_running else 3
+            case ("systemctl", verb, "ottla") if verb == "restart" or (verb == "start" and not self.advertised):
+                self.advertised = BrokerConfig.from_properties(self.read_properties(SETTINGS)).advertised_listeners[0]
+            case (_, "cluster", *options):
+                code = 3 if "-b" not in options and self.advertised.host in self.unknown_names else 0
+                out = json.dumps({"brokers": [{"host": self.advertised.host, "port": self.advertised.port}]}).encode()
             case ("dpkg-query", *_):
                 out = f" {PROMETHEUS} {hashlib.md5(b'example').hexdigest()}\n".encode()
             case ("restic", "snapshots", *_):
@@ -91,6 +118,8 @@ class Host(Machine):
                 out = pack(self.saved)
             case ("restic", "dump", *_, snapshot, _):
                 out = json.dumps({"cluster_id": self.cluster_ids[snapshot]}).encode()
+            case ("restic", "restore", _, snapshot, "--include=meta.properties", *_, target):
+                self.fetch_metadata(snapshot, Path(target, "backup"))
             case ("restic", "restore", *_, target):
                 Path(target).mkdir(exist_ok=True)
             case (_, "backup", "restore", backup, *_):
@@ -114,10 +143,9 @@ def host(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(command, "Machine", lambda: host)
     monkeypatch.setattr(shutil, "chown", host.take_step)
     monkeypatch.chdir(tmp_path)
-    authority = create_authority()
-    pair = issue_certificate(authority, "broker", ["kafka.example.com", "::1"])
-    Path("ca.pem").write_text(authority.certificate)
-    Path("ca.key").write_text(authority.key)
+    pair = issue_certificate(AUTHORITY, "broker", ["kafka.example.com", "kafak.example.com", "::1"])
+    Path("ca.pem").write_text(AUTHORITY.certificate)
+    Path("ca.key").write_text(AUTHORITY.key)
     Path("fullchain.pem").write_text(pair.certificate)
     Path("privkey.pem").write_text(pair.key)
     Path("restic.env").write_text("# mine\nRESTIC_REPOSITORY=/far-away\r\nexport RESTIC_PASSWORD='open $esame'\n")
@@ -126,15 +154,17 @@ def host(tmp_path, monkeypatch, capsys):
 
 @pytest.fixture
 def smtp():
-    """The address of a mail server that serves one connection."""
+    """The address of a mail server."""
 
-    def serve():
-        with server.accept()[0] as connection, connection.makefile("rwb") as stream:
-            mail_server.converse(stream)
+    class Handler(StreamRequestHandler):
+        def handle(self):
+            with self.connection.makefile("rwb") as stream:
+                mail_server.converse(stream)
 
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        Thread(target=serve, daemon=True).start()
-        yield f"127.0.0.1:{server.getsockname()[1]}"
+    with TCPServer(("127.0.0.1", 0), Handler) as server:
+        Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield f"127.0.0.1:{server.server_address[1]}"
+        server.shutdown()
 
 
 def check_refused(host, line, reason, stdin=b""):
@@ -149,7 +179,7 @@ def check_refused(host, line, reason, stdin=b""):
 def test_the_examples_work_and_print_the_promised_json(host, smtp, monkeypatch):
     monkeypatch.setenv("SSL_CERT_FILE", "ca.pem")
     commands = dict(leaf_commands())
-    for verb in ("init", "alerts", "snapshots", "restore", "backup"):
+    for verb in ("init", "certificate", "alerts", "snapshots", "restore", "backup"):
         host.is_running = verb == "backup"
         host.saved = {}
         (line,) = example_lines(commands[f"host {verb}"])
@@ -224,6 +254,95 @@ def test_init_leaves_an_existing_broker_alone(host, file):
     check_refused(host, INIT, "has data" if file == META else file)
 
 
+def init_with_a_typo(host):
+    host.unknown_names = ["kafak.example.com"]
+    done = host(INIT.replace("kafka.", "kafak."))
+    host.put(META, "")
+    return done
+
+
+def test_a_name_at_which_the_login_fails_is_a_doubt(host):
+    done = init_with_a_typo(host)
+    assert (done.code, "cannot log in at kafak" in done.err, "runs at" in done.err) == (0, True, False)
+    assert host(INIT.replace("kafka.", "kafak.") + " --strict").code == 1
+
+
+@pytest.mark.parametrize("steps", [-1, *range(1, 18, 2)])
+def test_repeating_init_corrects_a_mistyped_name_even_after_an_interruption(host, steps):
+    init_with_a_typo(host)
+    password = host.read_properties(ADMIN_LOGIN)["sasl.password"]
+    host.steps_left = steps
+    host(INIT)
+    assert "runs at kafka.example.com:9092" in host(INIT).err
+    assert (host.advertised.host, len(host.ran("restart ottla"))) == ("kafka.example.com", 1)
+    for file in (SETTINGS, ADMIN_LOGIN):
+        assert ("kafak" in host.read(file), password in host.read(file)) == (False, True)
+
+
+@pytest.mark.parametrize("file", [SETTINGS, ADMIN_LOGIN])
+def test_an_edited_file_is_not_replaced_for_another_name(host, file):
+    init_with_a_typo(host)
+    host.put(file, host.read(file) + "# mine")
+    check_refused(host, INIT, "edit its settings and run `systemctl restart ottla`")
+
+
+def test_init_brings_back_a_login_that_was_moved_away(host):
+    host(INIT)
+    login = host.read(ADMIN_LOGIN)
+    host.path(ADMIN_LOGIN).unlink()
+    assert (host(INIT).code, host.read(ADMIN_LOGIN)) == (0, login)
+
+
+def issue_renewal(authority=AUTHORITY, name="kafka.example.com", days=90, key=None):
+    pair = issue_certificate(authority, "renewed", [name], days=days)
+    Path("new.pem").write_text(pair.certificate)
+    Path("new.key").write_text(key or pair.key)
+    return pair
+
+
+@pytest.mark.parametrize(
+    ("fault", "reason"),
+    [
+        ({"key": AUTHORITY.key}, "matches the private key"),
+        ({"name": "other.example.com"}, "not valid for 'kafka.example.com'"),
+        ({"days": -1}, "expired"),
+        ({"authority": create_authority("other")}, "issuer"),
+    ],
+)
+def test_a_bad_renewal_is_not_copied(host, fault, reason):
+    host(INIT)
+    issue_renewal(**fault)
+    check_refused(host, RENEW, reason)
+
+
+SCRIPT_OF_0_10_0 = """\
+#!/bin/sh -e
+# Gives the broker its renewed certificate, which it loads without a restart.
+install -m 640 -g ottla '/root/ann'"'"'s keys/privkey.pem' /etc/ottla/privkey.pem
+install -m 640 -g ottla /root/fullchain.pem /etc/ottla/fullchain.pem
+"""
+
+
+@pytest.mark.parametrize("addition", ["", "systemctl reload nginx\n", "install -m 640 -g ottla /a /etc/ottla/ca.pem\n"])
+def test_a_renewal_replaces_the_script_of_0_10_0_unless_it_was_edited(host, addition):
+    host(INIT)
+    host.put(RENEWAL_SCRIPT, SCRIPT_OF_0_10_0 + addition)
+    pair = issue_renewal()
+    done = host(RENEW)
+    assert (done.code, host.read(CHAIN), host.read(KEY)) == (0, pair.certificate, pair.key)
+    assert (f"host certificate --tls-cert {Path.cwd()}/new.pem" in host.read(RENEWAL_SCRIPT)) == (not addition)
+    assert ("does not check renewals" in done.err) == bool(addition)
+
+
+def test_a_restore_names_a_certificate_that_would_fail_the_start(host):
+    host(INIT)
+    host.saved = {CHAIN: issue_renewal().certificate}
+    host.path(CHAIN).unlink()
+    done = host("restore restic.env")
+    assert (done.code, "matches the private key. Before the start, run: ottla host cert" in done.err) == (0, True)
+    assert host(RENEW).code == 0
+
+
 def test_a_mail_password_stays_text(host, smtp):
     password = '"a": \\ #\'{{ü😀'
     host.put(SETTINGS, "ottla.http.address=:1234\nottla.http.tls=true")
@@ -238,9 +357,37 @@ def test_alerts_need_a_working_login_and_an_unused_prometheus(host, smtp, monkey
     monkeypatch.setitem(mail_server.REPLIES, "AUTH", "535 wrong password")
     host.put(SETTINGS, "ottla.http.address=:1234")
     line = f"alerts ann@example.com --smtp {smtp} --smtp-user ann"
-    check_refused(host, line, "wrong password", b"sesame")
     host.put(PROMETHEUS, "mine")
     check_refused(host, line, PROMETHEUS, b"sesame")
+    host.put(PROMETHEUS, "example")
+    assert "wrong password" in host(line, b"sesame").err
+    assert not host.path(ALERTMANAGER).exists()
+
+
+@pytest.mark.parametrize("password", [b"wrong", b""])
+def test_a_failed_login_leaves_no_port_open(host, smtp, monkeypatch, password):
+    monkeypatch.setitem(mail_server.REPLIES, "AUTH", "535 wrong password")
+    host.put(SETTINGS, "ottla.http.address=:1234")
+    assert host(f"alerts ann@example.com --smtp {smtp} --smtp-user ann", password).code
+    assert "127.0.0.1:9090" in host.read("/etc/default/prometheus")
+    assert "127.0.0.1:9093" in host.read("/etc/default/prometheus-alertmanager")
+    assert host.ran("restart prometheus prometheus-alertmanager")
+
+
+def test_the_mail_server_is_checked_with_the_greeting_of_alertmanager(host, smtp, monkeypatch):
+    monkeypatch.setattr("socket.getfqdn", lambda: "vm1.example.com")
+    host.put(SETTINGS, "ottla.http.address=:1234")
+    line = f"alerts ann@example.com --smtp {smtp}"
+    host(line)
+    text = host.read(ALERTMANAGER)
+    assert yaml.safe_load(text)["global"]["smtp_hello"] == "vm1.example.com"
+
+    host.put(ALERTMANAGER, text.replace('  smtp_hello: "vm1.example.com"\n', ""))  # as 0.10.0 wrote it
+    assert (host(line).code, host.read(ALERTMANAGER)) == (0, text)
+    assert len(set(host.ran("alertname=Trial"))) == 2
+
+    host.put(ALERTMANAGER, text.replace("vm1.example.com", "localhost"))
+    check_refused(host, line, "need a full host name")
 
 
 def test_another_clusters_repository_gets_no_backup(host):
@@ -293,7 +440,7 @@ def test_an_encoding_that_systemd_cannot_read_is_named(host, encoding):
     check_refused(host, "snapshots restic.env", "UTF-8")
 
 
-@pytest.mark.parametrize("steps", range(0, 27, 2))
+@pytest.mark.parametrize("steps", range(0, 31, 2))
 def test_an_interrupted_restore_of_the_latest_success_is_repeated(host, steps):
     host.steps_left = steps
     assert host("restore restic.env").code == 130
@@ -301,6 +448,65 @@ def test_an_interrupted_restore_of_the_latest_success_is_repeated(host, steps):
     assert "bbbbbbbb" in host.path(META).read_text()
     assert {name: host.path(name).read_text() for name in host.saved} == host.saved
     assert not list(host.path("/var/lib/ottla-fetched").iterdir())
+
+
+@pytest.mark.parametrize(
+    ("history", "candidates"),
+    [
+        ("first first first", [2]),
+        ("first first restored restored", [3]),
+        ("first empty restored", [2]),
+        ("first empty empty", [0, 2]),
+        ("first empty first", [2, 1]),
+        ("first first restored first first", [2, 4]),
+        ("first first restored first restored", [4, 3]),
+        ("first first restored empty", [2, 3]),
+    ],
+)
+def test_the_broker_in_service_comes_before_the_copies_that_no_restore_has_replaced(history, candidates):
+    """A backup is taken each second, and the restore is between the second and the third."""
+    known = {"first": Origin("c", b"1", 0), "empty": Origin("c", b"2", 0), "restored": Origin("c", b"1", 2500)}
+    origins = {
+        Snapshot(str(number), datetime.fromtimestamp(number + 1, UTC), "host"): known[name]
+        for number, name in enumerate(history.split())
+    }
+    assert [int(one.id) for one in find_candidates(origins)] == candidates
+
+
+def test_the_backup_of_an_emptied_broker_is_restored_only_by_its_id(host):
+    host.cluster_ids["bbbbbbbb"] = "empty"
+    check_refused(host, "restore restic.env", "bbbbbbbb, does not continue aaaaaaaa")
+    assert host("restore restic.env --snapshot bbbbbbbb").code == 0
+
+
+@pytest.mark.slow
+def test_the_backup_of_a_replaced_host_is_not_restored_by_default(host, tmp_path):
+    old, new = tmp_path / "old", tmp_path / "new"
+    with started(old):
+        assert host.ottla("backup", "create", str(new), "--data", str(old)).code == 0
+    assert "schema ids" not in host.ottla("backup", "restore", str(new), "--in-place").err
+    with started(new) as broker:
+        broker.stop()
+    host.backed_up = {"aaaaaaaa": new, "bbbbbbbb": old}
+    check_refused(host, "restore restic.env", "bbbbbbbb, does not continue aaaaaaaa")
+    host.backed_up = {"aaaaaaaa": old, "bbbbbbbb": new}
+    assert host("restore restic.env").code == 0
+
+
+def test_an_unreadable_old_backup_does_not_prevent_a_restore(host):
+    del host.cluster_ids["aaaaaaaa"]
+    done = host("restore restic.env")
+    assert (done.code, "cannot read the metadata of snapshot aaaaaaaa" in done.err) == (0, True)
+
+
+def test_a_restore_waits_for_the_nightly_job_and_turns_it_off(host, monkeypatch):
+    monkeypatch.setattr("time.sleep", lambda _: None)
+    host.job_states = [b"activating\n", b"activating\n", b"deactivating\n"]
+    assert host("restore restic.env").code == 0
+    commands = host.ran("")
+    assert commands[1:5] == ["systemctl is-active ottla-backup"] * 4
+    (restore,) = host.ran("backup restore")
+    assert "systemctl disable --quiet --now ottla-backup.timer" in commands[: commands.index(restore)]
 
 
 def test_a_restore_replaces_neither_settings_nor_data(host):

@@ -6,13 +6,15 @@ Both programs listen only on loopback, because they have no login and show the n
 from __future__ import annotations
 
 import json
+import re
+import secrets
 import time
 from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
 from ottla.cli.commands.host.machine import SETTINGS, HostFile, Machine
-from ottla.cli.commands.host.mail import Mail
+from ottla.cli.commands.host.mail import Mail, find_own_name
 from ottla.cli.common.output import Refused, say
 from ottla.client.network.metadata import format_address
 from ottla.config.properties import read_properties
@@ -24,25 +26,47 @@ SHIPPED_RULES: Final = "/opt/ottla/share/ottla/alerts.yml"
 RULES: Final = "/etc/prometheus/ottla-alerts.yml"
 _PROMETHEUS: Final = "127.0.0.1:9090"
 _ALERTMANAGER: Final = "127.0.0.1:9093"
+_PROMETHEUS_FILE: Final = "/etc/prometheus/prometheus.yml"
+_ALERTMANAGER_FILE: Final = "/etc/prometheus/alertmanager.yml"
+_ADDRESS_FILES: Final = (
+    HostFile("/etc/default/prometheus", f'ARGS="--web.listen-address={_PROMETHEUS}"\n'.encode(), 0o644),
+    HostFile(
+        "/etc/default/prometheus-alertmanager",
+        f'ARGS="--web.listen-address={_ALERTMANAGER} --cluster.listen-address="\n'.encode(),
+        0o644,
+    ),
+)
+_GREETING: Final = re.compile(r"""^  smtp_hello: ["']?([\w.:\[\]-]+)["']?\n""", re.MULTILINE)
 _START_SECONDS: Final = 120
 
 _quote: Final = partial(json.dumps, ensure_ascii=False)
 """YAML reads JSON's strings."""
 
 
-def set_up_alerts(machine: Machine, mail: Mail) -> None:
-    """Configure both programs, restart them, and send a trial alert."""
+def move_to_loopback(machine: Machine) -> None:
+    """Close the ports that Debian has opened on all addresses, unless the operator has configured either program."""
     for program in SERVICES:
         machine.require_program(program)
-    files = list(_files(machine, mail))
+    settings = [name for name in (_PROMETHEUS_FILE, _ALERTMANAGER_FILE) if machine.path(name).exists()]
+    if all(map(machine.is_example, settings)) and not any(map(machine.conflicts, _ADDRESS_FILES)):
+        machine.write(_ADDRESS_FILES)
+        restart_monitoring(machine)
+
+
+def set_up_alerts(machine: Machine, mail: Mail) -> None:
+    """Configure both programs, restart them, and send a trial alert."""
+    greeting = _GREETING.search(machine.read(_ALERTMANAGER_FILE))
+    own_name = greeting[1] if greeting else find_own_name()
+    files = list(_files(machine, mail, own_name))
     machine.check_conflicts(files)
-    mail.check()
+    mail.check(own_name)
     machine.write(files)
     restart_monitoring(machine)
     _wait_for(machine, "prometheus", "promtool", "query", "instant", f"http://{_PROMETHEUS}", "up")
-    trial = ("amtool", f"--alertmanager.url=http://{_ALERTMANAGER}", "alert", "add", "alertname=Trial")
+    name = f"Trial_{secrets.token_hex(3)}"  # Alertmanager mails an alert of the same name only every four hours
+    trial = ("amtool", f"--alertmanager.url=http://{_ALERTMANAGER}", "alert", "add", f"alertname={name}")
     _wait_for(machine, "prometheus-alertmanager", *trial)
-    say(f"sent the alert Trial; check that its mail reaches {mail.recipient} within a minute")
+    say(f"sent the alert {name}; check that its mail reaches {mail.recipient} within a minute")
 
 
 def restart_monitoring(machine: Machine) -> None:
@@ -59,15 +83,16 @@ def _wait_for(machine: Machine, unit: str, *command: str) -> None:
         time.sleep(1)
 
 
-def _files(machine: Machine, mail: Mail) -> Iterator[HostFile]:
+def _files(machine: Machine, mail: Mail, own_name: str) -> Iterator[HostFile]:
     """The addresses come first, so that no interruption leaves the broker's metrics open to other hosts."""
-    yield HostFile("/etc/default/prometheus", f'ARGS="--web.listen-address={_PROMETHEUS}"\n'.encode(), 0o644)
-    arguments = f"--web.listen-address={_ALERTMANAGER} --cluster.listen-address="
-    yield HostFile("/etc/default/prometheus-alertmanager", f'ARGS="{arguments}"\n'.encode(), 0o644)
+    yield from _ADDRESS_FILES
     if not machine.path(RULES).exists():  # operators adapt the rules
         yield HostFile(RULES, machine.path(SHIPPED_RULES).read_bytes(), 0o644)
-    yield HostFile("/etc/prometheus/prometheus.yml", _format_prometheus(machine).encode(), 0o644)
-    yield HostFile("/etc/prometheus/alertmanager.yml", _format_alertmanager(mail).encode(), 0o640, "prometheus")
+    yield HostFile(_PROMETHEUS_FILE, _format_prometheus(machine).encode(), 0o644)
+    text = _format_alertmanager(mail, own_name)
+    # Release 0.10.0 wrote the same file without the greeting.
+    is_unedited = _GREETING.sub("", machine.read(_ALERTMANAGER_FILE)) == _GREETING.sub("", text)
+    yield HostFile(_ALERTMANAGER_FILE, text.encode(), 0o640, "prometheus", may_replace=is_unedited)
 
 
 def _format_prometheus(machine: Machine) -> str:
@@ -92,10 +117,11 @@ scrape_configs:
     return text
 
 
-def _format_alertmanager(mail: Mail) -> str:
+def _format_alertmanager(mail: Mail, own_name: str) -> str:
     return f"""\
 global:
   smtp_smarthost: {_quote(mail.server)}
+  smtp_hello: {_quote(own_name)}
   smtp_require_tls: {_quote(mail.needs_starttls)} # STARTTLS; port 465 has TLS from the start
   smtp_from: {_quote(mail.sender)}
   smtp_auth_username: {_quote(mail.user)}

@@ -5,16 +5,30 @@ from __future__ import annotations
 import re
 import secrets
 import shutil
-from typing import Final
+from typing import Final, NamedTuple
 
-from ottla.cli.commands.host.certificate import AUTHORITY, CHAIN, KEY, Certificate
-from ottla.cli.commands.host.machine import SERVICE_USER, SETTINGS, STATE_DIRECTORY, HostFile, Machine
+from ottla.cli.commands.host.certificate import AUTHORITY, Certificate
+from ottla.cli.commands.host.login import confirm_login
+from ottla.cli.commands.host.machine import (
+    ADMIN_LOGIN,
+    CHAIN,
+    KEY,
+    SERVICE_USER,
+    SETTINGS,
+    STATE_DIRECTORY,
+    HostFile,
+    Machine,
+)
 from ottla.cli.common.output import Refused, say
-from ottla.config.properties import format_properties, read_properties
+from ottla.client.network.metadata import format_address
+from ottla.config.properties import format_properties
 
-ADMIN_LOGIN: Final = "/etc/ottla/admin.properties"
 _PORT: Final = 9092
 _SIZE_CAP: Final = "ottla.log.max.total.bytes"
+_HOW_TO_CHANGE: Final = (
+    "this broker is already set up, so edit its settings and run `systemctl restart ottla`. "
+    f"Its name is in {SETTINGS} and {ADMIN_LOGIN}, and `ottla host certificate` replaces its certificate"
+)
 
 _SETTINGS: Final = """\
 # After a change, run: systemctl restart ottla
@@ -47,63 +61,96 @@ ottla.registry.allow.hosts={host}
 """
 
 
+class _Choices(NamedTuple):
+    """The values that are filled into the settings and the login."""
+
+    name: str
+    password: str
+    max_bytes: int
+
+
 def set_up_broker(machine: Machine, name: str, certificate: Certificate, max_bytes: int | None) -> None:
-    """Write the broker's files and start it."""
-    if not machine.path(SETTINGS).exists() and machine.used_data_directories():
-        raise Refused(f"{STATE_DIRECTORY} has data, which a new retention could delete; put its {SETTINGS} back")
-    certificate.check(name)
-    host, any_host = (f"[{name}]", "[::]") if ":" in name else (name, "0.0.0.0")
-    address, password = f"{host}:{_PORT}", _choose_password(machine)
-    max_bytes = max_bytes or _choose_size_cap(machine)
-    settings = _SETTINGS.format(
-        data=machine.path(STATE_DIRECTORY),
-        max_bytes=max_bytes,
-        bound=f"{any_host}:{_PORT}",
-        advertised=address,
-        key=machine.path(KEY),
-        chain=machine.path(CHAIN),
-        password=password,
-        host=host,
-        any_host=any_host,
-    )
-    login = {
-        "bootstrap.servers": address,
-        "security.protocol": "SASL_SSL",
-        "sasl.mechanism": "SCRAM-SHA-512",
-        "sasl.username": "admin",
-        "sasl.password": password,
-    }
-    if certificate.authority is not None:
-        login["ssl.ca.location"] = str(machine.path(AUTHORITY))
-    # The login comes before the settings, because a repeated command takes the password from the login.
-    machine.write(
-        [
-            *certificate.files(),
-            HostFile(ADMIN_LOGIN, format_properties(login).encode()),
-            HostFile(SETTINGS, settings.encode(), 0o640, SERVICE_USER),
-        ]
-    )
+    """Write the broker's files, start it and log in. An earlier run's name is corrected if its files are unedited."""
+    has_data = bool(machine.used_data_directories())
+    if has_data and not machine.path(SETTINGS).exists():
+        raise Refused(
+            f"{STATE_DIRECTORY} has data, which a new retention could delete; put its {SETTINGS} back, "
+            "or move the data away too for a new, empty broker"
+        )
+    certificate.check(name, how_to_trust="--tls-ca")
+    choices = _Choices(name, _choose_password(machine), max_bytes or _choose_size_cap(machine))
+    files = _files(machine, choices, certificate)
+    if has_data:  # the usual advice, to move the files away, would lead to the refusal above
+        machine.check_conflicts(files, _HOW_TO_CHANGE)
+    machine.write(files)
     machine.attempt("systemctl", "reset-failed", "ottla")  # after several failures, systemd would refuse the start
     machine.run("systemctl", "enable", "--quiet", "ottla")
     machine.run("systemctl", "start", "ottla")
-    say(f"the broker runs at {address}; it deletes records after 7 days, or sooner above {max_bytes / 1e9:,.1f} GB")
+    say(f"the broker deletes records after 7 days, or sooner above {choices.max_bytes / 1e9:,.1f} GB, even unread ones")
+    confirm_login(machine, name, _PORT)
     say(f"connect as admin: ottla topics list --config {ADMIN_LOGIN}")
 
 
+def _files(machine: Machine, choices: _Choices, certificate: Certificate) -> list[HostFile]:
+    """Return the files in the order of writing. The settings come last, so an interrupted renaming is recognized."""
+    earlier_name = _read_earlier(machine, SETTINGS, "advertised.listeners", rf"SASL_SSL://\[?(.+?)\]?:{_PORT}")
+    earlier = choices._replace(name=earlier_name or choices.name)
+    is_renaming = earlier != choices and machine.read(SETTINGS) == _format_settings(machine, earlier)
+    earlier_logins = [_format_login(machine, earlier, has_authority=one) for one in (False, True)]
+    login = _format_login(machine, choices, has_authority=certificate.authority is not None)
+    return [
+        *certificate.copies(may_replace=is_renaming),
+        *certificate.scripts(machine),
+        HostFile(ADMIN_LOGIN, login.encode(), may_replace=is_renaming and machine.read(ADMIN_LOGIN) in earlier_logins),
+        HostFile(SETTINGS, _format_settings(machine, choices).encode(), 0o640, SERVICE_USER, may_replace=is_renaming),
+    ]
+
+
+def _format_settings(machine: Machine, choices: _Choices) -> str:
+    host, any_host = (f"[{choices.name}]", "[::]") if ":" in choices.name else (choices.name, "0.0.0.0")
+    return _SETTINGS.format(
+        data=machine.path(STATE_DIRECTORY),
+        max_bytes=choices.max_bytes,
+        bound=f"{any_host}:{_PORT}",
+        advertised=f"{host}:{_PORT}",
+        key=machine.path(KEY),
+        chain=machine.path(CHAIN),
+        password=choices.password,
+        host=host,
+        any_host=any_host,
+    )
+
+
+def _format_login(machine: Machine, choices: _Choices, *, has_authority: bool) -> str:
+    login = {
+        "bootstrap.servers": format_address(choices.name, _PORT),
+        "security.protocol": "SASL_SSL",
+        "sasl.mechanism": "SCRAM-SHA-512",
+        "sasl.username": "admin",
+        "sasl.password": choices.password,
+    }
+    if has_authority:
+        login["ssl.ca.location"] = str(machine.path(AUTHORITY))
+    return format_properties(login)
+
+
 def _choose_password(machine: Machine) -> str:
-    return _read_earlier(machine, ADMIN_LOGIN, "sasl.password", "[0-9a-f]{48}") or secrets.token_hex(24)
+    return (
+        _read_earlier(machine, ADMIN_LOGIN, "sasl.password", "([0-9a-f]{48})")
+        or _read_earlier(machine, SETTINGS, "ottla.scram.initial.users", '.*password="([0-9a-f]{48})".*')
+        or secrets.token_hex(24)
+    )
 
 
 def _choose_size_cap(machine: Machine) -> int:
     """Take less than half of the free space, because a restore on such a disk needs room for two copies."""
-    if earlier := _read_earlier(machine, SETTINGS, _SIZE_CAP, "[0-9]+"):
+    if earlier := _read_earlier(machine, SETTINGS, _SIZE_CAP, "([0-9]+)"):
         return int(earlier)
     directory = machine.path(STATE_DIRECTORY)
     return shutil.disk_usage(directory if directory.exists() else directory.parent).free * 40 // 100
 
 
 def _read_earlier(machine: Machine, file: str, setting: str, pattern: str) -> str | None:
-    """Return the value that an earlier run has chosen, so that this run arrives at the same files."""
-    path = machine.path(file)
-    value = read_properties(str(path)).get(setting, "") if path.exists() else ""
-    return value if re.fullmatch(pattern, value) else None
+    """Return what an earlier run has chosen, which is the pattern's group, so that this run writes the same files."""
+    found = re.fullmatch(pattern, machine.read_properties(file).get(setting, ""))
+    return found[1] if found else None

@@ -1,24 +1,23 @@
-"""The broker's certificate: its check, its copies in /etc/ottla, and their renewal."""
+"""The broker's certificate: its check, its copies in /etc/ottla, and their renewal by `ottla host certificate`."""
 
 from __future__ import annotations
 
-import shlex
-import ssl
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ottla.cli.commands.host.machine import SERVICE_USER, HostFile
-from ottla.cli.common.output import Refused
+from ottla.cli.commands.host.machine import ADMIN_LOGIN, CHAIN, KEY, SERVICE_USER, SETTINGS, HostFile, Machine
+from ottla.cli.commands.host.renewal_script import RENEWAL_SCRIPT, renewal_script, warn_if_unchecked
+from ottla.cli.common.output import Refused, say, warn
+from ottla.config.broker_config import BrokerConfig
 from ottla.config.files import read_text
-from ottla.security.tls.contexts import client_context, describe_error
-from ottla.web.tls import server_tls
+from ottla.config.values import ConfigError
+from ottla.engines.host_name import local_host_name
+from ottla.security.tls.contexts import client_context
+from ottla.security.tls.stores import CHAIN_LOCATION, KEY_LOCATION, TRUSTSTORE_LOCATION, load_key_store
+from ottla.security.tls.trial import find_rejection
 
-CHAIN: Final = "/etc/ottla/fullchain.pem"
-KEY: Final = "/etc/ottla/privkey.pem"
 AUTHORITY: Final = "/etc/ottla/ca.pem"
-RENEWAL_SCRIPT: Final = "/etc/ottla/copy-certificate"
 _CERTBOT: Final = "/etc/letsencrypt"
 
 
@@ -29,36 +28,73 @@ class Certificate(NamedTuple):
     key: Path
     authority: Path | None
 
-    def check(self, host_name: str) -> None:
-        """Make a TLS handshake in memory, as a client would. Raises `Refused` or `ConfigError`."""
+    def check(self, host_name: str, how_to_trust: str = f"ssl.ca.location in {ADMIN_LOGIN}") -> None:
+        """Raise `Refused` or `ConfigError` unless the broker can load the files, and clients would accept them."""
         if "PRIVATE KEY-----" not in read_text("--tls-key", str(self.key)):  # the key store searches both files
             raise Refused(f"--tls-key: {self.key} has no private key in PEM format; is it swapped with --tls-cert?")
-        key_store = {"ssl.certificate.location": str(self.chain), "ssl.key.location": str(self.key)}
-        trust = {} if self.authority is None else {"ssl.truststore.location": str(self.authority)}
-        to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-        server = server_tls("--tls-cert", key_store).context().wrap_bio(to_server, to_client, server_side=True)
-        client = client_context(trust).wrap_bio(to_client, to_server, server_hostname=host_name)
+        client = client_context({} if self.authority is None else {TRUSTSTORE_LOCATION: str(self.authority)})
         try:
-            for side in (client, server, client, server):
-                with suppress(ssl.SSLWantReadError):
-                    side.do_handshake()
-            client.do_handshake()
-        except ssl.SSLError as error:
+            key_store = load_key_store({CHAIN_LOCATION: str(self.chain), KEY_LOCATION: str(self.key)})
+        except ConfigError as error:
+            raise ConfigError(f"the broker would refuse {self.chain} with {self.key}: {error}") from None
+        assert key_store is not None
+        if rejection := find_rejection(key_store, client, host_name):
             raise Refused(
-                f"clients of {host_name} would reject {self.chain}: {describe_error(error).rstrip('.')}; "
-                "pass a valid chain for that name, and --tls-ca if the authority is your own"
-            ) from None
+                f"clients of {host_name} would reject {self.chain}: {rejection}; "
+                f"they need a valid chain for that name, and an authority of your own needs {how_to_trust}"
+            )
 
-    def files(self) -> Iterator[HostFile]:
-        """Yield copies that the broker's user can read, and a script that renews the copies."""
-        script = "#!/bin/sh -e\n# Gives the broker its renewed certificate, which it loads without a restart.\n"
-        for source, copy in ((self.key.absolute(), KEY), (self.chain.absolute(), CHAIN)):
-            yield HostFile(copy, source.read_bytes(), 0o640, SERVICE_USER)
-            if source != Path(copy):
-                script += f"install -m 640 -g {SERVICE_USER} {shlex.quote(str(source))} {copy}\n"
-        yield HostFile(RENEWAL_SCRIPT, script.encode(), 0o755)
+    def copies(self, *, may_replace: bool) -> Iterator[HostFile]:
+        """Yield copies that the broker's user can read."""
+        for source, copy in ((self.key, KEY), (self.chain, CHAIN), (self.authority, AUTHORITY)):
+            if source is not None:
+                yield HostFile(copy, source.read_bytes(), 0o640, SERVICE_USER, may_replace=may_replace)
+
+    def scripts(self, machine: Machine) -> Iterator[HostFile]:
+        """Yield the script that renews the copies and, for a certificate from certbot, the hook that runs it."""
+        yield renewal_script(machine, self.chain.absolute(), self.key.absolute())
         if self.chain.absolute().is_relative_to(_CERTBOT):
             hook = f"#!/bin/sh\nexec {RENEWAL_SCRIPT}\n"
             yield HostFile(f"{_CERTBOT}/renewal-hooks/deploy/ottla", hook.encode(), 0o755)
-        if self.authority is not None:
-            yield HostFile(AUTHORITY, self.authority.read_bytes(), 0o640, SERVICE_USER)
+
+
+def renew_certificate(machine: Machine, chain: Path, key: Path) -> None:
+    """Check a certificate, and only then replace the broker's copies. Scripts that the operator has edited stay."""
+    name = _find_served_name(machine)
+    if name is None:
+        raise Refused(f"no listener in {SETTINGS} uses {CHAIN}; on a new host, run `ottla host init`")
+    Certificate(chain, key, _find_authority(machine)).check(name)
+    renewed = Certificate(chain, key, authority=None)
+    scripts = [file for file in renewed.scripts(machine) if not machine.conflicts(file)]
+    machine.write([*renewed.copies(may_replace=True), *scripts])
+    warn_if_unchecked(machine)
+    say(f"the broker has a valid certificate for {name}, and needs no restart")
+
+
+def review_certificate(machine: Machine) -> None:
+    """Warn if the broker's copies are unusable, as those of an old backup may be."""
+    try:
+        if name := _find_served_name(machine):
+            Certificate(machine.path(CHAIN), machine.path(KEY), _find_authority(machine)).check(name)
+    except (Refused, ConfigError) as error:
+        warn(f"{error}. Before the start, run: ottla host certificate --tls-cert FILE --tls-key FILE")
+    else:
+        warn_if_unchecked(machine)
+
+
+def _find_served_name(machine: Machine) -> str | None:
+    """Return the advertised name of the first listener that uses the copies."""
+    config = BrokerConfig.from_properties(machine.read_properties(SETTINGS))
+    for listener in config.advertised_listeners:
+        chain = config.for_listener(listener.name).raw.get(CHAIN_LOCATION, "").strip()
+        if listener.uses_tls and Path(chain) == machine.path(CHAIN):
+            return listener.host or local_host_name()
+    return None
+
+
+def _find_authority(machine: Machine) -> Path | None:
+    """Return the file that the administrator's client trusts, or None for the system's authorities."""
+    if not machine.path(ADMIN_LOGIN).exists():  # the operator may keep the password elsewhere
+        return machine.path(AUTHORITY) if machine.path(AUTHORITY).exists() else None
+    location = machine.read_properties(ADMIN_LOGIN).get("ssl.ca.location", "").strip()
+    return Path(location) if location else None

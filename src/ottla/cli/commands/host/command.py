@@ -9,15 +9,15 @@ from typing import BinaryIO, Final
 
 import click
 
-from ottla.cli.commands.host.alerts import set_up_alerts
+from ottla.cli.commands.host.alerts import move_to_loopback, set_up_alerts
 from ottla.cli.commands.host.broker import set_up_broker
-from ottla.cli.commands.host.certificate import Certificate
+from ottla.cli.commands.host.certificate import Certificate, renew_certificate
 from ottla.cli.commands.host.machine import Machine
 from ottla.cli.commands.host.mail import Mail
 from ottla.cli.commands.host.nightly import set_up_backup
 from ottla.cli.commands.host.repository import Repository
-from ottla.cli.commands.host.restore import choose_snapshot, restore_host
-from ottla.cli.common.options import examples, json_option
+from ottla.cli.commands.host.restore import restore_host
+from ottla.cli.common.options import examples, json_option, strict_option
 from ottla.cli.common.output import DONE, print_json, print_table, run_blocking
 from ottla.cli.common.passwords import read_password
 
@@ -25,6 +25,9 @@ _FILE: Final = click.Path(exists=True, dir_okay=False, path_type=Path)
 _HOST_NAME: Final = r"[\w-]+(\.[\w-]+)*|[0-9a-fA-F]*:[0-9a-fA-F]*:[0-9a-fA-F:]*"
 _MAIL_ADDRESS: Final = r"[\w.+=%'&/-]+@[\w.-]+"
 
+_key_option: Final = click.option(
+    "--tls-key", type=_FILE, required=True, help="The certificate's private key, without a password."
+)
 _environment_argument: Final = click.argument("file", metavar="[restic.env]", required=False, type=_FILE)
 
 
@@ -40,7 +43,7 @@ def host() -> None:
 @host.command(epilog=examples("ottla host init kafka.example.com --tls-cert fullchain.pem --tls-key privkey.pem"))
 @click.argument("name")
 @click.option("--tls-cert", type=_FILE, required=True, help="The PEM certificate chain for NAME.")
-@click.option("--tls-key", type=_FILE, required=True, help="The certificate's private key, without a password.")
+@_key_option
 @click.option("--tls-ca", type=_FILE, help="The certificate of your own authority, if the system does not trust it.")
 @click.option(
     "--max-bytes",
@@ -49,15 +52,29 @@ def host() -> None:
     help="The size above which the oldest records are deleted. Default: 40% of the disk's free space.",
 )
 @json_option
+@strict_option
 def init(name: str, tls_cert: Path, tls_key: Path, tls_ca: Path | None, max_bytes: int | None, as_json: bool) -> None:
     """Start a new broker with TLS, logins and ACLs, which clients reach at NAME.
 
-    Its settings, its certificate and the login of the super user admin are written to /etc/ottla.
+    Its settings, its certificate and the login of the super user admin are written to /etc/ottla. The command ends
+    by logging in at NAME. To correct a mistyped NAME, repeat it, which restarts the broker.
     """
     if not re.fullmatch(_HOST_NAME, name, re.ASCII):
         raise click.UsageError(f"expected a host name without a port, such as kafka.example.com, but got {name!r}")
     certificate = Certificate(tls_cert, tls_key, tls_ca)
     _change_host(lambda machine: set_up_broker(machine, name, certificate, max_bytes), as_json)
+
+
+@host.command("certificate", epilog=examples("ottla host certificate --tls-cert fullchain.pem --tls-key privkey.pem"))
+@click.option("--tls-cert", type=_FILE, required=True, help="The PEM certificate chain for the broker's name.")
+@_key_option
+@json_option
+def renew(tls_cert: Path, tls_key: Path, as_json: bool) -> None:
+    """Check a new certificate as the administrator's client would, and give the broker a copy.
+
+    The script /etc/ottla/copy-certificate then repeats this command with the same files.
+    """
+    _change_host(lambda machine: renew_certificate(machine, tls_cert, tls_key), as_json)
 
 
 @host.command(
@@ -82,11 +99,15 @@ def alerts(
             raise click.UsageError(f"expected one mail address, such as ann@example.com, but got {one!r}")
     if password_file is not None and not smtp_user:
         raise click.UsageError("--password-file needs --smtp-user")
-    password = read_password(password_file) if smtp_user else ""
-    if smtp_user and not (password and password.isprintable()):
-        raise click.UsageError("--smtp-user needs a password, as one line of text")
-    mail = Mail(address, sender, smtp, smtp_user, password)
-    _change_host(lambda machine: set_up_alerts(machine, mail), as_json)
+
+    def change(machine: Machine) -> None:
+        move_to_loopback(machine)  # first, so that no failure or abandoned prompt leaves the ports open
+        password = read_password(password_file) if smtp_user else ""
+        if smtp_user and not (password and password.isprintable()):
+            raise click.UsageError("--smtp-user needs a password, as one line of text")
+        set_up_alerts(machine, Mail(address, sender, smtp, smtp_user, password))
+
+    _change_host(change, as_json)
 
 
 @host.command(epilog=examples("ottla host backup restic.env"))
@@ -128,12 +149,12 @@ def snapshots(file: Path | None, as_json: bool) -> None:
 def restore(file: Path | None, snapshot: str | None, keep_settings: bool, as_json: bool) -> None:
     """Restore the settings, alerts and data of a lost host, without starting the broker.
 
-    The old host must be off, because its locks in the repository are removed.
+    The old host must be off, because its locks in the repository are removed. The nightly backup is turned off. If the
+    latest backup does not continue the earlier ones, the command stops and names those to choose from.
     """
 
     def change(machine: Machine) -> None:
-        repository = Repository(machine, file)
-        restore_host(machine, repository, choose_snapshot(repository, snapshot), keeps_settings=keep_settings)
+        restore_host(machine, Repository(machine, file), snapshot, keeps_settings=keep_settings)
 
     _change_host(change, as_json)
 

@@ -14,14 +14,20 @@ from typing import Final, NamedTuple
 from ottla.cli.common.output import Refused, say, warn
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_storage_config
+from ottla.config.properties import read_properties
 from ottla.storage.backup.files import LocalBackupFiles
 from ottla.storage.logdir.directory import META_PROPERTIES
 from ottla.storage.partitions.registry import directory_paths
 
 SETTINGS: Final = "/etc/ottla/server.properties"
+ADMIN_LOGIN: Final = "/etc/ottla/admin.properties"
+CHAIN: Final = "/etc/ottla/fullchain.pem"
+KEY: Final = "/etc/ottla/privkey.pem"
+PROGRAM: Final = "/opt/ottla/bin/ottla"
 STATE_DIRECTORY: Final = "/var/lib/ottla"
 SERVICE_USER: Final = "ottla"
 SERVICE_UNIT: Final = "/etc/systemd/system/ottla.service"
+MOVE_AWAY: Final = "move them away and repeat this command"
 
 
 class HostFile(NamedTuple):
@@ -32,6 +38,8 @@ class HostFile(NamedTuple):
     mode: int = 0o600
     group: str = "root"
     user: str = "root"
+    may_replace: bool = False
+    """True if the file that is at `path` now is known to be a command's work, and not the operator's."""
 
 
 class Machine:
@@ -47,6 +55,14 @@ class Machine:
 
     def path(self, name: str) -> Path:
         return self._root / name.lstrip("/")
+
+    def read(self, name: str) -> str:
+        """Return a file's text, which is empty if the file is missing."""
+        return os.fsdecode(self.path(name).read_bytes()) if self.path(name).is_file() else ""
+
+    def read_properties(self, name: str) -> Mapping[str, str]:
+        """Return a file's properties, of which a missing file has none."""
+        return read_properties(str(self.path(name))) if self.path(name).exists() else {}
 
     def require_service(self) -> None:
         if not self.path(SERVICE_UNIT).exists():
@@ -96,20 +112,22 @@ class Machine:
     def is_broker_running(self) -> bool:
         return self.attempt("systemctl", "is-active", "ottla").returncode == 0
 
+    def is_example(self, name: str) -> bool:
+        """Return whether a file is as its Debian package has shipped it."""
+        checksum = hashlib.md5(os.fsencode(self.read(name)), usedforsecurity=False).hexdigest()
+        return (name, checksum) in self._package_examples
+
     def conflicts(self, file: HostFile) -> bool:
-        """Return whether writing a file would replace anything but a package's unedited example."""
+        """Return whether writing a file would replace the operator's work."""
         path = self.path(file.path)
         if not path.is_file():
             return os.path.lexists(path)
-        content = path.read_bytes()
-        checksum = hashlib.md5(content, usedforsecurity=False).hexdigest()
-        return content != file.content and (file.path, checksum) not in self._package_examples
+        return not (file.may_replace or path.read_bytes() == file.content or self.is_example(file.path))
 
-    def check_conflicts(self, files: Sequence[HostFile], remedy: str = "edit them yourself") -> None:
+    def check_conflicts(self, files: Sequence[HostFile], remedy: str = f"{MOVE_AWAY}, or edit them yourself") -> None:
         if paths := [file.path for file in files if self.conflicts(file)]:
             raise Refused(
-                f"nothing was changed, because these files exist with other contents: {', '.join(paths)}; "
-                f"move them away and repeat this command, or {remedy}"
+                f"nothing was changed, because these files exist with other contents: {', '.join(paths)}; {remedy}"
             )
 
     def write(self, files: Sequence[HostFile]) -> None:

@@ -34,10 +34,10 @@ class Mail:
         _, port = parse_address("--smtp", self.server)
         return port != _TLS_PORT and not is_loopback_address(self.server)
 
-    def check(self) -> None:
+    def check(self, own_name: str) -> None:
         """Raise `Refused` unless the server accepts the login and both addresses. Alertmanager would only log that."""
         try:
-            with closing(self._connect()) as server:
+            with closing(self._connect(own_name)) as server:
                 if self.needs_starttls:
                     server.starttls(context=ssl.create_default_context())
                 server.ehlo_or_helo_if_needed()
@@ -50,11 +50,13 @@ class Mail:
         except OSError as error:
             raise Unreachable(f"cannot reach the mail server {self.server}: {error}") from None
 
-    def _connect(self) -> smtplib.SMTP:
+    def _connect(self, own_name: str) -> smtplib.SMTP:
         host, port = parse_address("--smtp", self.server)
         if port == _TLS_PORT:
-            return smtplib.SMTP_SSL(host, port, timeout=_TIMEOUT_SECONDS, context=ssl.create_default_context())
-        return smtplib.SMTP(host, port, timeout=_TIMEOUT_SECONDS)
+            return smtplib.SMTP_SSL(
+                host, port, own_name, timeout=_TIMEOUT_SECONDS, context=ssl.create_default_context()
+            )
+        return smtplib.SMTP(host, port, own_name, timeout=_TIMEOUT_SECONDS)
 
     def _log_in(self, server: smtplib.SMTP) -> None:
         login = f"\0{self.user}\0{self.password}"
@@ -62,6 +64,11 @@ class Mail:
             server.login(self.user, self.password)
         else:  # smtplib encodes only ASCII
             _require_success(*server.docmd("AUTH PLAIN", b64encode(login.encode()).decode()))
+
+
+def find_own_name() -> str:
+    """Return the name with which to greet a mail server: this host's full name, or else its address in brackets."""
+    return smtplib.SMTP().local_hostname
 
 
 def _require_success(code: int, reply: bytes) -> None:

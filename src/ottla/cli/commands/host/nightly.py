@@ -1,14 +1,18 @@
-"""`ottla host backup`: turn the nightly job on."""
+"""`ottla host backup`: turn the nightly job on. A restore turns it off."""
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
+from typing import Final
 
 from ottla.cli.commands.host.machine import Machine
 from ottla.cli.commands.host.repository import ENVIRONMENT_FILE, Repository
 from ottla.cli.common.output import Refused, say, warn
 from ottla.config.properties import read_properties
 from ottla.storage.logdir.directory import META_PROPERTIES
+
+_TIMER: Final = "ottla-backup.timer"
 
 
 def set_up_backup(machine: Machine, repository: Repository) -> None:
@@ -19,11 +23,30 @@ def set_up_backup(machine: Machine, repository: Repository) -> None:
     repository.create_if_missing()
     _check_same_cluster(machine, repository)
     machine.write([repository.environment_file])
-    machine.run("systemctl", "enable", "--quiet", "--now", "ottla-backup.timer")
+    machine.run("systemctl", "enable", "--quiet", "--now", _TIMER)
     say("taking a backup; to follow it, run: journalctl -f -u ottla-backup")
     machine.run("systemctl", "start", "ottla-backup")
     say(f"the nightly backup is on; keep a copy of {ENVIRONMENT_FILE} elsewhere, because no backup has it")
     _warn_if_on_own_disk(machine, repository)
+
+
+def turn_backup_off(machine: Machine) -> None:
+    """Disable the timer, which could make restored data the latest backup before the operator has checked it."""
+    if any(machine.attempt("systemctl", question, _TIMER).returncode == 0 for question in ("is-enabled", "is-active")):
+        machine.run("systemctl", "disable", "--quiet", "--now", _TIMER)
+        say("the nightly backup is off until you run `ottla host backup`")
+
+
+def wait_for_backup(machine: Machine) -> None:
+    """Let a running job end, because it may be sending the last copy of the data. Its unit has the deadline."""
+    if _is_job_running(machine):
+        say("waiting for the running backup; to give it up, run: systemctl stop ottla-backup")
+        while _is_job_running(machine):
+            time.sleep(1)
+
+
+def _is_job_running(machine: Machine) -> bool:
+    return machine.attempt("systemctl", "is-active", "ottla-backup").stdout.strip() in (b"activating", b"deactivating")
 
 
 def _check_same_cluster(machine: Machine, repository: Repository) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+from collections.abc import Iterable
 from datetime import datetime
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -31,6 +32,9 @@ class Snapshot(NamedTuple):
     id: str
     time: datetime
     host: str
+
+    def describe(self) -> str:
+        return f"snapshot {self.id}, which {self.host} took at {self.time:%Y-%m-%d %H:%M:%S %Z}"
 
 
 class Repository:
@@ -84,6 +88,12 @@ class Repository:
             if line.endswith(f"/{MANIFEST_FILE}"):
                 return os.path.dirname(line)
         raise Refused(f"snapshot {snapshot.id} has no {MANIFEST_FILE}, so it is not a backup of a broker")
+
+    def fetch_files(self, snapshot: Snapshot, names: Iterable[str], target: str) -> bool:
+        """Fetch the files and directories that have one of these names. Returns False if restic fails."""
+        filters = [f"--include={name}" for name in names]
+        command = ("restic", "restore", "--no-lock", snapshot.id, *filters, "--target", target)
+        return self._machine.attempt(*command, environment=self._environment, is_quiet=False).returncode == 0
 
     def read_cluster_id(self, snapshot: Snapshot) -> str:
         manifest = self.run("dump", "--no-lock", snapshot.id, f"{self.find_backup(snapshot)}/{MANIFEST_FILE}")

@@ -13,7 +13,18 @@ from pathlib import Path
 from typing import Final
 
 from ottla.cli.commands.host.alerts import RULES, SERVICES, restart_monitoring
-from ottla.cli.commands.host.machine import SERVICE_USER, SETTINGS, STATE_DIRECTORY, HostFile, Machine
+from ottla.cli.commands.host.certificate import review_certificate
+from ottla.cli.commands.host.history import choose_snapshot
+from ottla.cli.commands.host.machine import (
+    MOVE_AWAY,
+    PROGRAM,
+    SERVICE_USER,
+    SETTINGS,
+    STATE_DIRECTORY,
+    HostFile,
+    Machine,
+)
+from ottla.cli.commands.host.nightly import turn_backup_off, wait_for_backup
 from ottla.cli.commands.host.repository import Repository, Snapshot
 from ottla.cli.common.output import Refused, say, warn
 from ottla.storage.backup.files import LocalBackupFiles
@@ -21,29 +32,22 @@ from ottla.storage.backup.state import CopyState, read_state
 from ottla.storage.tools.ownership import give_to_owner
 
 FETCHED: Final = "/var/lib/ottla-fetched"
-_PROGRAM: Final = "/opt/ottla/bin/ottla"
 
 
-def choose_snapshot(repository: Repository, wanted: str | None) -> Snapshot:
-    """Return the successful backup with a short or full id, or the latest one."""
-    found = [one for one in repository.snapshots() if wanted is None or wanted.startswith(one.id)]
-    if not found:
-        which = "" if wanted is None else f" with the id {wanted}"
-        raise Refused(f"the repository has no successful backup{which}; see: ottla host snapshots")
-    return found[-1]
-
-
-def restore_host(machine: Machine, repository: Repository, snapshot: Snapshot, *, keeps_settings: bool) -> None:
+def restore_host(machine: Machine, repository: Repository, snapshot_id: str | None, *, keeps_settings: bool) -> None:
     """Restore everything, and leave the broker stopped: its first start deletes the records that have expired."""
     if machine.is_broker_running():
         raise Refused("the broker is running; to replace its data, stop it and move that data away")
+    wait_for_backup(machine)
+    snapshot = choose_snapshot(repository, snapshot_id)
     fetched = machine.path(FETCHED) / snapshot.id
     has_restored_data = fetched.exists() and all(
         _state_of(one) == CopyState.RESTORED for one in machine.data_directories()
     )
     if not has_restored_data:
         _check_no_data(machine)
-    say(f"restoring snapshot {snapshot.id}, which {snapshot.host} took at {snapshot.time:%Y-%m-%d %H:%M:%S %Z}")
+    turn_backup_off(machine)
+    say(f"restoring {snapshot.describe()}")
     _restore_settings(machine, repository, snapshot, keeps_settings=keeps_settings)
     machine.run("systemctl", "daemon-reload")
     if not has_restored_data:
@@ -56,6 +60,7 @@ def restore_host(machine: Machine, repository: Repository, snapshot: Snapshot, *
         restart_monitoring(machine)
     else:
         warn("the backup has no alerts; set them up with `ottla host alerts`")
+    review_certificate(machine)
     shutil.rmtree(fetched)
     say("next, run `systemctl enable --now ottla`, repeat the erasures since the backup, and run `ottla host backup`")
 
@@ -80,7 +85,7 @@ def _restore_settings(machine: Machine, repository: Repository, snapshot: Snapsh
             machine.require_program(program)
     if keeps_settings:
         files = [file for file in files if not machine.conflicts(file)]
-    machine.check_conflicts(files, "pass --keep-settings to use them in place of the backup's")
+    machine.check_conflicts(files, f"{MOVE_AWAY}, or pass --keep-settings to use them in place of the backup's")
     for member in filter(tarfile.TarInfo.isdir, members):
         machine.make_directory(machine.path(member.name), member.mode, member.uname or "root", member.gname or "root")
     machine.write(files)
@@ -116,5 +121,5 @@ def _restore_data(machine: Machine, repository: Repository, snapshot: Snapshot, 
             shutil.rmtree(other)
     say(f"fetching the backup into {fetched}")
     repository.run("restore", "--no-lock", snapshot.id, "--target", str(fetched))
-    program, settings, state = (str(machine.path(name)) for name in (_PROGRAM, SETTINGS, STATE_DIRECTORY))
+    program, settings, state = (str(machine.path(name)) for name in (PROGRAM, SETTINGS, STATE_DIRECTORY))
     machine.run(program, "backup", "restore", str(backup), settings, "--state-dir", state)
