@@ -24,7 +24,9 @@ from ottla.cli.common.output import (
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, STATES, STREAMS, TYPES, GroupDescription, MemberDescription, PartitionLag
 from ottla.client.admin.lag import count_uncommitted, total_lag
+from ottla.client.admin.unread import count_missed
 from ottla.errors import GroupIdNotFound, KafkaError
+from ottla.health.lag import sum_lags
 from ottla.model import TopicPartition
 
 
@@ -120,23 +122,37 @@ def _warn_of_unavailable(name: str, partitions: Sequence[PartitionLag]) -> None:
 @json_option
 @bootstrap_option
 def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
-    """Show state, offsets and lag. A partition without a committed offset has no lag."""
+    """Show state, offsets and lag. A partition without a committed offset has no lag.
+
+    Records that were deleted before the group read them are reported as missed, until it moves past them.
+    """
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
             found = await admin.groups.describe(names)
             known = [group for group in found.values() if isinstance(group, GroupDescription)]
             rows = {group.group_id: await admin.groups.lag(group.group_id, _assigned(group)) for group in known}
+            missed = {group.group_id: await count_missed(admin, group, rows[group.group_id]) for group in known}
         if as_json:
-            print_json([_described_json(group, rows[group.group_id]) for group in known])
+            print_json([_described_json(group, rows[group.group_id], missed[group.group_id]) for group in known])
         else:
             for group in known:
                 _print_described(group, rows[group.group_id])
         for name, partitions in rows.items():
             _warn_of_unavailable(name, partitions)
+            _warn_of_missed(name, missed[name])
         return failed_rows(found.items())
 
     run(work())
+
+
+def _warn_of_missed(name: str, missed: Mapping[TopicPartition, int]) -> None:
+    if total := sum(missed.values()):
+        topics = ", ".join(sorted({partition.topic for partition, count in missed.items() if count}))
+        warn(
+            f"group {name!r} has missed {count_text(total, 'record')} of {topics}, deleted before it read them; "
+            "the count includes any transaction markers"
+        )
 
 
 def _assigned(group: GroupDescription) -> list[TopicPartition]:
@@ -149,11 +165,14 @@ def _owners(group: GroupDescription) -> Mapping[TopicPartition, MemberDescriptio
     return {partition: member for member in group.members for partition in member.assignment or ()}
 
 
-def _described_json(group: GroupDescription, rows: Sequence[PartitionLag]) -> dict[str, object]:
+def _described_json(
+    group: GroupDescription, rows: Sequence[PartitionLag], missed: Mapping[TopicPartition, int]
+) -> dict[str, object]:
     owners = _owners(group)
     described = _group_json(group)
     described["members"] = len(group.members)
     described["lag"] = total_lag(rows)
+    described["missed"] = sum_lags(missed.get(row.partition) for row in rows if row.committed is not None)
     described["partitions"] = [
         {
             "topic": row.partition.topic,
@@ -162,6 +181,7 @@ def _described_json(group: GroupDescription, rows: Sequence[PartitionLag]) -> di
             "beginning_offset": row.beginning,
             "high_watermark": row.high_watermark,
             "lag": row.lag,
+            "missed": missed.get(row.partition),
             "metadata": row.metadata,
             "member_id": owner.member_id if (owner := owners.get(row.partition)) is not None else None,
         }

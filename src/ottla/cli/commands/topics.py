@@ -24,6 +24,7 @@ from ottla.cli.common.options import (
 from ottla.cli.common.output import (
     DONE,
     count_text,
+    describe_error,
     failed_rows,
     print_json,
     print_line,
@@ -38,6 +39,8 @@ from ottla.client.admin.admin import BROKER_DEFAULT, Admin, CreatedTopic, NewTop
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.rules import check_new_topic, check_not_internal, check_retention, check_topic_settings
 from ottla.client.admin.sizes import topic_sizes
+from ottla.client.admin.topic_settings import required_in
+from ottla.client.admin.unread import RequiredGroup, measure_required
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.client.requests.positions import Anchor, Use
@@ -184,7 +187,7 @@ def list_topics(internal: bool, with_sizes: bool, as_json: bool, bootstrap: str)
 @json_option
 @bootstrap_option
 def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
-    """Show partitions, leaders, offsets and settings of topics."""
+    """Show partitions, leaders, offsets and settings of topics, and their required groups' unread records."""
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
@@ -192,11 +195,17 @@ def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
             known = [topic for topic in found.values() if isinstance(topic, TopicInfo)]
             settings = await _overrides(admin, known)
             offsets = await _offsets(admin, known, (EARLIEST_TIMESTAMP, LATEST_TIMESTAMP))
+            required = {
+                topic.name: await measure_required(admin, topic, required_in(settings.get(topic.name, {})))
+                for topic in known
+            }
         if as_json:
-            print_json([_described_json(topic, settings.get(topic.name, {}), offsets) for topic in known])
+            print_json(
+                [_described_json(topic, settings.get(topic.name, {}), offsets, required[topic.name]) for topic in known]
+            )
         else:
             for topic in known:
-                _print_described(topic, settings.get(topic.name, {}), offsets)
+                _print_described(topic, settings.get(topic.name, {}), offsets, required[topic.name])
         return failed_rows(found.items())
 
     run(work())
@@ -230,9 +239,20 @@ async def _offsets(admin: Admin, known: Sequence[TopicInfo], timestamps_ms: Sequ
     return found
 
 
-def _described_json(topic: TopicInfo, settings: dict[str, ConfigEntry], offsets: Offsets) -> dict[str, object]:
+def _described_json(
+    topic: TopicInfo, settings: dict[str, ConfigEntry], offsets: Offsets, required: Sequence[RequiredGroup]
+) -> dict[str, object]:
     described = _topic_json(topic)
     described["configs"] = {name: entry.value for name, entry in settings.items()}
+    described["required_groups"] = [
+        {
+            "group": group.name,
+            "unread": group.unread,
+            "has_offsets": group.has_offsets,
+            "error": None if group.error is None else group.error.name,
+        }
+        for group in required
+    ]
     described["partitions"] = [
         {
             "partition": row.partition,
@@ -259,10 +279,14 @@ def _topic_json(topic: TopicInfo) -> dict[str, object]:
     }
 
 
-def _print_described(topic: TopicInfo, settings: dict[str, ConfigEntry], offsets: Offsets) -> None:
+def _print_described(
+    topic: TopicInfo, settings: dict[str, ConfigEntry], offsets: Offsets, required: Sequence[RequiredGroup]
+) -> None:
     print_line(f"{topic.name}  id {format_uuid(topic.topic_id)}  {count_text(len(topic.partitions), 'partition')}")
     for name, entry in settings.items():
         print_line(f"  {name}={entry.value if entry.value is not None else '(hidden)'}")
+    for group in required:
+        print_line(f"  required group {group.name}: {_progress_text(group)}")
     print_table(
         ["partition", "leader", "epoch", "replicas", "in sync", "beginning", "end"],
         [
@@ -278,6 +302,14 @@ def _print_described(topic: TopicInfo, settings: dict[str, ConfigEntry], offsets
             for row in topic.partitions
         ],
     )
+
+
+def _progress_text(group: RequiredGroup) -> str:
+    if group.unread is None:
+        cause = "a partition is unavailable" if group.error is None else describe_error(group.error)
+        return f"unread records unknown: {cause}"
+    unread = count_text(group.unread, "unread record")
+    return unread if group.has_offsets else f"{unread}, no offsets yet"
 
 
 def _replication(topic: TopicInfo) -> int:

@@ -9,6 +9,8 @@ from typing import Final, NamedTuple
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource, ConfigSource
 from ottla.client.admin.groups import SHARE, GroupDescription, PartitionLag
+from ottla.client.admin.share_groups import ShareOffset
+from ottla.client.admin.unread import share_offsets
 from ottla.client.group.offsets import OffsetAndMetadata
 from ottla.client.requests.positions import RESET, Anchor, Position, check_one_offset, resolve
 from ottla.client.requests.results import or_raise
@@ -45,7 +47,7 @@ class ResetPlan(NamedTuple):
 async def plan_reset(
     admin: Admin, name: str, to: Position, topics: Sequence[str], partitions: Sequence[int], *, is_share: bool = False
 ) -> ResetPlan:
-    """Plan a reset without changing anything, and doubt one that skips records by mistake.
+    """Plan a reset without changing anything, and doubt one that skips records by mistake or repeats jobs.
 
     Empty `topics` or `partitions` select all. `is_share` requires a share group, or asks for one if the group is new.
     Raises `ResetRefused` or `KafkaError`.
@@ -60,6 +62,7 @@ async def plan_reset(
                 "share consumers cannot join",
                 option="use --share",
             )
+    progress = await share_offsets(admin, group)  # before the ends, so that new jobs cannot hide finished ones
     rows = {row.partition: row for row in await _rows_of(admin, name, topics, partitions)}
     logs = {key: range(row.beginning or 0, row.high_watermark or 0) for key, row in rows.items()}
     committed = {key: row.committed for key, row in rows.items() if row.committed is not None}
@@ -78,7 +81,38 @@ async def plan_reset(
                 "forward there and skips unread records",
                 RESET.harm,
             )
-    return ResetPlan([PlannedOffset(rows[key], *one) for key, one in resolved.items()], is_new=group is None)
+    changes = [PlannedOffset(rows[key], *one) for key, one in resolved.items()]
+    _warn_of_repeated_jobs(changes, progress)
+    return ResetPlan(changes, is_new=group is None)
+
+
+def count_repeated_jobs(progress: ShareOffset, new_offset: int, end_offset: int) -> int:
+    """Return at most how many finished jobs a share group runs again after a reset to `new_offset`.
+
+    A reset forgets the jobs that were finished beyond the start offset. The coordinator reports how many there are,
+    but not which. If it reports no lag, any of them may be finished.
+    """
+    if progress.start_offset is None:
+        return 0
+    finished_beyond_start = max(0, end_offset - progress.start_offset - (progress.lag or 0))
+    rewound = max(0, progress.start_offset - new_offset)
+    return min(rewound + finished_beyond_start, end_offset - new_offset)
+
+
+def _warn_of_repeated_jobs(changes: Sequence[PlannedOffset], progress: Mapping[TopicPartition, ShareOffset]) -> None:
+    counts = {
+        row.partition: count_repeated_jobs(progress[row.partition], offset, row.high_watermark or 0)
+        for row, offset, _ in changes
+        if row.partition in progress
+    }
+    if total := sum(counts.values()):
+        jobs = "1 finished job" if total == 1 else f"{total:,} finished jobs"
+        topics = ", ".join(sorted({key.topic for key, count in counts.items() if count}))
+        with only_warning():  # released scripts may repeat jobs on purpose
+            doubt(
+                f"the reset makes up to {jobs} of {topics} run again, because a share group then gets every job from "
+                "its new offset on"
+            )
 
 
 async def apply_reset(

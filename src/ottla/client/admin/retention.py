@@ -7,16 +7,16 @@ warns only for the topics that have records which the old settings kept and the 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
 from ottla.client.admin.sizes import leader_sizes, partitions_of
-from ottla.client.admin.topic_settings import source_in, topic_settings
+from ottla.client.admin.topic_settings import parse_groups, required_in, source_in, topic_settings
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.requests.list_offsets import available_offsets
-from ottla.config.topic_settings import MIRROR
+from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.errors import KafkaError
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 
@@ -34,7 +34,7 @@ _UNLIMITED: Final = 2**63
 
 def can_delete_records(setting: str) -> bool:
     """Whether some value of this topic or broker setting makes the broker delete records that it now keeps."""
-    return "retention" in setting or setting.removeprefix("log.") == _POLICY
+    return "retention" in setting or setting.removeprefix("log.") in (_POLICY, REQUIRED_GROUPS)
 
 
 class Retention(NamedTuple):
@@ -43,14 +43,15 @@ class Retention(NamedTuple):
     age_ms: int
     size_bytes: int
     is_compacted: bool
+    required_groups: frozenset[str]
 
     @classmethod
-    def of(cls, settings: Mapping[str, str]) -> Retention:
+    def of(cls, settings: Mapping[str, str], required_groups: Iterable[str]) -> Retention:
         """Raises `ValueError` for a limit that is no number."""
         policy = settings[_POLICY]
         limits = [int(settings[name]) if "delete" in policy else -1 for name in (_MS, _BYTES)]
         age_ms, size_bytes = (_UNLIMITED if limit < 0 else limit for limit in limits)
-        return cls(age_ms, size_bytes, "compact" in policy)
+        return cls(age_ms, size_bytes, "compact" in policy, frozenset(required_groups))
 
 
 async def topics_losing_records(
@@ -64,7 +65,7 @@ async def topics_losing_records(
         return []
     try:
         topics = await _topics_of(admin, resource)
-        settings = await topic_settings(admin, [topic.name for topic in topics], [*_DEFAULTS, MIRROR])
+        settings = await topic_settings(admin, [topic.name for topic in topics], [*_DEFAULTS, MIRROR, REQUIRED_GROUPS])
         if len(settings) < len(topics):
             return None
         alike: defaultdict[tuple[Retention, Retention], list[TopicInfo]] = defaultdict(list)
@@ -93,7 +94,8 @@ def _retention(
     entries: Mapping[str, ConfigEntry], resource: ConfigResource, changes: Mapping[str, str | None]
 ) -> Retention:
     values = {name: _value_after(entries[name], resource, changes) for name in _DEFAULTS if name in entries}
-    return Retention.of(_DEFAULTS | {name: value for name, value in values.items() if value is not None})
+    groups = parse_groups(changes[REQUIRED_GROUPS]) if REQUIRED_GROUPS in changes else required_in(entries)
+    return Retention.of(_DEFAULTS | {name: value for name, value in values.items() if value is not None}, groups)
 
 
 def _value_after(entry: ConfigEntry, resource: ConfigResource, changes: Mapping[str, str | None]) -> str | None:
@@ -119,7 +121,8 @@ async def _partitions_losing_records(
 ) -> list[TopicPartition]:
     """A partition whose offsets or size are unknown counts as losing some."""
     starts_compaction = new.is_compacted and not old.is_compacted
-    if not (starts_compaction or new.age_ms < old.age_ms or new.size_bytes < old.size_bytes):
+    expires_sooner = new.age_ms < old.age_ms or bool(old.required_groups - new.required_groups)
+    if not (starts_compaction or expires_sooner or new.size_bytes < old.size_bytes):
         return []
     partitions = partitions_of(topics)
     await admin.cluster.load_topics(topic.name for topic in topics)
@@ -129,11 +132,37 @@ async def _partitions_losing_records(
     if starts_compaction:
         return filled
     losing = []
-    if new.age_ms < min(old.age_ms, now_ms):
-        first = await available_offsets(admin.cluster, filled, 0)  # compaction may have removed the start offset
-        kept = await available_offsets(admin.cluster, filled, now_ms - new.age_ms)
-        losing += [one for one in filled if kept.get(one, -1) < 0 or kept[one] != first.get(one)]
+    if expires_sooner and new.age_ms < now_ms:
+        losing += await _partitions_expiring(admin, filled, old, new, now_ms)
     if new.size_bytes < old.size_bytes:
         sizes = await leader_sizes(admin, filled)
         losing += [one for one in filled if sizes.get(one, _UNLIMITED) > new.size_bytes]
     return losing
+
+
+async def _partitions_expiring(
+    admin: Admin, partitions: Sequence[TopicPartition], old: Retention, new: Retention, now_ms: int
+) -> list[TopicPartition]:
+    """Return the partitions in which a shorter `retention.ms`, or the removal of a required group, deletes records."""
+    first = await available_offsets(admin.cluster, partitions, 0)  # compaction may have removed the start offset
+    recent = await available_offsets(admin.cluster, partitions, now_ms - new.age_ms)
+    kept_after = await _first_unread(admin, new.required_groups, partitions)
+    kept_before = {} if new.age_ms < old.age_ms else await _first_unread(admin, old.required_groups, partitions)
+    expiring = []
+    for one in partitions:
+        first_recent = recent[one] if recent.get(one, -1) >= 0 else _UNLIMITED
+        if max(first.get(one, -1), kept_before.get(one, -1)) < min(first_recent, kept_after[one]):
+            expiring.append(one)
+    return expiring
+
+
+async def _first_unread(
+    admin: Admin, groups: Iterable[str], partitions: Sequence[TopicPartition]
+) -> dict[TopicPartition, int]:
+    """Return each partition's lowest offset that one of the groups has not read, or `_UNLIMITED` if there is none."""
+    offsets = dict.fromkeys(partitions, _UNLIMITED)
+    for group in groups:
+        for row in await admin.groups.lag(group, partitions):
+            if row.partition in offsets and row.lag != 0:
+                offsets[row.partition] = min(offsets[row.partition], row.committed or 0)
+    return offsets

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
 from ottla.config.mirror_mark import MirrorMark
-from ottla.config.topic_settings import MIRROR
+from ottla.config.topic_settings import MIRROR, OTTLA_TOPIC_SETTINGS, REQUIRED_GROUPS
 from ottla.config.values import ConfigError
 from ottla.errors import KafkaError, UnsupportedVersion
 
@@ -21,6 +21,22 @@ async def topic_settings(
     except UnsupportedVersion:
         return {}
     return {resource.name: entries for resource, entries in results.items() if not isinstance(entries, KafkaError)}
+
+
+def parse_groups(text: str | None) -> list[str]:
+    """Return the group ids in a value of `ottla.required.groups`. An invalid value has none."""
+    names = OTTLA_TOPIC_SETTINGS[REQUIRED_GROUPS].parse_stored(text or "")
+    return list(names) if isinstance(names, tuple) else []
+
+
+def required_in(settings: Mapping[str, ConfigEntry]) -> list[str]:
+    """Return the groups that a topic's settings require."""
+    return parse_groups(settings[REQUIRED_GROUPS].value) if REQUIRED_GROUPS in settings else []
+
+
+async def required_groups(admin: Admin, topic: str) -> list[str]:
+    """Return the groups that a topic requires, or none if the user may not read its settings."""
+    return required_in((await topic_settings(admin, [topic], [REQUIRED_GROUPS])).get(topic, {}))
 
 
 def source_in(settings: Mapping[str, ConfigEntry]) -> str | None:

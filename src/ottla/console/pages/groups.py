@@ -10,6 +10,7 @@ from ottla.client.admin.controller import only
 from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.lag import count_uncommitted, total_lag
 from ottla.client.admin.offset_reset import PlannedOffset, ResetRefused, apply_reset, plan_reset
+from ottla.client.admin.unread import count_missed
 from ottla.client.requests.positions import RESET, parse_position
 from ottla.client.requests.results import all_or_raise
 from ottla.console.forms import Form, FormField, run_form
@@ -52,6 +53,7 @@ async def offsets(visit: Visit) -> Response:
         table=table,
         owners=owners,
         lag=total_lag(rows),
+        missed=await count_missed(visit.admin, group, rows),
         uncommitted=count_uncommitted(visit.admin.cluster, rows),
         unavailable=sum(not row.is_available for row in rows),
         ages=await time_lags(visit.admin, table.rows, visit.now_ms),
@@ -131,5 +133,8 @@ async def delete(visit: Visit) -> Response:
         only(await visit.admin.groups.delete([visit.text("id")]))
         return visit.redirect("/groups", f"Deleted group {visit.text('id')}.")
 
-    warning = "Its offsets are deleted permanently. Consumers that join later start at their auto.offset.reset."
+    warning = (
+        "Its offsets are deleted permanently. Consumers that join later start at their auto.offset.reset, "
+        "or at the first record of a topic that requires the group."
+    )
     return await run_form(visit, Form("Delete group", _home(visit), (), visit.text("id"), warning), submit)

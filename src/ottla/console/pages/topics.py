@@ -24,7 +24,8 @@ from ottla.client.admin.rules import (
     trim_refusal,
 )
 from ottla.client.admin.sizes import partitions_of, total
-from ottla.client.admin.topic_settings import mirror_source, source_in, topic_settings
+from ottla.client.admin.topic_settings import mirror_source, required_groups, source_in, topic_settings
+from ottla.client.admin.unread import measure_required
 from ottla.client.network.metadata import TopicInfo
 from ottla.config.documentation import has_effect, sentence
 from ottla.config.setting import Scope
@@ -116,9 +117,9 @@ async def consumers(visit: Visit) -> Response:
         groups = await list_groups(visit.admin, topic.name)
     except UnsupportedVersion as error:
         return await render_topic(visit, topic, "consumers.html", unsupported=error)
-    return await render_topic(
-        visit, topic, "consumers.html", table=paginate(visit, groups, "name", "type", "state", "lag")
-    )
+    required = await measure_required(visit.admin, topic, await required_groups(visit.admin, topic.name))
+    table = paginate(visit, groups, "name", "type", "state", "lag")
+    return await render_topic(visit, topic, "consumers.html", table=table, required=required)
 
 
 async def settings(visit: Visit) -> Response:

@@ -10,6 +10,8 @@ from typing import Final
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import PartitionLag
 from ottla.client.admin.sizes import total
+from ottla.client.admin.topic_settings import required_groups
+from ottla.client.admin.unread import measure_required
 from ottla.client.network.metadata import TopicInfo
 from ottla.console.queries.partitions import describe_partitions
 from ottla.errors import KafkaError
@@ -37,6 +39,8 @@ async def find_unread(admin: Admin, topic: TopicInfo) -> Unread:
             for group in await admin.groups.list_lags(topic=topic.name):
                 found.by_group[group.group_id] = None if group.error else _count_unread(stored, group.partitions)
             await _add_groups_without_commits(admin, topic.name, found)
+            required = await measure_required(admin, topic, await required_groups(admin, topic.name))
+            found.by_group |= {group.name: group.unread for group in required}
             found.has_all_groups = True
     return found
 

@@ -1,0 +1,107 @@
+"""What the command line and the console say about unread, missed and repeated records."""
+
+import asyncio
+import json
+
+import pytest
+
+from ottla.client import TopicPartition, sync
+from tests.cli.harness import Ottla
+from tests.console.support import rows, text_of, visiting
+
+JOBS = TopicPartition("jobs", 0)
+
+
+@pytest.fixture
+def admin(ottla_broker):
+    """The topic has ten records in its first partition, and two in its second."""
+    ottla_broker.create_topic("jobs", partitions=2, configs={"ottla.required.groups": "g, <typo>"})
+    for partition in [0] * 10 + [1] * 2:
+        ottla_broker.produce("jobs", "v", partition=partition)
+    with sync.Admin(ottla_broker.address) as admin:
+        yield admin
+
+
+@pytest.fixture
+def ottla(ottla_broker, capsys, monkeypatch):
+    def run(line):
+        result = Ottla(capsys, monkeypatch)(*line.split(), "--strict", "-b", ottla_broker.address)
+        assert result.code == 0, result.err
+        return result
+
+    return run
+
+
+@pytest.fixture
+def page(ottla_broker, monkeypatch):
+    async def get(path):
+        async with visiting(ottla_broker.address) as client:
+            return (await client.get(path)).raise_for_status()
+
+    monkeypatch.setattr("ottla.console.queries.unread.MAX_SECONDS", 60)
+    return lambda path: asyncio.run(get(path))
+
+
+def finish_jobs(broker, admin, offsets):
+    """Let the share group `g` finish these jobs of the first partition, and all of the second."""
+    admin.share_groups.alter_offsets("g", {JOBS: 0, TopicPartition("jobs", 1): 2})
+    with sync.ShareConsumer(broker.address, group="g") as consumer:
+        consumer.subscribe("jobs")
+        jobs = []
+        while len(jobs) < 10:
+            jobs += consumer.next_batch()
+        consumer.accept(*(job for job in jobs if job.offset in offsets))
+
+
+def test_each_required_group_is_shown_with_its_unread_records(ottla, page, admin):
+    admin.groups.commit("g", {JOBS: 3})
+    shown = ottla("topics describe jobs").out
+    assert "required group g: 9 unread records\n" in shown
+    assert "required group <typo>: 12 unread records, no offsets yet\n" in shown
+    (topic,) = json.loads(ottla("topics describe jobs --json").out)
+    assert topic["required_groups"][1] == {"group": "<typo>", "unread": 12, "has_offsets": False, "error": None}
+    assert rows(page("/topics/jobs/consumers"))[:2] == [["g", "9"], ["<typo> no offsets yet", "12"]]
+    assert rows(page("/topics/jobs/empty")) == [["<typo>", "12"], ["g", "9"]]
+
+
+def test_a_required_group_that_may_not_be_described_fails_nothing(ottla_broker, ottla, page, admin):
+    ottla_broker.faults.error("OffsetFetch", "GROUP_AUTHORIZATION_FAILED", times=None)
+    result = ottla("topics describe jobs")
+    assert "required group g: unread records unknown" in result.out
+    assert not result.err
+    assert rows(page("/topics/jobs/consumers"))[0] == ["g", "\N{EN DASH}"]
+
+
+def test_deleted_records_after_the_committed_offset_are_missed(ottla, page, admin):
+    admin.groups.commit("g", {JOBS: 3})
+    admin.delete_records({JOBS: 3})
+    assert not ottla("groups describe g").err
+    assert "missed" not in page("/groups/offsets?id=g").text
+    admin.delete_records({JOBS: 8})
+    result = ottla("groups describe g --json")
+    (group,) = json.loads(result.out)
+    assert (group["lag"], group["missed"], group["partitions"][0]["missed"]) == (2, 5, 5)
+    assert "has missed 5 records of jobs" in result.err
+    assert "has missed 5 records" in text_of(page("/groups/offsets?id=g").text)
+
+
+def test_a_share_groups_finished_jobs_are_neither_unread_nor_missed(ottla_broker, ottla, admin):
+    finish_jobs(ottla_broker, admin, range(1, 8))
+    assert "required group g: 3 unread records\n" in ottla("topics describe jobs").out
+    admin.delete_records({JOBS: 10})
+    assert "has missed 3 records" in ottla("groups describe g").err
+
+
+@pytest.mark.parametrize(
+    ("finished", "to", "repeated"),
+    [(range(1, 8), "+1", 7), (range(1, 10), "+6", 4), (range(1, 8), "end", 0), ([0, 1], "+1", 0), ([0, 1, 5], "0", 3)],
+)
+def test_a_reset_warns_of_the_finished_jobs_that_run_again(ottla_broker, ottla, admin, finished, to, repeated):
+    finish_jobs(ottla_broker, admin, finished)
+    warning = ottla(f"groups reset g --partition 0 --to {to}").err
+    assert f"up to {repeated} finished jobs of jobs run again" in warning if repeated else not warning
+
+
+def test_the_consoles_preview_of_a_reset_warns_too(ottla_broker, page, admin):
+    finish_jobs(ottla_broker, admin, range(1, 8))
+    assert "up to 7 finished jobs" in page("/groups/reset?id=g&to=forward&at=1&partition=0").text
