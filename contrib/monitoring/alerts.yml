@@ -93,6 +93,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.consumergroup }} has given up records of {{ $labels.topic }} without a dead letter; see the log of {{ $labels.instance }}."
+      # The lag falls at the moment of such a loss. The three lines are those of OttlaJobsDiscarded.
+      - alert: OttlaRecordsMissed
+        expr: >-
+          increase(ottla_consumergroup_missed_records_total[1h]) > 0
+          or (ottla_consumergroup_missed_records_total > 0 unless last_over_time(ottla_consumergroup_missed_records_total[15m] offset 1h))
+          or (ottla_consumergroup_missed_records_total > 0 and on (job, instance) time() - process_start_time_seconds < 4500)
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.consumergroup }} has missed records of {{ $labels.topic }} because of {{ $labels.cause }}; see the log of {{ $labels.instance }}."
       - alert: OttlaRequestsFailing
         expr: sum by (instance, api) (rate(ottla_request_errors_total{api=~"Produce|Fetch|OffsetCommit"}[5m])) / sum by (instance, api) (rate(ottla_requests_total[5m])) > 0.05
         for: 10m

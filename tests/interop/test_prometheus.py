@@ -22,6 +22,10 @@ from tests.support.process import launched, serving
 
 CONTRIB = ROOT / "contrib/monitoring"
 OPENER = build_opener(ProxyHandler({}))
+LOSS_COUNTERS = {
+    "OttlaJobsDiscarded": "ottla_share_group_discarded_records_total",
+    "OttlaRecordsMissed": "ottla_consumergroup_missed_records_total",
+}
 
 
 def generate_traffic(address, properties, data):
@@ -75,7 +79,7 @@ def prometheus(tmp_path):
 def test_every_query_finds_data_and_the_right_alerts_start(prometheus):
     (group,) = wait_until(lambda: prometheus("rules")["groups"])
     # These find nothing here.
-    tested_below = ("OttlaOperationHung", "OttlaSizeCapDeleting", "OttlaSamplesMissing", "OttlaJobsDiscarded")
+    tested_below = ("OttlaOperationHung", "OttlaSizeCapDeleting", "OttlaSamplesMissing", *LOSS_COUNTERS)
     rules = [rule for rule in group["rules"] if rule["name"] not in tested_below]
     without_thresholds = [re.sub(r" (==|<|>) [\d.]+$", "", rule["query"]) for rule in rules]
     panels = json.loads((CONTRIB / "grafana-dashboard.json").read_text())["panels"]
@@ -148,7 +152,7 @@ def test_each_deletion_by_the_size_cap_raises_an_alert_also_the_first(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("discarded", "started", "firing_by_minute"),
+    ("lost", "started", "firing_by_minute"),
     [
         ("_x99 1x79 stale 1x118 2x99", "0x399", {95: False, 100: True, 165: False, 240: False, 305: True}),
         ("_x99 0x99 1x99", "0x299", {105: False, 205: True}),
@@ -156,12 +160,13 @@ def test_each_deletion_by_the_size_cap_raises_an_alert_also_the_first(tmp_path):
     ],
     ids=["first and later", "only dead letters at first", "the same count after a restart"],
 )
-def test_each_discarded_job_raises_an_alert(tmp_path, discarded, started, firing_by_minute):
+@pytest.mark.parametrize("alert", LOSS_COUNTERS)
+def test_each_lost_record_raises_an_alert(tmp_path, alert, lost, started, firing_by_minute):
     series = {
-        'ottla_share_group_discarded_records_total{instance="b",job="ottla",consumergroup="g",topic="t"}': discarded,
+        LOSS_COUNTERS[alert] + '{instance="b",job="ottla",consumergroup="g",topic="t"}': lost,
         'process_start_time_seconds{instance="b",job="ottla"}': started,
     }
-    check_firing(tmp_path, "OttlaJobsDiscarded", series, firing_by_minute)
+    check_firing(tmp_path, alert, series, firing_by_minute)
 
 
 def test_a_failed_backup_raises_an_alert_until_the_next_success_even_if_there_never_was_one(tmp_path):

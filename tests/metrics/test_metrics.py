@@ -94,6 +94,21 @@ async def test_lag_is_exact_in_records_and_seconds(tmp_path):
 
 
 @asynchronous
+async def test_a_required_group_lags_by_all_records_where_it_has_no_offset(tmp_path):
+    async with monitored(tmp_path) as server, Admin(server.address) as admin:
+        await admin.create_topic("orders", configs={"ottla.required.groups": "g"})
+        await produce_aged(server, 9, 5, 2)
+        assert await lag(server) == (3, 9)
+        await admin.groups.committed("g")  # creates the offsets topic, and so a coordinator
+        assert await lag(server) == (3, 9)
+        assert "kafka_consumergroup_current_offset" not in (await scrape(server)).text
+        await admin.groups.commit("g", {ORDERS: OffsetAndMetadata(1)})
+        assert await lag(server) == (2, 5)
+        await admin.grow_topics({"orders": 2})
+        assert (await scrape(server))("kafka_consumergroup_lag") == [2, 0]
+
+
+@asynchronous
 async def test_open_transactions_and_their_trailing_marker(tmp_path):
     async with monitored(tmp_path) as server, Admin(server.address) as admin:
         async with Producer(server.address, settings=ProducerSettings(transactional_id="t")) as producer:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -12,6 +13,7 @@ from ottla.broker.coordinators import COORDINATOR_TOPICS
 from ottla.broker.groups.group import GroupType
 from ottla.broker.groups.share.offsets import ShareProgress
 from ottla.broker.runtime.loop import run_steps
+from ottla.broker.topics import Topic
 from ottla.errors import KafkaError
 from ottla.health.lag import sum_lags
 from ottla.metrics.lag import LagReader
@@ -55,30 +57,66 @@ async def collect_groups(scrape: Scrape, broker: Broker, reader: LagReader) -> N
         async with timeout_after(LOADING_SECONDS):
             await run_steps(broker.time_slices, broker.coordinators.wait_for_groups())
     started = broker.coordinators.started()
-    for topic in COORDINATOR_TOPICS:  # before their state is read, so that 0 means that nothing is left out
-        scrape.add(LOADING, started[topic].loading_count if topic in started else 0, topic)
-    if OFFSETS_TOPIC not in started:
-        return
-    shares = await _share_progress(broker)
-    reader.begin_scrape()
-    for group in list(broker.groups.groups()):
+    for name in COORDINATOR_TOPICS:  # before their state is read, so that 0 means that nothing is left out
+        scrape.add(LOADING, started[name].loading_count if name in started else 0, name)
+    required = await _topics_by_required_group(scrape, broker)
+    if OFFSETS_TOPIC in started:
+        shares = await _share_progress(broker)
+        reader.begin_scrape()
+        for group_id in dict.fromkeys([*(group.group_id for group in broker.groups.groups()), *required]):
+            await scrape.pause()
+            await _collect_group(
+                scrape, broker, reader, group_id, required=required.get(group_id, []), progress=shares.get(group_id)
+            )
+    elif broker.find_topic(OFFSETS_TOPIC) is None:  # no group has a coordinator yet, so the leaders report
+        reader.begin_scrape()
+        for group_id, topics in required.items():
+            for topic in topics:
+                led = [number for number, partition in enumerate(topic.partitions) if partition.is_led]
+                await _collect_lag(scrape, reader, group_id, topic.name, dict.fromkeys(led), progress={})
+
+
+async def _topics_by_required_group(scrape: Scrape, broker: Broker) -> dict[str, list[Topic]]:
+    found = defaultdict(list)
+    for topic in list(broker.topics.by_name.values()):
         await scrape.pause()
-        try:
-            committed = {
-                topic: {number: one.offset for number, one in offsets.items() if one.offset >= 0}
-                for topic, offsets in broker.groups.committed_offsets(group.group_id).items()
-            }
-        except KafkaError:  # the group has moved to another coordinator
-            continue
-        scrape.add(INFO, 1, group.group_id, group.group_type.lower(), group.state_name)
-        scrape.add(MEMBERS, len(group.members), group.group_id)
-        progress = shares.get(group.group_id, {})
-        for (topic, number), one in progress.items():
-            if one.start_offset >= 0:
-                committed.setdefault(topic, {})[number] = one.start_offset
-        for topic, offsets in committed.items():
-            if offsets and broker.find_topic(topic) is not None:
-                await _collect_lag(scrape, reader, group.group_id, topic, offsets, progress=progress)
+        for group_id in topic.partitions[0].config.ottla_required_groups if topic.partitions else ():
+            found[group_id].append(topic)
+    return found
+
+
+async def _collect_group(
+    scrape: Scrape,
+    broker: Broker,
+    reader: LagReader,
+    group_id: str,
+    *,
+    required: Iterable[Topic],
+    progress: Mapping[TopicPartition, ShareProgress] | None,
+) -> None:
+    """Report a group that this broker coordinates. It has a lag in the `required` topics even if it has never run."""
+    try:
+        group = broker.groups.find(group_id)
+        positions: dict[str, dict[int, int | None]] = {
+            topic: {number: one.offset for number, one in offsets.items() if one.offset >= 0}
+            for topic, offsets in broker.groups.committed_offsets(group_id).items()
+        }
+    except KafkaError:  # the group has another coordinator
+        return
+    if group is not None:
+        scrape.add(INFO, 1, group_id, group.group_type.lower(), group.state_name)
+        scrape.add(MEMBERS, len(group.members), group_id)
+        if group.group_type == GroupType.SHARE and progress is None:  # unknown, which must not look like unread
+            return
+    progress = progress or {}
+    for (name, number), one in progress.items():
+        if one.start_offset >= 0:
+            positions.setdefault(name, {})[number] = one.start_offset
+    for topic in required:
+        positions[topic.name] = dict.fromkeys(range(len(topic.partitions))) | positions.get(topic.name, {})
+    for name, offsets in positions.items():
+        if broker.find_topic(name) is not None:
+            await _collect_lag(scrape, reader, group_id, name, offsets, progress=progress)
 
 
 async def collect_given_up(scrape: Scrape, broker: Broker) -> None:
@@ -111,22 +149,25 @@ async def _collect_lag(
     reader: LagReader,
     group_id: str,
     topic: str,
-    offsets: dict[int, int],
+    offsets: Mapping[int, int | None],
     *,
     progress: Mapping[TopicPartition, ShareProgress],
 ) -> None:
+    """Report offsets and lag by partition number. Where the offset is None, all records count as lag."""
     lags = []
     for number, offset in offsets.items():
         await scrape.pause()
         labels = (group_id, topic, str(number))
-        scrape.add(OFFSET, offset, *labels)
+        if offset is not None:
+            scrape.add(OFFSET, offset, *labels)
         unfinished = progress.get(TopicPartition(topic, number), ShareProgress()).lag
-        lag = await reader.read(TopicPartition(topic, number), offset, None if unfinished < 0 else unfinished)
+        lag = await reader.read(TopicPartition(topic, number), offset or 0, None if unfinished < 0 else unfinished)
         lags.append(None if lag is None else lag.records)
         if lag is not None:
             scrape.add(LAG, lag.records, *labels)
             if lag.seconds is not None:
                 scrape.add(LAG_SECONDS, lag.seconds, *labels)
-    scrape.add(OFFSET_SUM, sum(offsets.values()), group_id, topic)
+    if committed := [offset for offset in offsets.values() if offset is not None]:
+        scrape.add(OFFSET_SUM, sum(committed), group_id, topic)
     if (total := sum_lags(lags)) is not None:
         scrape.add(LAG_SUM, total, group_id, topic)
