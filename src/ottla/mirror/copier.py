@@ -118,6 +118,8 @@ class Copier:
         self._followed: set[TopicId] = set()
         """The mirrors that this run has given their settings."""
         self._topic_failures: dict[str, str] = {}
+        self._setting_failures: list[str] = []
+        """What the followed mirrors lacked when they got their settings."""
         self._conflicts: dict[TopicId, str | None] = {}
         """What the target's ordinary topics lacked when they were last compared."""
         self._compared_at = 0.0
@@ -160,6 +162,7 @@ class Copier:
             problems = self._problems()
             if self._stops_at_end and self._healthy():
                 failures = await self._groups.copy(self._healthy()) + await self._access.copy()
+                failures += self._setting_failures
                 await self._report_metadata(failures)
                 problems += failures
             await self._report_exit()
@@ -299,6 +302,7 @@ class Copier:
                 (self._topic_failures[name],) = failures_of({name: result})
         if adopted := [name for name in new if name not in self._topic_failures]:
             self._messages.inform(f"copying {some(adopted)}")
+            self._setting_failures += failures_of({name: results[name] for name in adopted})
 
     def _continuable(self) -> dict[str, Mirror]:
         return {name: mirror for name, mirror in self._survey.copying.items() if name in self._survey.originals}

@@ -10,8 +10,10 @@ from collections.abc import Mapping
 from typing import Final
 
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
+from ottla.client.admin.topic_settings import required_in, topic_settings
 from ottla.client.requests.results import all_or_raise, or_raise
 from ottla.config.replication import SHARE_STATE_FACTOR
+from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import (
     GroupAuthorizationFailed,
     GroupIdNotFound,
@@ -82,6 +84,10 @@ class QueueCopier:
 
     async def warn_of_unknown(self, group_id: str, partitions: list[TopicPartition]) -> None:
         """Say where the group starts at the beginning although it may have started later on the source."""
+        topics = await topic_settings(self._source.admin, {key.topic for key in partitions}, [REQUIRED_GROUPS])
+        partitions = [key for key in partitions if group_id not in required_in(topics.get(key.topic, {}))]
+        if not partitions:
+            return
         settings = await _settings(self._source, group_id)
         if isinstance(settings, KafkaError) or value_of(settings, "share.auto.offset.reset") != "earliest":
             self._messages.warn(
