@@ -11,7 +11,7 @@ class UnknownItem(Exception):
     """No later attempt can ship this order."""
 
 
-DEAD_LETTERS = DeadLetters("shipping.dead", bad=UnknownItem)
+DEAD_LETTERS = DeadLetters("shipping.dead", bad=UnknownItem)  # create it with retention.ms=-1
 
 
 async def ship(record: ConsumerRecord[bytes, Order]) -> None:
