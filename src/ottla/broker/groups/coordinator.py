@@ -53,6 +53,7 @@ from ottla.errors import (
     InvalidGroupId,
     InvalidSessionTimeout,
     KafkaError,
+    UnknownMemberId,
 )
 from ottla.model import OFFSETS_TOPIC, ProducerIdentity, TopicPartition, TxnMarker
 
@@ -158,7 +159,10 @@ class GroupCoordinator:
             return
         try:
             protocols = self.shards.for_key(request.group_id)
-            group = self._consumer_group_to_join(protocols, request.group_id)
+            group = self._consumer_group_to_join(protocols, request)
+        except UnknownMemberId as error:
+            reply(JoinOutcome(member_id=request.member_id, error=error))
+            return
         except KafkaError as error:
             reply(JoinOutcome(member_id="", error=error))
             return
@@ -170,10 +174,13 @@ class GroupCoordinator:
         else:
             protocols.classic_members.join(group, request, reply)
 
-    def _consumer_group_to_join(self, protocols: _Protocols, group_id: str) -> ConsumerGroup | None:
+    def _consumer_group_to_join(self, protocols: _Protocols, request: JoinRequest) -> ConsumerGroup | None:
         """Return the consumer group that a classic member joins. An empty consumer or streams group is replaced."""
+        group_id = request.group_id
         group = protocols.consumer.find(group_id) or protocols.streams.find(group_id)
         if group is not None and group.is_empty:
+            if request.member_id:  # a former member creates no classic group, so the offsets would have no group
+                raise UnknownMemberId
             protocols.shard.commit(group.tombstones())
         return protocols.consumer.find(group_id)
 
