@@ -16,11 +16,12 @@ which `tests/engine/` checks:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple, Protocol, TypeAlias, final
+from typing import Final, NamedTuple, Protocol, TypeAlias, final
 
 from mypy_extensions import mypyc_attr
 
 from ottla.config.log_config import LogConfig
+from ottla.config.values import INT64_MAX
 from ottla.errors import KafkaError
 from ottla.model import (
     NO_LEADER_EPOCH,
@@ -398,6 +399,31 @@ class SharedLog(RecordLog, Protocol):
 
     def backpressure(self) -> Ticket | None:
         """Return a ticket that producers must wait for while too much is uncommitted, otherwise None."""
+
+
+DeletionPlan: TypeAlias = Callable[[int], int]
+"""Takes the offset below which the required groups have finished, and returns the one below which to delete, or 0."""
+ALL_FINISHED: Final = INT64_MAX
+
+
+class Review(Protocol):
+    """Where the groups stand in the partitions of some planned deletions."""
+
+    def finished_offset(self, name: TopicPartition) -> int:
+        """Return the offset below which all required groups have finished. Ask immediately before deleting."""
+
+    def note_deleted(self, name: TopicPartition, offsets: range, cause: str) -> None:
+        """Count the deleted records that groups had not read. `cause` is the name of a setting."""
+
+
+class Readers(Protocol):
+    """The groups that read the logs. The broker implements this, and retention and the size caps call it."""
+
+    def review(self, plans: Mapping[TopicPartition, DeletionPlan], done: Callable[[Review], None]) -> None:
+        """Call `done` within seconds, possibly at once. This never fails: an unknown position counts as 0."""
+
+    def report(self) -> None:
+        """Warn of the losses and backlogs that reviews have found. Call it at the end of each check."""
 
 
 class LogDirectories(Protocol):

@@ -34,6 +34,7 @@ from tests.simulation.loop import DAY, HOUR, MINUTE
 from tests.simulation.mirror import mirror
 from tests.simulation.model import require
 from tests.simulation.power_cuts import power_cuts, unmounted_partition
+from tests.simulation.required_groups import required_groups
 from tests.simulation.settings import JAFKA_TOPIC, topic_settings
 from tests.simulation.size_cap import size_cap
 
@@ -51,6 +52,7 @@ DRILLS = {
     mirror: 0.06,
     size_cap: 0.05,
     backup: 0.03,
+    required_groups: 0.06,
 }
 """The probability of each after an episode."""
 MEMBERS = {"classic": ClassicMember, "consumer": ConsumerMember, "mixed": any_member, "streams": StreamsMember}

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from ottla.broker.share.coordinator import ShareCoordinator
     from ottla.broker.share.host import ShareHost
     from ottla.broker.transactions.coordinator import TransactionCoordinator
+    from ottla.broker.unread.readers import GroupReaders
 
 _log = logging.getLogger(__name__)
 
@@ -59,6 +60,7 @@ class Coordinators:
         self._groups: GroupCoordinator | None = None
         self._transactions: TransactionCoordinator | None = None
         self._share_state: ShareCoordinator | None = None
+        self.started_readers: GroupReaders | None = None
         self.background = BackgroundWork(broker.time_slices, broker.timers, broker.clock)
         self.is_closed = False
         self._is_started = False
@@ -77,6 +79,7 @@ class Coordinators:
                 services=GroupServices(self._broker.clock, self._metadata.settings, new_uuid=lambda: str(uuid4())),
                 metadata=self._metadata.view,
                 share_calls=self._broker.share_calls,
+                on_expired=self.readers.note_expired,
                 is_read_only=self._metadata.is_read_only,
             )
         return self._groups
@@ -112,6 +115,16 @@ class Coordinators:
                 is_read_only=self._metadata.is_read_only,
             )
         return self._share_state
+
+    @property
+    def readers(self) -> GroupReaders:
+        """What the groups have read of each partition."""
+        if self.started_readers is None:
+            from ottla.broker.unread.positions import LocalPositions
+            from ottla.broker.unread.readers import GroupReaders
+
+            self.started_readers = GroupReaders(self._broker, self._peers, LocalPositions(self._broker, self.started))
+        return self.started_readers
 
     def shards_of(self, topic: str) -> ShardSet[Any]:
         """Return the coordinator shards of one of `COORDINATOR_TOPICS`. Raises `CoordinatorNotAvailable`."""
@@ -180,6 +193,8 @@ class Coordinators:
         """Unload all shards for good."""
         self.is_closed = True
         self._retries.close()
+        if self.started_readers is not None:
+            self.started_readers.close()
         if self._groups is not None:
             self._groups.write_tombstones()
         for shards in self.started().values():

@@ -6,11 +6,19 @@ import logging
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, TypeVar
 
-from ottla.broker.runtime.peers import AddPartitions, OffsetReply, PartitionsReply, StateReply
+from ottla.broker.runtime.peers import (
+    AddPartitions,
+    GapsReply,
+    OffsetReply,
+    PartitionRef,
+    PartitionsReply,
+    PositionsReply,
+    StateReply,
+)
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import wait_for
-from ottla.errors import KafkaError
-from ottla.model import EPOCH_BUMP_VERSION, TopicPartition, TxnMarker
+from ottla.errors import KafkaError, NotLeaderOrFollower
+from ottla.model import EARLIEST_TIMESTAMP, EPOCH_BUMP_VERSION, TopicPartition, TxnMarker
 
 if TYPE_CHECKING:
     from ottla.broker.broker import Broker
@@ -39,17 +47,30 @@ class LocalPeers:
     def share_state(self, call: StateCall, reply: StateReply) -> None:
         self._deliver(lambda: self._broker.coordinators.share_state.serve(call), reply)
 
-    def end_offset(self, partition: TopicPartition, reply: OffsetReply) -> None:
-        self._call_soon(lambda: reply(self._end_offset(partition)))
+    def list_offset(self, timestamp: int, partition: TopicPartition, reply: OffsetReply) -> None:
+        self._deliver(lambda: self._list_offset(timestamp, partition), reply)
+
+    def read_gaps(self, partition: PartitionRef, offsets: range, max_bytes: int, reply: GapsReply) -> None:
+        self._deliver(lambda: self._broker.coordinators.readers.read_gaps(partition, offsets, max_bytes), reply)
+
+    def coordinator_ids(self) -> list[int]:
+        return [self._broker.config.node_id]
+
+    def positions(self, partitions: Collection[PartitionRef], node_id: int, reply: PositionsReply) -> None:
+        self._deliver(lambda: self._broker.coordinators.readers.positions.durable(partitions), reply)
 
     def produce(self, partition: TopicPartition, batch: bytes, reply: OffsetReply) -> None:
         self._deliver(lambda: self._produce(partition, batch), reply)
 
-    def _end_offset(self, partition: TopicPartition) -> int | KafkaError:
+    def _list_offset(self, timestamp: int, partition: TopicPartition) -> Steps[int | KafkaError]:
+        yield  # many calls arrive together, and each may open a log
+        if self._broker.coordinators.is_closed:
+            return NotLeaderOrFollower()
         try:
-            return self._broker.partition(*partition).offsets().high_watermark
+            offsets = self._broker.partition(*partition).offsets()
         except KafkaError as error:
             return error
+        return offsets.log_start_offset if timestamp == EARLIEST_TIMESTAMP else offsets.high_watermark
 
     def _produce(self, partition: TopicPartition, batch: bytes) -> Steps[int | KafkaError]:
         try:

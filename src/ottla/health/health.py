@@ -69,6 +69,9 @@ class ProblemKind(StrEnum):
     none was acknowledged, unless the disk lost synced data. Ends with a restart."""
 
     # Background tasks
+    BACKLOG = "backlog"
+    """Warning: a group in a topic's `ottla.required.groups` keeps records beyond `retention.ms`, so the topic grows.
+    Ends at the first retention check after the group has finished them, or when you remove it from the list."""
     CHECKPOINT = "checkpoint"
     """Warning: an offset checkpoint cannot be written."""
     COMPACTION = "compaction"

@@ -25,6 +25,7 @@ from ottla.metrics.network import collect_listeners, collect_memory, collect_req
 from ottla.metrics.scrape import Family, FormattedSeries, Scrape
 from ottla.metrics.topics import collect_topics
 from ottla.metrics.transactions import TransactionMetrics
+from ottla.metrics.unread import collect_missed
 
 if TYPE_CHECKING:
     from ottla.cluster.control.plane import ControlPlane
@@ -126,6 +127,7 @@ class BrokerMetrics:
         collect_memory(scrape, self._server.request_memory, self._broker)
         await collect_groups(scrape, self._broker, self._lag)
         await collect_given_up(scrape, self._broker)
+        await collect_missed(scrape, self._broker)
         unstable = await collect_topics(scrape, self._broker)  # after the groups, so that no commit exceeds its end
         self._transactions.collect(scrape, unstable)
         await collect_mirrors(scrape, self._broker)

@@ -14,6 +14,7 @@ from ottla.errors import KafkaStorageError
 from ottla.model import (
     TopicPartition,
 )
+from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.flush.flusher import Flushable
 from ottla.storage.fs.file_names import JAFKA_SUFFIX, LOG_SUFFIX, POSITIONS_NAME, file_offsets
 from ottla.storage.fs.files import may_exist
@@ -31,7 +32,7 @@ class LogFormat(RecordLog, Protocol):
     def recover(self) -> None:
         """Recover the logs that were not closed cleanly. Failures are logged, and raised when the log is used."""
 
-    def apply_retention(self) -> None:
+    def apply_retention(self, background: BackgroundTasks) -> None:
         """Start a retention pass."""
 
     def note_config(self, partition: TopicPartition, config: LogConfig) -> None:

@@ -225,7 +225,7 @@ class LogMaintenance:
     def _apply_retention(self) -> None:
         self._retention_manager().apply_retention()
         for log_format in self._formats.with_files():
-            log_format.apply_retention()
+            log_format.apply_retention(self._background)
 
     def _check_size(self) -> None:
         if self._size_cap is None:

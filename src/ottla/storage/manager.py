@@ -23,6 +23,7 @@ from ottla.engine import (
     Offload,
     Pending,
     ProducerSummary,
+    Readers,
     ReadLimit,
     ReadResult,
     RecordLog,
@@ -220,6 +221,10 @@ class LogManager:
         self.loader.recover()
         for log_format in self.formats.in_use():
             log_format.recover()
+
+    def consult(self, readers: Callable[[], Readers]) -> None:
+        """Make retention and the size cap ask these readers before they delete."""
+        self._context.readers = readers
 
     def start_maintenance(self, timers: Timers, settings: BrokerConfig) -> None:
         """Start the periodic tasks and resume interrupted moves."""

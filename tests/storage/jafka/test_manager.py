@@ -161,7 +161,7 @@ def test_retention_opens_logs_in_groups_and_stops_at_shutdown(tmp_path: Path) ->
     for partition in partitions:
         manager.create(partition, TOPIC_ID, JAFKA)
     offload.run_loop()  # all have their directory
-    manager.formats.jafka.apply_retention()
+    manager.formats.jafka.apply_retention(manager._background)
     assert len(list(manager.formats.jafka.opened())) == 20
     manager.delete(partitions[25])
     offload.callbacks.popleft()()

@@ -34,7 +34,7 @@ from ottla.broker.groups.group import Group, GroupType, MemberClaim
 from ottla.broker.groups.group_settings import GROUP_VERSION, STREAMS_VERSION, LiveGroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.member_log import RESTORED
-from ottla.broker.groups.offset_commits import OffsetCommits, Outcomes
+from ottla.broker.groups.offset_commits import OffsetCommits, OnExpired, Outcomes
 from ottla.broker.groups.offsets import NO_EXPIRY, CommittedOffset, OffsetToCommit
 from ottla.broker.groups.shard import GroupShard
 from ottla.broker.groups.share.offsets import CreateCalls
@@ -92,6 +92,7 @@ class GroupCoordinator:
         services: GroupServices,
         metadata: MetadataView,
         share_calls: CreateCalls,
+        on_expired: OnExpired = lambda group_id, offsets: None,
         is_read_only: bool = False,
     ) -> None:
         """With `is_read_only`, groups work as usual but offsets are never committed, deleted or expired."""
@@ -99,6 +100,7 @@ class GroupCoordinator:
         self._metadata = metadata
         self._services = services
         self._share_calls = share_calls
+        self._on_expired = on_expired
         self._settings = LiveGroupSettings(metadata, services.settings)
         self._topics = GroupTopics(metadata)
         self.shards = ShardSet(OFFSETS_TOPIC, runtime, self._create_shard, self._on_load)
@@ -111,7 +113,7 @@ class GroupCoordinator:
         consumer = ConsumerProtocol(shard, self._services, self._settings, self._topics, classic)
         share = ShareProtocol(shard, self._services, self._settings, self._topics, self._share_calls)
         streams = StreamsProtocol(shard, self._services, self._settings, self._topics)
-        offset_commits = OffsetCommits(shard, self._services, self._topics)
+        offset_commits = OffsetCommits(shard, self._services, self._topics, self._on_expired)
         if not self._is_read_only:
             shard.on_loaded(offset_commits.schedule_expiry)
         return _Protocols(

@@ -1,4 +1,4 @@
-"""The `Peers` calls of share groups as `Steps`, with timeouts and retries."""
+"""The `Peers` calls of share groups and retention as `Steps`, with timeouts and retries."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
-from ottla.broker.runtime.peers import Peers
+from ottla.broker.runtime.peers import PartitionRef, Peers, Positions
+from ottla.broker.runtime.record_gaps import RecordGaps
 from ottla.broker.runtime.share_state import ShareState, StateCall
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise
@@ -19,10 +20,12 @@ from ottla.errors import (
     NotCoordinator,
     NotLeaderOrFollower,
 )
-from ottla.model import TopicPartition
+from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 
 BACKOFF_MS: Final = 100
 CONCURRENT_CALLS: Final = 128
+GAP_READS_BYTES: Final = (1024, *[64 * 1024] * 16)
+"""The reads of one search for gaps. The first is enough to pass a few markers."""
 _TRANSIENT: Final = (
     CoordinatorLoadInProgress,
     CoordinatorNotAvailable,
@@ -50,7 +53,34 @@ class PeerCalls(NamedTuple):
         return self._call_all(self.peers.share_state, calls)
 
     def end_offsets(self, partitions: Sequence[TopicPartition]) -> Steps[list[int | KafkaError]]:
-        return self._call_all(self.peers.end_offset, partitions)
+        return self._call_all(partial(self.peers.list_offset, LATEST_TIMESTAMP), partitions)
+
+    def start_offsets(self, partitions: Sequence[TopicPartition]) -> Steps[list[int | KafkaError]]:
+        return self._call_all(partial(self.peers.list_offset, EARLIEST_TIMESTAMP), partitions)
+
+    def positions(self, partitions: Sequence[PartitionRef]) -> Steps[dict[int, Positions]]:
+        """Return the groups' positions in these partitions, by the broker that stores them."""
+        node_ids = self.peers.coordinator_ids()
+        send: Send[int, Positions] = partial(self.peers.positions, partitions)
+        replies = yield from self._call_all(send, node_ids)
+        return {
+            node_id: reply if isinstance(reply, Positions) else Positions(is_complete=False)
+            for node_id, reply in zip(node_ids, replies, strict=True)
+        }
+
+    def gaps(self, partition: PartitionRef, offsets: range, *, until_record: bool = False) -> Steps[RecordGaps]:
+        """Inspect the first of these offsets, up to `GAP_READS_BYTES`, an open transaction or an error."""
+        found = RecordGaps(range(offsets.start, offsets.start))
+        for max_bytes in GAP_READS_BYTES:
+            rest = range(found.inspected.stop, offsets.stop)
+            if not rest or (until_record and found.first_record < rest.start):
+                break
+            send: Send[int, RecordGaps] = partial(self.peers.read_gaps, partition, rest)
+            (more,) = yield from self._call_all(send, [max_bytes])
+            if isinstance(more, KafkaError) or not more.inspected:
+                break
+            found = found.followed_by(more)
+        return found
 
     def produce(self, partition: TopicPartition, batch: bytes) -> Steps[list[int | KafkaError]]:
         return self._call_all(partial(self.peers.produce, partition), [batch])

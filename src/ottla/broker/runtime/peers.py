@@ -11,9 +11,10 @@ from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from ottla.errors import KafkaError
-from ottla.model import ProducerIdentity, TopicPartition, TxnMarker
+from ottla.model import ProducerIdentity, TopicId, TopicPartition, TxnMarker
 
 if TYPE_CHECKING:
+    from ottla.broker.runtime.record_gaps import RecordGaps
     from ottla.broker.runtime.share_state import ShareState, StateCall
 
 PEER_TIMEOUT_MS: Final = 10_000
@@ -24,6 +25,8 @@ PartitionErrors = Mapping[TopicPartition, KafkaError]
 PartitionsReply = Callable[[PartitionErrors], None]
 OffsetReply = Callable[[int | KafkaError], None]
 StateReply = Callable[["ShareState | KafkaError"], None]
+GapsReply = Callable[["RecordGaps | KafkaError"], None]
+PositionsReply = Callable[["Positions"], None]
 
 
 class AddPartitions(NamedTuple):
@@ -33,6 +36,37 @@ class AddPartitions(NamedTuple):
     producer: ProducerIdentity
     partitions: Collection[TopicPartition]
     verify_only: bool = False
+
+
+class PartitionRef(Protocol):
+    """A broker's `Partition`. A topic that is created again under the same name has new ones."""
+
+    topic_partition: TopicPartition
+    topic_id: TopicId
+
+
+class Positions:
+    """The committed offsets and share start offsets of all groups in some partitions."""
+
+    def __init__(self, *, is_complete: bool = True) -> None:
+        self.by_partition: dict[PartitionRef, dict[str, int]] = {}
+        self.is_complete = is_complete
+        """False if a coordinator was unavailable, so that groups may be missing."""
+
+    def update(self, other: Positions) -> None:
+        self.is_complete &= other.is_complete
+        for partition, offsets in other.by_partition.items():
+            for group_id, offset in offsets.items():
+                self.add(group_id, partition, offset)
+
+    def add(self, group_id: str, partition: PartitionRef, offset: int) -> None:
+        """Record a position. A negative offset is none, and the lower of two counts."""
+        if offset >= 0:
+            offsets = self.by_partition.setdefault(partition, {})
+            offsets[group_id] = min(offset, offsets.get(group_id, offset))
+
+    def of(self, partition: PartitionRef) -> Mapping[str, int]:
+        return self.by_partition.get(partition, {})
 
 
 class Peers(Protocol):
@@ -53,8 +87,17 @@ class Peers(Protocol):
     def share_state(self, call: StateCall, reply: StateReply) -> None:
         """Send one of the five share state requests to the key's coordinator."""
 
-    def end_offset(self, partition: TopicPartition, reply: OffsetReply) -> None:
-        """Send ListOffsets for the high watermark."""
+    def list_offset(self, timestamp: int, partition: TopicPartition, reply: OffsetReply) -> None:
+        """Send ListOffsets for `EARLIEST_TIMESTAMP` or `LATEST_TIMESTAMP`."""
+
+    def read_gaps(self, partition: PartitionRef, offsets: range, max_bytes: int, reply: GapsReply) -> None:
+        """Send Fetch for the first of these offsets, and reply with the gaps in the batches that it returns."""
+
+    def coordinator_ids(self) -> list[int]:
+        """Return the brokers that store positions of groups, with -1 if a shard has no leader."""
+
+    def positions(self, partitions: Collection[PartitionRef], node_id: int, reply: PositionsReply) -> None:
+        """Send OffsetFetch, to which a peer responds with the durable positions of all its groups."""
 
     def produce(self, partition: TopicPartition, batch: bytes, reply: OffsetReply) -> None:
         """Send Produce, and reply with the durable batch's base offset. A repeated call appends it again."""

@@ -6,10 +6,11 @@ new snapshots and deletes the records before them.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from ottla.broker.runtime.peers import PartitionRef
 from ottla.broker.runtime.shards import ShardLog
 from ottla.broker.runtime.share_state import UNSET, ShareKey, ShareState, StateRun, merge_runs
 from ottla.broker.runtime.time_slices import Steps
@@ -72,6 +73,15 @@ class ShareShard:
     def find(self, key: ShareKey) -> ShareState | None:
         entry = self._entries.get(key)
         return None if entry is None else entry.state
+
+    def positions(self, partitions: Collection[PartitionRef]) -> list[tuple[str, PartitionRef, int]]:
+        """Return each group's start offset in each of these partitions for which this shard has state."""
+        wanted = {(partition.topic_id, partition.topic_partition.partition): partition for partition in partitions}
+        return [
+            (group_id, wanted[topic_id, number], entry.state.start_offset)
+            for (group_id, topic_id, number), entry in self._entries.items()
+            if (topic_id, number) in wanted
+        ]
 
     def is_used(self, key: ShareKey) -> bool:
         """Whether a leader is known to have updated the state since it was initialized."""

@@ -13,19 +13,25 @@ from ottla.broker.metadata.image import NO_LEADER
 from ottla.broker.runtime.peers import (
     PEER_TIMEOUT_MS,
     AddPartitions,
+    GapsReply,
     OffsetReply,
     PartitionErrors,
+    PartitionRef,
     PartitionsReply,
+    Positions,
+    PositionsReply,
     StateReply,
 )
+from ottla.broker.runtime.record_gaps import RecordGaps, find_gaps
 from ottla.broker.runtime.share_state import ShareState, StateCall
+from ottla.broker.unread.positions import POSITION_TOPICS
 from ottla.cluster.control.peer_network import PeerNetwork
 from ottla.cluster.repeated_wait import RepeatedWait
 from ottla.errors import KafkaError, NetworkException, OperationNotAttempted, UnknownTopicOrPartition, error_for_code
-from ottla.model import LATEST_TIMESTAMP, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC, TopicPartition, TxnMarker
+from ottla.model import SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC, IsolationLevel, TopicPartition, TxnMarker
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.codec import Message
-from ottla.protocol.messages import list_offsets, produce
+from ottla.protocol.messages import fetch, list_offsets, offset_fetch, produce
 from ottla.protocol.messages.add_partitions_to_txn import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnResponse,
@@ -39,6 +45,7 @@ from ottla.protocol.messages.write_txn_markers import (
     WriteTxnMarkersResponse,
 )
 from ottla.protocol.share_state import add_entry, read_entry
+from ottla.records.reading import Aborted, split_readable
 
 OVERDUE_SECONDS: Final = 30
 """Longer than a failover. It is no outage: where only ready brokers can be reached, two would keep each other out."""
@@ -138,12 +145,12 @@ class ClusterPeers(LocalPeers):
 
         self._send(node_id, request, lambda it: reply(NetworkException() if it is None else result(it)))
 
-    def end_offset(self, partition: TopicPartition, reply: OffsetReply) -> None:
+    def list_offset(self, timestamp: int, partition: TopicPartition, reply: OffsetReply) -> None:
         node_id = self._remote_leader(partition)
         if node_id is None:
-            super().end_offset(partition, reply)
+            super().list_offset(timestamp, partition, reply)
             return
-        wanted = list_offsets.ListOffsetsPartition(partition_index=partition.partition, timestamp=LATEST_TIMESTAMP)
+        wanted = list_offsets.ListOffsetsPartition(partition_index=partition.partition, timestamp=timestamp)
         topic = list_offsets.ListOffsetsTopic(name=partition.topic, partitions=[wanted])
 
         def result(response: list_offsets.ListOffsetsResponse) -> int | KafkaError:
@@ -152,6 +159,55 @@ class ClusterPeers(LocalPeers):
 
         request = list_offsets.ListOffsetsRequest(replica_id=-1, topics=[topic])
         self._send(node_id, request, lambda it: reply(NetworkException() if it is None else result(it)))
+
+    def read_gaps(self, partition: PartitionRef, offsets: range, max_bytes: int, reply: GapsReply) -> None:
+        node_id, number = self._remote_leader(partition.topic_partition), partition.topic_partition.partition
+        if node_id is None:
+            super().read_gaps(partition, offsets, max_bytes, reply)
+            return
+        wanted = fetch.FetchPartition(partition=number, fetch_offset=offsets.start, partition_max_bytes=max_bytes)
+        topic = fetch.FetchTopic(topic_id=partition.topic_id, partitions=[wanted])
+
+        def result(entry: Any) -> RecordGaps | KafkaError:
+            if not entry.records and offsets.start < entry.last_stable_offset:
+                return NetworkException("the leader is still loading the records")
+            batches, _ = split_readable(entry.records or b"", with_legacy=True)
+            aborted = Aborted([(one.producer_id, one.first_offset) for one in entry.aborted_transactions or ()])
+            return _error(entry.error_code) or find_gaps(offsets.start, batches, aborted.is_void)
+
+        def done(response: fetch.FetchResponse | None) -> None:
+            topics = () if response is None else response.responses
+            reply(result(topics[0].partitions[0]) if topics else NetworkException())
+
+        self._send(node_id, fetch.FetchRequest(isolation_level=IsolationLevel.READ_COMMITTED, topics=[topic]), done)
+
+    def coordinator_ids(self) -> list[int]:
+        shards = (one.topic_partition for topic in POSITION_TOPICS for one in self._broker.partitions_of(topic))
+        return sorted(set(map(self._broker.membership.leader_for, shards)))
+
+    def positions(self, partitions: Collection[PartitionRef], node_id: int, reply: PositionsReply) -> None:
+        if node_id == self._broker.node_id:
+            super().positions(partitions, node_id, reply)
+            return
+        by_key = {(bytes(one.topic_id), one.topic_partition.partition): one for one in partitions}
+        topics = [
+            offset_fetch.OffsetFetchRequestTopics(topic_id=topic_id, partition_indexes=[number])
+            for topic_id, number in by_key
+        ]
+
+        def result(response: offset_fetch.OffsetFetchResponse) -> Positions:
+            found = Positions(is_complete=not any(group.error_code for group in response.groups))
+            for group in response.groups:
+                for topic in group.topics:
+                    for row in topic.partitions:
+                        found.add(group.group_id, by_key[topic.topic_id, row.partition_index], row.committed_offset)
+            return found
+
+        # A broker of release 0.10.0 closes the connection. So a failure is neither retried nor reported as a hang.
+        request = offset_fetch.OffsetFetchRequest(groups=[offset_fetch.OffsetFetchRequestGroup(topics=topics)])
+        self._network.send(
+            node_id, request, lambda it: reply(Positions(is_complete=False) if it is None else result(it))
+        )
 
     def produce(self, partition: TopicPartition, batch: bytes, reply: OffsetReply) -> None:
         node_id, topic = self._remote_leader(partition), self._broker.find_topic(partition.topic)

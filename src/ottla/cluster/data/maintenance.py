@@ -154,9 +154,9 @@ class Maintenance:
         await self._pager.summarise(self._partitions)
 
     async def apply_retention(self) -> None:
-        for partition in list(self._partitions):
-            await apply_retention(self._writer, self._pager, partition, self._clock.wall_ms())
-            await asyncio.sleep(0)
+        await apply_retention(
+            self._writer, self._pager, self._resources.context.readers(), self._partitions, self._clock
+        )
 
     async def compact(self) -> None:
         if self._resources.settings.boolean("log.cleaner.enable"):

@@ -19,22 +19,23 @@ from ottla.cluster.data.committer import Committer
 from ottla.cluster.data.pager import Pager
 from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.resources import KnownPartition, Resources
-from ottla.cluster.data.retention import advance_log_start, apply_retention
+from ottla.cluster.data.retention import advance_log_start, apply_retention, review_plans
 from ottla.cluster.data.usage import CAP_SETTING, LogUsage, Usage, read_oldest, read_usage
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database.neighbours import HIDDEN_HOLDERS, SnapshotHolders
 from ottla.cluster.database.sessions import DatabaseSession
+from ottla.engine import Review
 from ottla.health.health import Health, Problem, ProblemKind
 from ottla.model import NO_TIMESTAMP_MS, TopicPartition
 from ottla.storage.remote import (
-    Candidate,
     SegmentInfo,
     choose_oldest,
     choose_rolls,
-    find_expired,
     may_delete_early,
+    plan_below,
     size_of,
+    split_expired,
 )
 
 MIN_HEADROOM_BYTES: Final = 8 << 20
@@ -127,22 +128,31 @@ class ClusterCap:
         self._paused_until = self._checked_at + (self._checked_at - started_at) * PAUSE_FACTOR
         self._usage.limit_bytes = limit_bytes
         self._usage.size_bytes, self._usage.occupied_bytes = usage.size_bytes, usage.occupied_bytes
-        known = self._resources.known
+        known, readers = dict(self._resources.known), self._resources.context.readers()
         keys = {name: key for name, one in known.items() if (key := (one.topic_id, name.partition)) in usage.logs}
         to_roll = _choose_rolls(usage, keys, limit_bytes)
         choice = _Choice({}, (), 0)
         if oldest:
             logs = {name: (usage.logs[key], oldest[key]) for name, key in keys.items()}
-            choice = _choose(logs, known, limit_bytes, to_roll, self._clock.wall_ms())
+            required = {name: plan_below(0) for name in keys if known[name].config.ottla_required_groups}
+            review = await review_plans(readers, required)
+            choice = _choose(logs, known, limit_bytes, to_roll, self._clock.wall_ms(), review)
         was_exceeded, self.is_exceeded = self.is_exceeded, choice.kept_bytes > limit_bytes
         if self.is_exceeded and not was_exceeded:  # compaction skips active segments
             to_roll |= {name for name in keys if known[name].config.is_compacted}
         self._admit(usage, choice.kept_bytes, committed_bytes, holder)
-        for partition in [one for one in self._partitions if keys.get(one.log.partition) == one.key]:
+        led = {one.log.partition: one for one in self._partitions if keys.get(one.log.partition) == one.key}
+        expired = [one for name, one in led.items() if name in choice.expired]
+        await apply_retention(self._writer, self._pager, readers, expired, self._clock)
+        plans = {name: plan_below(chosen[-1].end_offset) for name in led if (chosen := choice.doomed.get(name))}
+        review = await review_plans(readers, plans)
+        for name, partition in led.items():
             if self._resources.settings.integer(CAP_SETTING) != limit_bytes:
-                return None
-            await self._shorten(partition, choice, usage.logs[partition.key], partition.log.partition in to_roll)
-        return None
+                break
+            is_allowed = partition.log.config == known[name].config or may_delete_early(name, partition.log.config)
+            chosen = choice.doomed.get(name, ()) if is_allowed else ()
+            await self._shorten(partition, chosen, usage.logs[partition.key], review, must_roll=name in to_roll)
+        return readers.report()
 
     async def _find_snapshot_holder(self) -> str | None:
         """Name the session that may be the reason why producers have been waiting."""
@@ -179,24 +189,30 @@ class ClusterCap:
         else:
             self._report(None)
 
-    async def _shorten(self, partition: LedPartition, choice: _Choice, stored: LogUsage, must_roll: bool) -> None:
+    async def _shorten(
+        self,
+        partition: LedPartition,
+        chosen: Sequence[SegmentInfo],
+        stored: LogUsage,
+        review: Review,
+        *,
+        must_roll: bool,
+    ) -> None:
         """Delete the chosen segments. The active one is only rolled, which leaves consumers until the next check."""
         log = partition.log
         if not partition.is_serving:
             return
-        chosen = choice.doomed.get(log.partition, ()) if may_delete_early(log.partition, log.config) else ()
         active_base = log.active.base_offset
         was_rolled = bool(stored.tail) and stored.tail[-1].end_offset <= active_base
         if (must_roll and not was_rolled) or any(active_base < one.end_offset for one in chosen):
             log.roll()
-        if log.partition in choice.expired:
-            await apply_retention(self._writer, self._pager, partition, self._clock.wall_ms())
         start_offset, end_offset = log.log_start_offset, min(active_base, log.high_watermark)
         if doomed := [one for one in chosen if start_offset < one.end_offset <= end_offset]:
             await advance_log_start(self._writer, self._pager, partition, doomed[-1].end_offset)
             if log.log_start_offset > start_offset:
                 size_bytes = sum(one.size_bytes for one in doomed)
                 self._usage.note_deletion(log, start_offset, len(doomed), size_bytes, CAP_SETTING)
+                review.note_deleted(log.partition, range(start_offset, log.log_start_offset), CAP_SETTING)
 
     def _report(self, message: str | None) -> None:
         if message is None:
@@ -222,19 +238,18 @@ def _choose(
     limit_bytes: int,
     to_roll: Collection[TopicPartition],
     now_ms: int,
+    review: Review,
 ) -> _Choice:
     """`logs` has the first sealed segments of each log. If those are too few, the next check deletes more."""
     candidates, expired, size_bytes = [], set(), 0
     for name, (log, oldest) in logs.items():
         segments, config = _outline(log, oldest), known[name].config
-        count, _ = find_expired(
-            segments, config, log_start_offset=log.start_offset, high_watermark=segments[-1].end_offset, now_ms=now_ms
-        )
+        offsets = range(log.start_offset, segments[-1].end_offset)
+        count, candidate = split_expired(name, config, segments, offsets, now_ms, review)
         if count:
             expired.add(name)
         size_bytes += sum(one.size_bytes for one in segments[count:])
-        if may_delete_early(name, config):
-            candidates.append(Candidate(name, segments[count:]))
+        candidates.append(candidate)
     ends = choose_oldest(candidates, size_bytes - limit_bytes, now_ms, to_roll)
     doomed = {}
     for name, end_offset in ends.items():

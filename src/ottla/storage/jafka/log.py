@@ -16,6 +16,7 @@ from functools import partial
 
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
+from ottla.engine import ALL_FINISHED
 from ottla.errors import KafkaError, KafkaStorageError, OffsetOutOfRange
 from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
@@ -313,25 +314,44 @@ class JafkaLog(ABC):
 
     # -- retention ------------------------------------------------------------------------------------------------
 
-    def apply_retention(self) -> None:
-        """Delete segments by age and size. Raises `OSError`.
+    def plan_retention(self, finished_offset: int) -> int:
+        """The log's `DeletionPlan`."""
+        count, _ = self.find_expired(finished_offset)
+        return self._end_offset_of(self._segments[count - 1]) if count else 0
+
+    def find_expired(self, finished_offset: int) -> tuple[int, str]:
+        """Return the number of expired segments, and the setting that has expired the last one.
 
         These logs are never compacted, so any non-empty `cleanup.policy` means `delete`.
         """
-        if not self.config.cleanup_policy:
-            return
-        now_ms = self._context.clock.wall_ms()
-        size = self.size_bytes
-        while self._segments[0].end <= self.readable_end:
-            oldest = self._segments[0]
-            if not oldest.size or not (self._is_old(oldest, now_ms) or self._exceeds_size(oldest, size)):
-                return
+        now_ms, size = self._context.clock.wall_ms(), self.size_bytes
+        count, reason = 0, ""
+        for segment in self._segments if self.config.cleanup_policy else ():
+            if not segment.size or segment.end > self.readable_end:
+                break
+            is_needed = self.config.ottla_required_groups and self._end_offset_of(segment) > finished_offset
+            if self._exceeds_size(segment, size):
+                reason = "retention.bytes"
+            elif self._is_old(segment, now_ms) and not is_needed:
+                reason = "retention.ms"
+            else:
+                break
+            count, size = count + 1, size - segment.size
+        return count, reason
+
+    def _end_offset_of(self, segment: JafkaSegment) -> int:
+        """Return the Kafka offset after a flushed segment, or a later one if the index has no entry there."""
+        return (self._positions.reaching(segment.end) or self.readable).kafka_offset
+
+    def apply_retention(self, finished_offset: int = ALL_FINISHED) -> None:
+        """Delete segments by age and size. Raises `OSError`."""
+        count, _ = self.find_expired(finished_offset)
+        for oldest in self._segments[:count]:
             if len(self._segments) == 1:
                 self.trim_torn_end()
                 self._segments.append(self._make_segment(oldest.end))
                 self._context.schedule_flush(self)
             self._drop_index_before(oldest.end)
-            size -= oldest.size
             self._remove(oldest)
             del self._segments[0]
             self._sync_directory()
@@ -340,7 +360,7 @@ class JafkaLog(ABC):
         return 0 <= self.config.retention_ms < now_ms - self._age_of(segment)
 
     def _exceeds_size(self, segment: JafkaSegment, size: int) -> bool:
-        return len(self._segments) > 1 and 0 <= self.config.retention_bytes <= size - segment.size
+        return segment is not self._segments[-1] and 0 <= self.config.retention_bytes <= size - segment.size
 
     @abstractmethod
     def _drop_index_before(self, position: int) -> None:

@@ -10,10 +10,12 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from ottla.config.log_config import LogConfig
 from ottla.engine import (
+    ALL_FINISHED,
     AbortedTransaction,
     EpochEndOffset,
     LogOffsets,
@@ -21,6 +23,7 @@ from ottla.engine import (
     ReadLimit,
     ReadResult,
     RecordLog,
+    Review,
     Ticket,
     TimestampOffset,
 )
@@ -40,6 +43,7 @@ from ottla.model import (
     TxnMarker,
 )
 from ottla.records.validation import ValidatedBatch
+from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.fs.file_names import LOG_SUFFIX, POSITIONS_NAME, file_offsets
 from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
 from ottla.storage.jafka.mirror import JafkaMirror
@@ -158,27 +162,62 @@ class JafkaLogs:
                 with suppress(KafkaStorageError):  # already reported
                     self.of_topic(partition)
 
-    def apply_retention(self) -> None:
+    def apply_retention(self, background: BackgroundTasks) -> None:
         """Apply retention to all topic logs and mirrors, a few partitions per event-loop iteration."""
         if not self._retention_queue:
             self._retention_queue.extend(self._registry.by_partition)
-            self._continue_retention()
+            self._continue_retention(background)
 
-    def _continue_retention(self) -> None:
-        if self._context.hold.defers(self._continue_retention):
+    def _continue_retention(self, background: BackgroundTasks) -> None:
+        if self._context.hold.defers(partial(self._continue_retention, background)):
             return
+        due: list[JafkaTopicLog] = []
         for _ in range(min(RETENTION_BATCH_SIZE, len(self._retention_queue))):
             partition = self._retention_queue.popleft()
             try:
-                if (log := self._find(partition)) is not None:
+                log = self._find(partition)
+                if isinstance(log, JafkaTopicLog) and log.find_expired(ALL_FINISHED)[0]:
+                    due.append(log)
+                    continue
+                if isinstance(log, JafkaMirror):  # no group reads this copy
                     log.apply_retention()
             except (OSError, KafkaError) as error:
-                message = f"retention cannot be applied to {partition}: {error}"
-                self._context.health.report(Problem(ProblemKind.JAFKA_RETENTION, partition, message), _log)
+                self._report_retention_failure(partition, error)
             else:
                 self._context.health.resolve(ProblemKind.JAFKA_RETENTION, partition)
-        if self._retention_queue:
-            self._context.offload.call_soon(self._continue_retention)
+
+        def finish(review: Review) -> None:
+            try:
+                for log in () if background.is_stopping else due:
+                    self._remove_expired(log, review)
+                if self._retention_queue:
+                    self._context.offload.call_soon(partial(self._continue_retention, background))
+                else:
+                    self._context.readers().report()
+            finally:
+                background.end()
+
+        background.begin()
+        self._context.readers().review({log.partition: log.plan_retention for log in due}, finish)
+
+    def _remove_expired(self, log: JafkaTopicLog, review: Review) -> None:
+        """Shorten a log, unless it was deleted or a backup began during the review."""
+        partition, start_offset = log.partition, log.log_start_offset
+        if self._topic_logs.get(partition) is not log or self._context.hold.is_active:
+            return
+        finished_offset = review.finished_offset(partition)
+        _, reason = log.find_expired(finished_offset)
+        try:
+            log.apply_retention(finished_offset)
+        except (OSError, KafkaError) as error:
+            self._report_retention_failure(partition, error)
+        else:
+            self._context.health.resolve(ProblemKind.JAFKA_RETENTION, partition)
+        review.note_deleted(partition, range(start_offset, log.log_start_offset), reason)
+
+    def _report_retention_failure(self, partition: TopicPartition, error: Exception) -> None:
+        message = f"retention cannot be applied to {partition}: {error}"
+        self._context.health.report(Problem(ProblemKind.JAFKA_RETENTION, partition, message), _log)
 
     def _find(self, partition: TopicPartition) -> JafkaLog | None:
         """Open a partition's log or its existing mirror, if it has either. Raises `OSError`, `KafkaError`."""

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from ottla.clock import Clock
-from ottla.engine import Offload
+from ottla.engine import Offload, Readers
 from ottla.health.health import Health
 from ottla.health.retries import Retries
 from ottla.model import METADATA_PARTITION, TopicPartition
@@ -15,6 +15,7 @@ from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.hold import Hold
 from ottla.storage.log.index_cache import IndexCache
+from ottla.storage.log.no_readers import NoReaders
 from ottla.system.pacer import Pacer
 
 
@@ -32,6 +33,7 @@ class LogContext:
         "on_advance",
         "open_files",
         "pacer",
+        "readers",
         "retries",
         "schedule_flush",
         "syncs_appends",
@@ -61,6 +63,8 @@ class LogContext:
         self.open_files = open_files
         self.pacer = Pacer()
         """Replaced by the event loop's when maintenance starts."""
+        self.readers: Callable[[], Readers] = NoReaders
+        """Returns the groups that read the logs. The first call imports them, which may raise `OSError`."""
         self.schedule_flush = schedule_flush
         self.defer_flush = schedule_flush if defer_flush is None else defer_flush
         """Schedules a flush that no request waits for."""

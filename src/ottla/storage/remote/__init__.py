@@ -11,8 +11,16 @@ The engine moves bytes; this package knows how they become a log:
 """
 
 from ottla.storage.cleanup.eligibility import Eligible, assess
-from ottla.storage.cleanup.retention import SegmentInfo, find_expired
-from ottla.storage.cleanup.size_cap import Candidate, CapUsage, choose_oldest, choose_rolls, may_delete_early, size_of
+from ottla.storage.cleanup.retention import SegmentInfo, find_expired_in, plan_retention
+from ottla.storage.cleanup.size_cap import (
+    CapUsage,
+    choose_oldest,
+    choose_rolls,
+    may_delete_early,
+    plan_below,
+    size_of,
+    split_expired,
+)
 from ottla.storage.kraft.snapshots import ControlBodies
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
@@ -31,7 +39,6 @@ from ottla.storage.state_store import LocalStateStore
 from ottla.storage.worker import Worker
 
 __all__ = [
-    "Candidate",
     "CapUsage",
     "ControlBodies",
     "CorruptStoredLog",
@@ -64,7 +71,7 @@ __all__ = [
     "describe_producer",
     "describe_segment",
     "find_aborted",
-    "find_expired",
+    "find_expired_in",
     "finish_exported_directory",
     "finish_exported_log",
     "is_newer",
@@ -73,9 +80,12 @@ __all__ = [
     "may_delete_early",
     "offset_for_timestamp",
     "open_source_log",
+    "plan_below",
+    "plan_retention",
     "restore_log",
     "salvage_sealed",
     "segment_stem",
     "size_of",
+    "split_expired",
     "take_checkpoint",
 ]

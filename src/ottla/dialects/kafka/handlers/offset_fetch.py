@@ -3,11 +3,14 @@
 A missing offset or group yields -1 without an error. Version 1 has no group-level error field, so it reports such
 errors on every partition (KAFKA-19246). The response waits until earlier commits are durable, so it never shows an
 offset that a power loss could undo.
+
+For a partition that the request names, a group in `ottla.required.groups` gets at least the log start offset. Its
+consumers therefore never apply their reset policy when they start. A request for all topics shows the stored offsets.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -18,6 +21,8 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import overlap
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
 from ottla.errors import (
+    CoordinatorLoadInProgress,
+    CoordinatorNotAvailable,
     GroupAuthorizationFailed,
     KafkaError,
     TopicAuthorizationFailed,
@@ -43,6 +48,8 @@ TOPIC_IDS_FROM_VERSION: Final = 10
 
 
 def handle(request: OffsetFetchRequest, context: RequestContext) -> Steps[OffsetFetchResponse]:
+    if context.is_from_broker:
+        return (yield from _all_positions(request.groups[0].topics or (), context))
     reader = _OffsetReader(context, require_stable=request.require_stable)
     if context.api_version >= SEVERAL_GROUPS_FROM_VERSION:
         results = yield from map_in_steps(request.groups, lambda one: OffsetFetchResponseGroup(group_id=one.group_id))
@@ -53,6 +60,26 @@ def handle(request: OffsetFetchRequest, context: RequestContext) -> Steps[Offset
     if result.error_code and context.api_version < GROUP_ERROR_FROM_VERSION:
         result.topics = yield from _refused_topics(requested.topics or (), result.error_code)
     return (yield from _old_response(result))
+
+
+def _all_positions(topics: Sequence[OffsetFetchRequestTopics], context: RequestContext) -> Steps[OffsetFetchResponse]:
+    """Serve `Peers.positions`: one entry for each position of any group, and one with an error if some are missing."""
+    partitions = [
+        topic.partitions[number]
+        for wanted in topics
+        if (topic := context.broker.find_topic_by_id(wanted.topic_id)) is not None
+        for number in wanted.partition_indexes
+        if number < len(topic.partitions)
+    ]
+    found = yield from context.broker.coordinators.readers.positions.durable(partitions)
+    entries = [] if found.is_complete else [OffsetFetchResponseGroup(error_code=CoordinatorNotAvailable.code)]
+    for partition in partitions:
+        for group_id, offset in found.of(partition).items():
+            row = _row(partition.topic_partition.partition, CommittedOffset(offset))
+            rows = OffsetFetchResponseTopics(topic_id=partition.topic_id, partitions=[row])
+            entries.append(OffsetFetchResponseGroup(group_id=group_id, topics=[rows]))
+        yield
+    return OffsetFetchResponse(groups=entries)
 
 
 class _OffsetReader:
@@ -95,7 +122,10 @@ class _OffsetReader:
         if name is None:
             row = partial(_unknown_row, UnknownTopicId.code)
         elif self._context.allows(Operation.DESCRIBE, Resource.TOPIC, name):
-            row = partial(self._partition, group_id, name)
+            starts = yield from self._broker.coordinators.readers.start_offsets(
+                group_id, name, requested.partition_indexes
+            )
+            row = partial(self._partition, group_id, name, starts)
         else:
             row = partial(_unknown_row, TopicAuthorizationFailed.code)
         rows = yield from map_in_steps(requested.partition_indexes, row)
@@ -114,18 +144,28 @@ class _OffsetReader:
                     name=name,
                     topic_id=bytes(16) if topic is None else topic.topic_id,
                     partitions=(
-                        yield from map_in_steps(list(partitions), partial(self._partition, requested.group_id, name))
+                        yield from map_in_steps(
+                            list(partitions), partial(self._partition, requested.group_id, name, {})
+                        )
                     ),
                 )
             )
         return rows
 
-    def _partition(self, group_id: str, topic: str, number: int) -> OffsetFetchResponsePartitions:
+    def _partition(
+        self, group_id: str, topic: str, starts: Mapping[int, int | KafkaError], number: int
+    ) -> OffsetFetchResponsePartitions:
         groups = self._broker.groups
         partition = TopicPartition(topic, number)
         if self._require_stable and groups.is_offset_pending(group_id, partition):
             return _row(partition.partition, NO_COMMITTED_OFFSET, UnstableOffsetCommit.code)
-        return _row(partition.partition, groups.committed_offset(group_id, partition) or NO_COMMITTED_OFFSET)
+        committed = groups.committed_offset(group_id, partition) or NO_COMMITTED_OFFSET
+        start = starts.get(number)
+        if isinstance(start, int) and committed.offset < start:
+            committed = CommittedOffset(start)
+        elif isinstance(start, KafkaError) and committed.offset < 0:
+            raise CoordinatorLoadInProgress  # every client retries this, whereas -1 could make it skip the backlog
+        return _row(number, committed)
 
 
 def _row(partition: int, committed: CommittedOffset, error_code: int = 0) -> OffsetFetchResponsePartitions:

@@ -1,0 +1,1 @@
+"""Records that groups have not read: keeping them for required groups, and reporting their loss to all groups."""

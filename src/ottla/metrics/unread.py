@@ -1,0 +1,22 @@
+"""The count of records that groups have missed."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ottla.broker.broker import Broker
+from ottla.metrics.scrape import Family, Scrape
+
+MISSED: Final = Family(
+    "ottla_consumergroup_missed_records_total",
+    "Records that the group had not read when they were deleted or its offsets expired. `cause` is the setting whose "
+    "limit was reached. Reported until a day after the last one.",
+    ("consumergroup", "topic", "cause"),
+)
+
+
+async def collect_missed(scrape: Scrape, broker: Broker) -> None:
+    if (readers := broker.coordinators.started_readers) is not None:
+        for labels, tally in list(readers.losses.tallies.items()):
+            await scrape.pause()
+            scrape.add(MISSED, tally.records, *labels)

@@ -1,0 +1,24 @@
+"""`NoReaders`: the `Readers` and `Review` of logs that no broker serves."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from ottla.engine import DeletionPlan, Review
+from ottla.model import TopicPartition
+
+
+class NoReaders:
+    """No position is known, so required groups have finished nothing."""
+
+    def review(self, plans: Mapping[TopicPartition, DeletionPlan], done: Callable[[Review], None]) -> None:
+        done(self)
+
+    def finished_offset(self, name: TopicPartition) -> int:
+        return 0
+
+    def note_deleted(self, name: TopicPartition, offsets: range, cause: str) -> None:
+        """There is no group to count a loss for."""
+
+    def report(self) -> None:
+        """There is nothing to report."""

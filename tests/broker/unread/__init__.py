@@ -1,0 +1,1 @@
+"""Required groups, and the reports of records that groups have missed."""

@@ -1,0 +1,104 @@
+"""The warnings and the counter for records that a group has missed."""
+
+from unittest.mock import patch
+
+import pytest
+
+from tests.broker.unread.harness import LASTING_OFFSETS, on_scene
+from tests.simulation.loop import DAY, HOUR, MINUTE
+
+
+@pytest.mark.parametrize("group", ["g", "share"])
+@pytest.mark.parametrize("settings", [{}, {"ottla.format": "jafka"}])
+@on_scene(LASTING_OFFSETS)
+async def test_retention_reports_the_group_the_topic_and_the_count(scene, group, settings):
+    await scene.create(settings=settings, partitions=2)
+    await scene.move(group, 8)
+    await scene.move(group, 35, 1)
+    await scene.move("finished", 40)
+    await scene.move("beyond the end", 99)
+    await scene.move("without a position", -1)
+    assert await scene.start_after() == 40
+    (warning,) = scene.warnings
+    assert f"group {group!r} has not read 37 record(s) of t, and they were deleted due to retention.ms" in warning
+
+
+@on_scene(LASTING_OFFSETS)
+async def test_the_counter_omits_trimmed_records_and_lasts_a_day(scene):
+    await scene.world.machine.stop()
+    scene.world.has_metrics = True
+    await scene.world.machine.start()
+    await scene.create()
+    await scene.move("g", 3)
+    await scene.client.trim(scene.partition, 15)
+    await scene.start_after()
+    series = 'ottla_consumergroup_missed_records_total{cause="retention.ms",consumergroup="g",topic="t"}'
+    assert (await scene.world.machine.metrics())[series] == 25
+    await scene.start_after(DAY)
+    assert series not in await scene.world.machine.metrics()
+
+
+@pytest.mark.parametrize(("retention_ms", "cause"), [(HOUR * 1000, "retention.ms"), (-1, "offsets.retention.minutes")])
+@on_scene()
+async def test_markers_and_aborted_records_are_no_loss(scene, retention_ms, cause):
+    await scene.create(settings={"retention.ms": retention_ms}, segments=0)
+    await scene.transact(True, True, False, True, False)
+    await scene.move("behind", 1)
+    await scene.move("finished", 7)
+    await scene.start_after(DAY if retention_ms > 0 else 8 * DAY)
+    assert scene.missed() == {("behind", cause): 2}
+    assert len(scene.warnings) == 1
+
+
+@on_scene(LASTING_OFFSETS)
+async def test_compacted_records_are_no_loss(scene):
+    await scene.create(settings={"cleanup.policy": "compact,delete", "min.cleanable.dirty.ratio": 0})
+    await scene.move("g", 0)
+    await scene.start_after(HOUR)
+    remaining = len(await scene.client.read_all(scene.partition))
+    await scene.start_after()
+    assert scene.missed()["g", "retention.ms"] == remaining < 40
+
+
+@on_scene()
+async def test_a_loss_is_reported_if_retention_overtakes_the_count_for_expired_offsets(scene):
+    await scene.create(settings={"retention.ms": -1})
+    await scene.move("g", 3)
+    with patch.object(scene.broker.peers, "list_offset"):
+        await scene.world.loop.leap(8 * DAY)
+        assert await scene.offset("g") == -1
+        await scene.configure("retention.ms", 1)
+        scene.world.machine.process.call_soon(scene.world.machine.logs.run_maintenance)
+        assert await scene.start_after(0) == 40
+    assert scene.missed() == {("g", "retention.ms"): 37}
+
+
+@on_scene()
+async def test_an_abandoned_group_is_logged_ever_more_rarely_and_no_record_is_left_out(scene):
+    await scene.create(settings={"retention.ms": 1}, segments=0)
+    await scene.move("g", 0)
+    for _ in range(30):
+        await scene.client.append(scene.partition)
+        await scene.start_after(10 * MINUTE)
+    assert len(scene.warnings) == 3
+    await scene.world.machine.stop()
+    assert sum(int(warning.split()[5]) for warning in scene.warnings) == 30
+
+
+@on_scene(LASTING_OFFSETS)
+async def test_a_count_beyond_the_inspected_records_is_an_upper_bound(scene):
+    await scene.create()
+    await scene.move("g", 3)
+    with patch("ottla.broker.runtime.peer_calls.GAP_READS_BYTES", [1]):
+        await scene.start_after()
+    assert "up to 37 record(s)" in scene.warnings[0]
+
+
+@on_scene()
+async def test_an_unavailable_coordinator_does_not_stop_the_retention_of_other_topics(scene):
+    await scene.create(partitions=2)
+    await scene.move("g", 3)
+    scene.broker.groups.shards.unload(0)
+    assert await scene.start_after() == 40
+    (warning,) = scene.warnings
+    assert "cannot tell whether a group has missed records of t" in warning
