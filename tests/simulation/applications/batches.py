@@ -1,16 +1,16 @@
 """What the applications with a `Batched` handler have in common."""
 
-from ottla.client import Batched
+from ottla.client import Batched, Retry
 from tests.simulation.applications.front import DOOMED
 from tests.simulation.model import require
 
 
 def choose_handler(application, handle):
-    """Return a worker's handler. `handle` takes a list of records, and returns None or an entry for each."""
+    """Return a worker's handler. `handle` takes a list of records, and returns None, a `Retry` or an entry for each."""
 
     async def handle_one(record):
         entries = await handle([record])
-        return entries and entries[0]
+        return entries if isinstance(entries, Retry) else entries and entries[0]
 
     async def handle_batch(records):
         application.checked(_check_batch, application, records, max_records)

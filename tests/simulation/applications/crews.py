@@ -2,12 +2,16 @@
 
 import asyncio
 import math
+from collections import defaultdict
 from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 from unittest.mock import patch
 
+from ottla.broker.share.given_up import GivenUp
 from ottla.client import DeadLetters, Producer, Retry, ShareConsumer, Skip
+from ottla.client.worker.letters.writer import DeadLetterWriter
 from ottla.errors import KafkaError
 from ottla.model import AcknowledgeType
 from ottla.protocol.messages.share_acknowledge import ShareAcknowledgeRequest
@@ -17,9 +21,10 @@ from tests.simulation.applications.process import Bug, WorkerApplication
 from tests.simulation.applications.processors import DEAD, BadRecord, letter_of
 from tests.simulation.applications.stage import LOCK_SECONDS
 from tests.simulation.applications.workers import Queue, Worker, acknowledgements_of, check_settled
+from tests.simulation.loop import PROCESS
 from tests.simulation.model import COMMITTED, require
 
-DELIVERY_LIMIT = 10
+DELIVERY_LIMIT = "group.share.delivery.count.limit"
 FETCH_SECONDS = 1
 MARGIN_SECONDS = 2 * FETCH_SECONDS + 1
 """A fetch that a worker has sent before a stop may acquire a job for this long, which is then released."""
@@ -31,16 +36,31 @@ class Delivery(NamedTuple):
     count: int
 
 
+@dataclass
+class Attempts:
+    """A worker's attempts at one delivery of a job."""
+
+    failures: int = 0
+    batch_size: int = 1
+    """How many jobs the last failed attempt had."""
+    retry_at: float = -math.inf
+    """When the `Retry` that its handler has last returned is due."""
+
+
 class Crew(Queue):
     """A share group whose members use `process`."""
 
     def __init__(self, stage, name, topics):
         super().__init__(name, topics)
+        self.delivery_limit = stage.world.settings[DELIVERY_LIMIT]
+        self.max_attempts = None
         self.members = []
         self.deliveries = {}
         """The last one of each job."""
         self.accepted = set()
         """The jobs that a request has accepted."""
+        self.given_up = set()
+        """The jobs that the broker has given up at the delivery limit."""
         self.dead_letters = set()
         self.outage_until = self.stalled_until = -1
         """Until when the handlers' database is down, and until when it does not respond."""
@@ -48,15 +68,40 @@ class Crew(Queue):
 
     @staticmethod
     @contextmanager
-    def patched(loop):
-        """Put the producer of dead letters on simulated time, and make idle requests rarer to save CPU time."""
+    def patched(loop, crews):
+        """Show `crews` how last deliveries end. Also use simulated time, excerpts, and fewer idle requests."""
+
+        async def store_at_stop(writer, record, *details, store=DeadLetterWriter.store_at_stop):
+            await store(writer, record, *details)
+            member = PROCESS.get()
+            member.checked(member.note_stored_at_stop, record)
+
+        def note_exhausted(given_up, group_id, partition, runs, note=GivenUp.note_exhausted):
+            note(given_up, group_id, partition, runs)
+            (crew,) = crews
+            offsets = [offset for run in runs for offset in range(run.first_offset, run.last_offset + 1)]
+            crew.members[0].checked(crew.note_given_up, partition, offsets)
+
         waits = dict.fromkeys(("BUSY_WAIT_MS", "IDLE_WAIT_MS"), FETCH_SECONDS * 1000)
         with (
             patch("ottla.client.share.consumer.Producer", partial(Producer, clock=loop)),
             patch.multiple("ottla.client.share.session", **waits),
             patch("ottla.client.worker.queue.end.CHECK_SECONDS", 2),
+            patch("ottla.broker.share.share_partition.MAX_WHOLE_BYTES", 150),
+            patch.object(DeadLetterWriter, "store_at_stop", store_at_stop),
+            patch.object(GivenUp, "note_exhausted", note_exhausted),
         ):
             yield
+
+    def note_given_up(self, partition, offsets):
+        """With `DeadLetters`, only a fault or a crash may end a job's last delivery."""
+        for offset in offsets:
+            job = self._stage.topic_id(partition.topic), partition.partition, offset
+            self.given_up.add(job)
+            last = self.deliveries.get(job, Delivery(None, 0, 0))
+            holders = [last.worker] if last.count == self.delivery_limit else self.members  # a response was not read
+            is_excused = self._stage.was_disturbed(last.at) or any(one.may_lose_jobs for one in holders)
+            require(is_excused, "job is given up", job, "after", last)
 
     async def lose_locks(self):
         """Close the workers' connections while handlers run, and then cut them off while jobs wait for a retry."""
@@ -82,9 +127,9 @@ class Crew(Queue):
         }
 
     def not_accepted(self, jobs):
-        """Leave out the jobs that were trimmed, or whose workers have stopped or crashed at each delivery."""
+        """Leave out the jobs that were trimmed, or that the broker had a reason to give up."""
         left = [job for job, partition in jobs.items() if job not in self.accepted and job[2] >= partition.trimmed_to]
-        return [job for job in left if job not in self.deliveries or self.deliveries[job].count < DELIVERY_LIMIT]
+        return [job for job in left if job not in self.given_up]
 
 
 class CrewMember(WorkerApplication):
@@ -94,11 +139,11 @@ class CrewMember(WorkerApplication):
 
     def __init__(self, queue, stage, name):
         super().__init__(stage, name)
-        choose, policy = self.random.choice, DeadLetters(DEAD, bad=BadRecord)
+        choose = self.random.choice
         self.queue = queue
         self.options = {
             "concurrency": choose((1, 3, 16)),
-            "on_error": choose((None, self.on_error, policy, policy, policy)),
+            "on_error": self.choose_on_error(),
             "drain_timeout_ms": choose((0, 2000, 30_000, 30_000)),
         }
         self.failure = None
@@ -109,22 +154,35 @@ class CrewMember(WorkerApplication):
         self._running = {}
         """For the task of each running handler, its jobs."""
         self._last_jobs = []
+        self._attempts = defaultdict(Attempts)
+        """By job and delivery count."""
         self._locked_at = {}
         """When the broker last confirmed this worker's lock on each job."""
         self._serving_since, self._stopping_since = math.inf, -math.inf
         """When the current call began, and since when it may be stopping. Only one of them is finite."""
         queue.members.append(self)
 
+    def choose_on_error(self):
+        policy = DeadLetters(DEAD, bad=BadRecord)
+        return self.random.choice((None, self.on_error, policy, policy, policy))
+
+    @property
+    def may_lose_jobs(self):
+        return self.has_crashed or self.cancellations or not isinstance(self.options["on_error"], DeadLetters)
+
     async def main(self):
         self.trace("uses", {**self.options, "on_error": type(self.options["on_error"]).__name__})
         async with ShareConsumer(self.address, group=self.queue.name, cluster=self.cluster) as self.consumer:
             await self.consumer.subscribe(self.queue.topics)
-            while not self.is_stopping and not self.is_closing:
-                await self._process()
-                await asyncio.sleep(0 if self.is_closing else self.random.choice((0, 1, 5)))
+            await self.serve()
 
-    async def _process(self):
-        began, until_end, self.failure = self.loop.now, self.misbehaves(0.2), None
+    async def serve(self):
+        while not self.is_stopping and not self.is_closing:
+            await self.process(until_end=self.misbehaves(0.2))
+            await asyncio.sleep(0 if self.is_closing else self.random.choice((0, 1, 5)))
+
+    async def process(self, *, until_end):
+        began, self.failure = self.loop.now, None
         self._serving_since, self._stopping_since = (math.inf, began) if until_end else (began, math.inf)
         waiting = self.queue.waiting_jobs() if until_end else {}
         self.trace("processes", "until the end" * until_end)
@@ -162,8 +220,9 @@ class CrewMember(WorkerApplication):
         task, began = asyncio.current_task(), self.loop.now
         jobs = self._running[task] = self.checked(self._begin, records) or []  # none after a violation
         try:
-            await self._work(records)
-        except (Bug, SystemExit) as error:
+            retry = await self.work(records, jobs)
+        except (Bug, BadRecord, OSError, SystemExit) as error:
+            self._note_failure(records, None)
             if self.options["on_error"] is None or isinstance(error, SystemExit):
                 self._fail(error)
             raise
@@ -173,7 +232,11 @@ class CrewMember(WorkerApplication):
             self.checked(require, is_late or is_excused, "running job is cancelled", self, jobs)
             raise
         else:
-            self._finish(jobs)
+            if retry is None:
+                self._finish(jobs)
+            else:
+                self._note_failure(records, retry)
+            return retry
         finally:
             self._last_jobs = self._running.pop(task)
 
@@ -184,17 +247,42 @@ class CrewMember(WorkerApplication):
         require(len(self._running) < self.options["concurrency"], "too many handlers", self)
         jobs = []
         for record in records:
-            source = self.stage.source_of(record.topic, record.partition, record)
-            job = source.topic.topic_id, source.index, record.offset
+            job = self._job_of(record)
             is_running = any(job in others for others in (jobs, *self._running.values()))
             require(not is_running, "job runs twice at once", self, record)
             require(self.loop.now <= self._locked_at[job] + LOCK_SECONDS, "start without a lock", self, record)
             is_first = record.delivery_count == 1 and not self.stage.was_disturbed(self._locked_at[job])
             require(not is_first or job not in self.finished, "finished job runs again", self, record)
+            if not self.stage.was_disturbed(self._locked_at[job]):
+                self._check_attempt(record, len(records))
             jobs.append(job)
         return jobs
 
-    async def _work(self, records):
+    def _job_of(self, record):
+        source = self.stage.source_of(record.topic, record.partition, record)
+        return source.topic.topic_id, source.index, record.offset
+
+    def _attempts_at(self, record):
+        return self._attempts[self._job_of(record), record.delivery_count]
+
+    def _has_no_attempt_left(self, record):
+        return self._attempts_at(record).failures >= (self.queue.max_attempts or math.inf)
+
+    def _note_failure(self, records, retry):
+        for attempts in map(self._attempts_at, records):
+            attempts.failures += 1
+            attempts.batch_size = len(records)
+            attempts.retry_at = -math.inf if retry is None else self.loop.now + retry.delay_ms / 1000
+
+    def _check_attempt(self, record, batch_size):
+        """Only a part of a split batch may run after the last attempt, or before a returned `Retry` is due."""
+        attempts = self._attempts_at(record)
+        if batch_size >= attempts.batch_size:
+            require(not self._has_no_attempt_left(record), "too many attempts", self, record)
+            require(self.loop.now >= attempts.retry_at - 0.01, "early retry", self, record)
+
+    async def work(self, records, jobs):
+        """Return None or a `Retry`."""
         seconds = self.random.choice((0, 0, 0.001, 0.3, 1))
         if self.misbehaves(0.1):
             seconds = self.random.choice((3, LOCK_SECONDS + 5, 3 * LOCK_SECONDS))
@@ -209,6 +297,7 @@ class CrewMember(WorkerApplication):
         if isinstance(self.options["on_error"], DeadLetters) and any(_is_bad(one) for one in records):
             raise BadRecord
         self.maybe_fail(0.02)
+        return Retry(self.random.choice((0, 3000, LOCK_SECONDS * 1500))) if self.misbehaves(0.05) else None
 
     def on_error(self, failed):
         self.checked(require, len(self._last_jobs) == 1, "decision about a batch", self, failed.record)
@@ -226,10 +315,20 @@ class CrewMember(WorkerApplication):
         decision = await deciding
         self.trace("decides", decision, "for offset", record.offset)
         if isinstance(decision, Skip):
-            self.checked(require, _is_bad(record) and len(jobs) == 1, "good record is skipped", self, record)
+            is_bad = isinstance(failed.error, BadRecord) or self._has_no_attempt_left(record)
+            self.checked(require, is_bad and len(jobs) == 1, "good record is skipped", self, record)
             self.queue.dead_letters.add(letter_of(record))
             self._finish(jobs)
         return decision
+
+    def note_stored_at_stop(self, record):
+        """A worker that cannot look the limit up assumes the default, and so may store a job too early."""
+        job = self._job_of(record)
+        self.trace("stores offset", record.offset, "at its stop")
+        is_last = record.delivery_count == self.queue.delivery_limit
+        require(is_last or self.stage.was_disturbed(self._locked_at[job]), "job is stored too early", self, record)
+        self.queue.dead_letters.add(letter_of(record))
+        self._finish([job])
 
     def _finish(self, jobs):
         self.queue.done.update(jobs)

@@ -17,6 +17,7 @@ from tests.simulation.applications.replays import Archive, Rejecter, Replayer, T
 from tests.simulation.applications.stage import FICKLE, LATE, STEADY, Stage
 from tests.simulation.applications.stages import MAX_MESSAGE_BYTES, OUTPUT, Line, Transformer
 from tests.simulation.applications.topics import Operator
+from tests.simulation.applications.webhooks import MAX_LOCKS, Caller, Deployments, Webhooks
 from tests.simulation.applications.workers import Queue, Worker
 from tests.simulation.faults import Faults
 from tests.simulation.model import require
@@ -24,6 +25,7 @@ from tests.simulation.model import require
 SUBSCRIPTIONS = ([STEADY], [STEADY, LATE], [LATE], [STEADY, FICKLE], [FICKLE])
 KINDS = ("group",) * 4 + ("workshop",) * 2 + ("pipeline",) * 2 + ("queue",) * 2 + ("loner",)
 WORKER_KINDS = ("workshop", "line", "archive", "crew")
+CREW_KINDS = ("crew", "webhooks")
 
 
 class Scenario:
@@ -38,12 +40,16 @@ class Scenario:
         self.kind = self.random.choice(KINDS)
         if self.kind in ("group", "loner") and self._has_variant("archive", 0.2):
             self.kind = "archive"
+        if self.kind in ("group", "loner") and self._has_variant("crew", 0.24):
+            self.kind = "webhooks"
+            world.settings[DELIVERY_LIMIT] = self.random.choice((2, 5, 5, 7))
+            world.settings["group.share.partition.max.record.locks"] = MAX_LOCKS
         self.cluster = self.stage.network.cluster = self._choose_cluster(excluded)
         if self.kind == "pipeline" and self._has_variant("line", 0.75):
             self.kind = "line"
         if self.kind == "queue" and self._has_variant("process", 0.6):
             self.kind = "crew"
-            world.settings["group.share.delivery.count.limit"] = DELIVERY_LIMIT
+            world.settings[DELIVERY_LIMIT] = 10
         self.stage.has_batches = self.kind in WORKER_KINDS and self._has_variant("Batched", 0.45)
         self.stage.has_signals = self.kind == "group" and self._has_variant("SIGTERM", 0.25)
         if not self.cluster and world.chance(0.3):
@@ -58,7 +64,7 @@ class Scenario:
 
     def _choose_cluster(self, excluded):
         """Share sessions need a real broker each. An unclean election breaks a pipeline, and a stale node a replay."""
-        if not self.world.chance({"queue": 0, "archive": 0, "pipeline": 0.3}.get(self.kind, 0.75)):
+        if not self.world.chance({"queue": 0, "webhooks": 0, "archive": 0, "pipeline": 0.3}.get(self.kind, 0.75)):
             return None
         kinds = [name for name in cluster.KINDS if self.world.chance(0.6)] + ["unclean_election"]
         excluded = [*excluded, "unclean_election"] if self.kind == "pipeline" else excluded
@@ -66,15 +72,16 @@ class Scenario:
 
     async def run(self):
         world, stage = self.world, self.stage
-        with stage.patched(), watching_decisions(), Crew.patched(world.loop) if self.kind == "crew" else nullcontext():
+        for_crews = Crew.patched(world.loop, self.queues) if self.kind in CREW_KINDS else nullcontext()
+        with stage.patched(), watching_decisions(), for_crews:
             await self._start_broker()
             await self.operator.add(STEADY)
-            await (self._deploy_archive() if self.kind == "archive" else self._deploy())
+            await {"archive": self._deploy_archive, "webhooks": self._deploy_webhooks}.get(self.kind, self._deploy)()
             self.operator.start()
             interruptions = world.loop.spawn(self._interrupt())
             is_rare = self.kind in ("archive", "crew")  # CI has few such seeds, so none is short or without faults
             durations = (60, 120) if is_rare else (10, 60, 120)
-            await asyncio.sleep(self.random.choice((10, 30) if self.cluster else durations))
+            await asyncio.sleep(self.random.choice((10, 30) if self.cluster or self.kind == "webhooks" else durations))
             if owner := self._choose_processor(Processor.can_finish_out_of_order):
                 await owner.close_with_a_gap()
             if self.cluster or is_rare or world.chance(0.7):
@@ -136,6 +143,19 @@ class Scenario:
         self.writers.append(Service(stage, "rejecter", partial(Rejecter, self.archive)))
         self.writers.append(Service(stage, "transactor", partial(TransactionalRejecter, self.archive)))
         self.readers.append(Service(stage, "replayer", partial(Replayer, self.archive)))
+
+    async def _deploy_webhooks(self):
+        stage, max_attempts = self.stage, self.random.choice((None, None, None, 1, 3, 3, 8))
+        # Without a limit, a job that always fails rightly keeps its whole batch waiting.
+        stage.has_batches = max_attempts is not None and self.world.chance(0.5)
+        await self._create_unmodelled(DEAD)
+        await self.operator.configure_queue(self.kind)
+        queue = Webhooks(stage, self.kind, max_attempts)
+        self.world.trace("max_attempts:", max_attempts)
+        self.queues.append(queue)
+        await Deployments(stage, self.operator, queue).run()
+        self.writers.append(Service(stage, "writer", Writer))
+        self.readers.append(Service(stage, "caller", partial(Caller, queue)))
 
     async def _create_unmodelled(self, name, partitions=1, settings=()):
         """The model would take outputs and dead letters for invented records."""
@@ -206,6 +226,8 @@ class Scenario:
     async def _recover(self):
         """Without a restart, every writer writes again and every group gets through a last record of each partition."""
         world, operator = self.world, self.operator
+        if self.kind == "webhooks":
+            self.queues[0].let_all_jobs_end()
         await operator.finish()
         await world.eventually(self._check_writers, world.loop.now)
         await asyncio.gather(*(service.stop() for service in self.writers))
@@ -223,7 +245,7 @@ class Scenario:
         services = ", ".join(service.describe() for service in self.readers)
         behind = [one for reader in self.groups + self.queues for one in await self._behind(reader)]
         require(not behind, "no progress", behind, "are not finished by", services)
-        if self.kind == "crew":  # jobs have no order, so the last one says nothing about the others
+        if self.kind in CREW_KINDS:  # jobs have no order, so the last one says nothing about the others
             for partition in self.world.model.partitions():
                 await self.operator.must(self.operator.read_stable, partition)
             left = self.queues[0].not_accepted(self.queues[0].waiting_jobs())
