@@ -305,3 +305,65 @@ def test_members_of_both_kinds_leave_through_leave_group(harness: ConsumerHarnes
     assert harness.member(member_id=resident.member_id).leave() is None
 
     assert harness.consumer_group().state is GroupState.EMPTY
+
+
+def test_classic_members_alone_in_a_consumer_group_rejoin_once_an_assignment_is_due() -> None:
+    harness = ConsumerHarness(group_consumer_migration_policy="upgrade", group_consumer_assignment_interval_ms="5000")
+    harness.topic("t", 4)
+    resident = harness.consumer("n", "t").join()
+    member = rejoin(harness.member())
+    resident.leave()
+    assert member.heartbeat() is None
+
+    harness.advance(5)
+
+    assert isinstance(member.heartbeat(), RebalanceInProgress)
+    assert assigned(rejoin(member)) == [0, 1, 2, 3]
+    assert member.heartbeat() is None
+
+
+def test_a_static_upgrade_assigns_partitions_that_the_classic_leader_has_not_seen(harness: ConsumerHarness) -> None:
+    leader = harness.member(instance_id="i").join()
+    harness.advance(0)
+    leader.sync(**{leader.member_id: assignment(0, 1, 2, 3)})
+    harness.topic("t", 5)
+
+    assert harness.consumer("n", "t", instance_id="i").join().reads("t") == [0, 1, 2, 3, 4]
+
+
+def test_a_static_member_restarts_in_a_full_group_with_either_protocol() -> None:
+    harness = ConsumerHarness(group_consumer_max_size="1")
+    harness.topic("t", 2)
+    harness.consumer("old", "t", instance_id="i").join().leave(-2)
+
+    assert harness.consumer("new", "t", instance_id="i").join().reads("t") == [0, 1]
+    assert assigned(rejoin(harness.member(instance_id="i"))) == [0, 1]
+
+
+# -- mixtures that Kafka refuses --------------------------------------------------------------------------------------
+
+
+def warned_groups(caplog: pytest.LogCaptureFixture, text: str) -> list[str]:
+    return [one.group for one in caplog.records if one.levelname == "WARNING" and text in one.getMessage()]
+
+
+@pytest.mark.parametrize(("user_data", "warned"), [(b"state", ["g"]), (b"", []), (None, [])])
+def test_an_upgrade_warns_once_if_it_discards_an_assignors_data(harness, caplog, user_data, warned) -> None:
+    leader = harness.member().join()
+    harness.advance(0)
+    leader.sync(**{leader.member_id: encode_versioned(ConsumerProtocolAssignment(user_data=user_data), 1)})
+
+    assert harness.consumer("n", "t").join().beat().reads("t")
+
+    assert warned_groups(caplog, "custom assignor") == warned
+
+
+@pytest.mark.parametrize(("policy", "warned"), [("disabled", ["g"]), ("upgrade", []), ("downgrade", [])])
+def test_a_classic_member_is_admitted_with_one_warning_if_migration_is_disabled(caplog, policy, warned) -> None:
+    harness = ConsumerHarness(group_consumer_migration_policy=policy)
+    harness.topic("t", 4)
+    harness.consumer("n", "t").join()
+
+    assert rejoin(rejoin(harness.member())).joined.error is None
+
+    assert warned_groups(caplog, "group.consumer.migration.policy") == warned
