@@ -234,6 +234,20 @@ def test_a_topic_that_the_group_has_not_noticed_is_covered(broker, new_consumer,
     assert message.value() == b"new"
 
 
+def test_a_new_topic_that_fits_a_pattern_is_covered(broker, new_consumer, monkeypatch):
+    monkeypatch.setattr(embedded, "POSITION_SECONDS", 0)
+    consumer = new_consumer({"auto.offset.reset": "latest", "group.protocol": "consumer"})
+    consumer.subscribe(["^t.*"])
+    while not any(one.fields["subscribed_topic_regex"] for one in broker.requests(HEARTBEAT)):
+        consumer.poll(0.01)
+    while not consumer.assignment():
+        consumer.poll(0.01)
+    broker.create_topic("t.late")
+    wait(broker, 1)
+    broker.produce("t.late", "new")
+    assert consumer.poll(TIMEOUT).value() == b"new"
+
+
 def test_a_member_that_seeks_later_sees_the_true_end(broker, new_consumer, monkeypatch):
     monkeypatch.setattr(embedded, "POSITION_SECONDS", 0)
     consumer, start = new_consumer(), confluent_kafka.TopicPartition("t", 0, 0)

@@ -7,9 +7,10 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from ottla.broker.broker import Broker
+from ottla.broker.groups.consumer.group import ConsumerGroup
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.errors import GroupIdNotFound, UnknownTopicOrPartition
-from ottla.testing.coordinators import describe_lag, get_group, lag, members_of
+from ottla.testing.coordinators import describe_lag, get_group, lag, members_of, unmatched_topics
 from ottla.testing.host import BrokerHost
 from ottla.testing.positions import Positions
 from ottla.testing.topics import describe_topic, read_topic
@@ -39,6 +40,8 @@ def has_records(broker: Broker, topic: str, count: int, partition: int | None) -
 def is_stable(positions: Positions, group_id: str, count: int | None, is_patient: bool, broker: Broker) -> list[str]:
     group = get_group(broker, group_id)
     members = members_of(group)
+    if isinstance(group, ConsumerGroup) and unmatched_topics(broker, group):
+        group.is_match_requested = True  # otherwise the next match may be ten seconds away, as long as the whole wait
     if group.state_name != ("Empty" if count == 0 else "Stable") or count not in (None, len(members)):
         raise NotYet(f"state {group.state_name} with {len(members)} member(s): {sorted(members.values())}")
     if members and positions.missing(broker, group):

@@ -8,6 +8,8 @@ from typing import Final
 
 from ottla.broker.broker import Broker
 from ottla.broker.groups.classic.requests import LeavingMember
+from ottla.broker.groups.consumer.group import ConsumerGroup
+from ottla.broker.groups.consumer.topic_patterns import match_topics
 from ottla.broker.groups.group import Group, GroupType
 from ottla.broker.groups.share.group import ShareGroup
 from ottla.broker.partition import Partition
@@ -35,6 +37,17 @@ def get_group(broker: Broker, group_id: str) -> Group:
 def members_of(group: Group) -> dict[str, str]:
     """Return the client id of each member id."""
     return {member_id: member.client_id for member_id, member in group.members.items()}
+
+
+def unmatched_topics(broker: Broker, group: Group) -> set[str]:
+    """Return the topics that fit a member's pattern, but that the coordinator has not matched against it yet."""
+    if not isinstance(group, ConsumerGroup):
+        return set()
+    unmatched: set[str] = set()
+    for pattern in group.subscribed_patterns():
+        known = group.patterns[pattern].topics if pattern in group.patterns else ()
+        unmatched |= match_topics(pattern, user_topics(broker)).difference(known)
+    return unmatched
 
 
 def lag(broker: Broker, group_id: str, topic: str | None = None) -> dict[TopicPartition, int]:

@@ -538,7 +538,8 @@ class EmbeddedBroker:
         """Wait until a group has finished rebalancing and will receive the next record.
 
         Members get two seconds to find their positions. One that takes longer, perhaps because it does not poll yet,
-        is later given the offset that is the latest now.
+        is later given the offset that is the latest now. The patterns of KIP-848 members cover new topics too. A
+        classic member matches its pattern itself, so the wait covers only the topics that the member has found.
 
         Args:
             group: The group id.

@@ -33,7 +33,7 @@ from ottla.protocol.messages.list_offsets import ListOffsetsRequest, ListOffsets
 from ottla.protocol.messages.offset_fetch import OffsetFetchRequest
 from ottla.protocol.primitives import DecodeError
 from ottla.protocol.schema import Message
-from ottla.testing.coordinators import share_state
+from ottla.testing.coordinators import share_state, unmatched_topics
 from ottla.testing.faults.groups import part_for_group, request_groups
 from ottla.testing.faults.targets import request_targets
 from ottla.testing.topics import get_partitions, user_topics
@@ -105,10 +105,11 @@ class Positions(Interceptor):
             return [one.topic_partition for one in partitions if share_state(broker, group, one).start_offset < 0]
         if not isinstance(group, ClassicGroup | ConsumerGroup):
             return []
-        tenures = _tenures(broker, group)
+        tenures, unmatched = _tenures(broker, group), unmatched_topics(broker, group)
         return [
             one.topic_partition
-            for name in filter(group.is_subscribed_to, user_topics(broker))
+            for name in user_topics(broker)
+            if name in unmatched or group.is_subscribed_to(name)
             for one in get_partitions(broker, name)
             if not self._is_settled(group, one.topic_partition, tenures.get(one.topic_partition))
         ]

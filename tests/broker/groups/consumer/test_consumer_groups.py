@@ -282,6 +282,18 @@ def test_patterns_are_matched_against_new_topics_every_ten_seconds(harness: Cons
     assert member.reads("u1") == [0]
 
 
+def test_a_requested_match_skips_the_ten_seconds_once(harness: ConsumerHarness) -> None:
+    member = harness.consumer("a", pattern="u.*").join()
+    harness.beat(member)
+    harness.coordinator.find("g").is_match_requested = True
+
+    for name in ("u1", "u2"):
+        harness.topic(name, 1)
+        harness.beat(member)
+
+    assert (member.reads("u1"), member.reads("u2")) == ([0], [])
+
+
 def test_an_unused_pattern_is_removed_from_the_group(harness: ConsumerHarness) -> None:
     member = harness.consumer("a", pattern="t").join()
     harness.beat(member)

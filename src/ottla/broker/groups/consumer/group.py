@@ -56,6 +56,8 @@ class ConsumerGroup(OwnerGroup[ConsumerMember, TopicIdPartition]):
 
     patterns: dict[str, MatchedTopics] = field(default_factory=dict)
     """The topics matched by each subscription pattern."""
+    is_match_requested: bool = False
+    """Makes the next heartbeat match the patterns, even soon after the last match. Only test brokers set it."""
 
     # -- the Group interface ----------------------------------------------------------------------------------------
 

@@ -195,7 +195,9 @@ class ConsumerProtocol(ModernProtocol[ConsumerGroup, ConsumerMember]):
         elapsed_ms = abs(self._services.clock.wall_ms() - last_ms)  # the clock may have been set back
         has_new_topics = self._matched_versions.get(group.group_id, -1) < self.topics.new_topics_version
         is_old = elapsed_ms >= self._services.integer("group.consumer.regex.refresh.interval.ms")
-        if elapsed_ms > MIN_MATCH_INTERVAL_MS and (len(known) < len(patterns) or has_new_topics or is_old):
+        may_match = elapsed_ms > MIN_MATCH_INTERVAL_MS or group.is_match_requested
+        group.is_match_requested = False
+        if may_match and (len(known) < len(patterns) or has_new_topics or is_old):
             self._matching.add(group.group_id)
             self._shard.log.deadline(partial(self._match_patterns, group.group_id, may_describe)).set(0)
 
