@@ -11,6 +11,7 @@ from ottla.cli.commands.erase.keys import Keys
 from ottla.cli.commands.erase.settings import TemporarySettings
 from ottla.client import ProducerSettings, sync
 from ottla.client.admin.configs import ConfigResource, ConfigSource
+from ottla.errors import InvalidConfig, PolicyViolation
 from ottla.schemas.wire import frame
 from ottla.testing import EmbeddedBroker
 from tests.cli.harness import Ottla
@@ -28,6 +29,7 @@ OWN = {
     "max.compaction.lag.ms": "86400000",
     "min.cleanable.dirty.ratio": "0.9",
 }
+JITTER = "segment.jitter.ms"
 TOPIC = ConfigResource.topic("orders")
 
 
@@ -215,7 +217,10 @@ def test_a_key_with_a_schema_id_needs_its_stored_bytes(broker, erase):
     assert erase("--key", '{"name": "ann"}').code == 1
     result = erase("--key", "ann")
     assert result.code == 1
-    assert f"--key-hex {old.hex()} --key-hex {new.hex()}" in result.err
+    assert [line for line in result.err.splitlines() if "--key-hex 0" in line] == [
+        rf"  '\x06ann' with schema 1 (the same content): --key-hex {old.hex()}",
+        rf"  '\x06ann' with schema 2 (the same content): --key-hex {new.hex()}",
+    ]
     result = erase("--key-hex", new.hex())
     assert (result.code, stored(broker)) == (1, [b"old"])
     assert f"--key-hex {old.hex()}" in result.err
@@ -230,13 +235,89 @@ def test_a_key_with_a_schema_id_needs_its_stored_bytes(broker, erase):
         (frame(1, b"7"), frame(1, b"70"), False),
         (frame(1, b"\x0e"), frame(2, b"\x80\x0e"), False),
         ((7).to_bytes(8), (2**24 + 7).to_bytes(8), False),
+        (b'{"id":7}', b'{"id": 7}', True),
+        (frame(1, b'{"id":7}'), frame(1, b'{\n "id": "7"\n}'), True),
+        ('{"a":"é","b":2}'.encode(), frame(1, rb'{"b": 2, "a": "\u00e9"}'), True),
+        (b'{"id":7}', b'{"area":"eu","id":7}', True),
+        (b"ann", b'{"user":{"name":"ann"}}', True),
+        (b"ann", b'"ann"', True),
+        (b"ann", b"ann\r\n", True),
+        (b"ann", b"\x0a\x03ann\x10\x01", True),
+        (frame(1, b"\x06ann"), b"ann", True),
+        (b"ann", b"anne", False),
+        (b"ann", b"\x08anne", False),
+        (frame(1, b"\x06ann"), frame(1, b"\x08anne"), False),
+        (b'{"id":7}', b'{"id":70}', False),
+        (b'{"a":1,"b":2}', b'{"a":2,"b":1}', False),
+        (b'{"id":7}', b"{}", False),
+        ((9).to_bytes(4), (10).to_bytes(4), False),
+        (b"ann", rb'"\ud800"', False),
+        (b"", frame(1, b""), False),
+        pytest.param(b"ann", b"[" * 100_000, False, id="deeply nested"),
     ],
-    ids=["added field", "older schema", "text", "same schema", "other number", "long"],
 )
 def test_which_other_keys_may_be_the_same_one(key, other, is_similar):
     keys = Keys([key])
     keys.note_other(other)
     assert bool(keys.similar) == is_similar
+
+
+def test_the_closest_keys_are_kept_wherever_they_are_in_the_topic():
+    keys = Keys([b"customer-1"])
+    closest = [frame(1, b"\x14customer-1"), frame(2, b"\x14customer-1\x0ceurope")]
+    others = [frame(1, b"\x16customer-%d" % number) for number in range(10, 20)]
+    for key in [*others, *reversed(closest)] * 2:
+        keys.note_other(key)
+    assert [one.key for one in keys.similar[b"customer-1"]] == closest + others[:4]
+
+
+def test_a_key_with_other_spacing_is_named_and_kept_and_fails_only_a_strict_command(broker, erase):
+    broker.create_topic("orders", 1, configs=COMPACT)
+    broker.produce("orders", "tight", key='{"id":7}')
+    broker.produce("orders", "spaced", key='{"id": 7}')
+    for option, code in [("--strict", 1), ("--no-strict", 0)]:
+        result = erase("--key", '{"id":7}', option)
+        assert (result.code, stored(broker)) == (code, [b"spaced"])
+        assert '{"id": 7}' in result.err and "none is left" not in result.out
+
+
+@pytest.mark.parametrize(("own", "temporary"), [({}, "1"), ({JITTER: "5000"}, "1"), ({JITTER: "0"}, "0")])
+def test_jitter_is_suspended_and_restored_after_a_kill(erase, own, temporary):
+    with EmbeddedBroker(QUICK | {"log.roll.jitter.hours": "1"}) as broker:
+        fill(broker, COMPACT | own)
+        kill_while_waiting(erase, on=broker)
+        assert overrides(broker)[JITTER] == temporary
+        assert (erase("--key", "bob", on=broker).code, overrides(broker), groups(broker)) == (0, COMPACT | own, [])
+
+
+def forbid(monkeypatch, name, error):
+    alter_settings = TemporarySettings._alter
+
+    async def refuse(self, changes):
+        if name in changes:
+            raise error("not editable")
+        await alter_settings(self, changes)
+
+    monkeypatch.setattr(TemporarySettings, "_alter", refuse)
+
+
+@pytest.mark.parametrize(("configs", "error"), [(COMPACT, PolicyViolation), (OWN | {JITTER: "9"}, InvalidConfig)])
+def test_tombstones_are_written_where_a_setting_is_forbidden(broker, erase, monkeypatch, configs, error):
+    fill(broker, configs)
+    forbid(monkeypatch, "min.cleanable.dirty.ratio", error)
+    result = erase("--key", "ann")
+    assert (result.code, values(broker)) == (1, [b"secret", b"kept", None])
+    assert (overrides(broker), groups(broker)) == (configs, [])
+    assert "not editable" in result.err and "Run this again later" in result.err and "warning" not in result.err
+
+
+def test_jitter_that_cannot_be_suspended_is_a_warning(broker, erase, monkeypatch):
+    configs = COMPACT | {JITTER: "9"}
+    fill(broker, configs)
+    forbid(monkeypatch, JITTER, PolicyViolation)
+    result = erase("--key", "ann")
+    assert (result.code, stored(broker), overrides(broker), groups(broker)) == (0, [b"kept"], configs, [])
+    assert f"warning: cannot suspend {JITTER}" in result.err
 
 
 def test_a_standby_waits_for_the_tombstones_and_compacts_its_active_segment(broker, erase, ottla):

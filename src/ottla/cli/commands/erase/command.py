@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from ottla.cli.common.options import MAX_SECONDS, Amount, bootstrap_option, cluster_settings, examples, json_option
-from ottla.cli.common.output import DONE, FAILED, Refused, count_text, print_json, print_line, run, say, say_error
+from ottla.cli.common.output import DONE, FAILED, Refused, count_text, print_json, print_line, run, say, say_error, warn
 from ottla.client.admin.rules import UnsafeChange, check_not_internal
+from ottla.inputs.doubts import is_strict
 
 if TYPE_CHECKING:
     from ottla.cli.commands.erase.erasure import Erasure
@@ -57,6 +58,8 @@ def erase(
     It finds the keys in every partition, writes tombstones, has the topic compacted, and restores its settings. It
     exits with 0 only after it has seen that no value is left. If it is interrupted, run it again.
 
+    It erases only the exact keys, and lists similar ones.
+
     Run it on a standby too. There it waits for the copied tombstones instead of writing any.
     """
     # These would slow down all of `topics`.
@@ -97,7 +100,8 @@ def _decode(texts: Sequence[str], decode: Callable[[str], bytes], option: str) -
 
 
 def _report(topic: str, keys: Keys, erasure: Erasure, *, as_json: bool) -> int:
-    from ottla.cli.commands.erase.keys import key_name, key_text
+    from ottla.cli.commands.erase.keys import key_name
+    from ottla.cli.commands.erase.likeness import key_text
 
     copies = _remaining_copies(erasure)
     if as_json:
@@ -117,16 +121,29 @@ def _report(topic: str, keys: Keys, erasure: Erasure, *, as_json: bool) -> int:
         elif not as_json:
             verdict = "" if key in keys.similar else ", and none is left"
             print_line(f"{key_name(key)}: erased {count_text(erasure.erased[key], 'value')}{verdict}")
-    for key, similar in keys.similar.items():
-        options = " ".join(f"--key-hex {one.hex()}" for one in sorted(similar))
-        say_error(f"{key_name(key)} may have values in another form; if these are the same key, erase them: {options}")
+    fails_for_similar = bool(keys.similar) and (keys.has_match_under_another_schema or is_strict())
+    _list_similar_keys(keys, say_error if fails_for_similar else warn)
     if doubtful := [key for key in keys.wanted if keys.lacks_schema_id(key)]:
         names = ", ".join(map(key_name, doubtful))
         say_error(f"{topic} has keys with a schema id, or binary ones; give the stored bytes of {names} with --key-hex")
     say("copies may remain in:")
     for copy in copies:
         say(f"  {copy}")
-    return FAILED if doubtful or keys.similar else DONE
+    return FAILED if doubtful or fails_for_similar else DONE
+
+
+def _list_similar_keys(keys: Keys, announce: Callable[[str], None]) -> None:
+    from ottla.cli.commands.erase.keys import MAX_SIMILAR, key_name
+
+    for key, similar in keys.similar.items():
+        announce(
+            f"{key_name(key)} may have values in another form. These keys were not erased, and may be other people's; "
+            "check each one before you erase it:"
+        )
+        for one in similar[:MAX_SIMILAR]:
+            say(f"  {one.describe()}")
+        if len(similar) > MAX_SIMILAR:
+            say("  and more, which are no closer")
 
 
 def _remaining_copies(erasure: Erasure) -> list[str]:

@@ -17,7 +17,7 @@ from typing import Final
 from ottla.acls import Operation
 from ottla.cli.commands.erase.keys import Keys, key_name
 from ottla.cli.commands.erase.scan import Scan
-from ottla.cli.commands.erase.settings import TemporarySettings
+from ottla.cli.commands.erase.settings import SettingsForbidden, TemporarySettings
 from ottla.cli.common.dry_runs import topic_denials
 from ottla.cli.common.output import Refused, count_text, describe_error, say, warn
 from ottla.cli.common.progress import no_progress, progress_bar
@@ -109,7 +109,7 @@ class Erasure:
             await self._require(Operation.ALTER_CONFIGS)
             await self._settings.mention_early_removal()
             if self.source is None:
-                await self._write_tombstones(scans)
+                await self._start_compaction(scans)
             await self._wait_for_compaction(scans)
             for scan in scans:
                 if scan.follower is None:
@@ -155,17 +155,29 @@ class Erasure:
 
     # ---- writing
 
+    async def _start_compaction(self, scans: Sequence[Scan]) -> None:
+        """Lower the settings, write the tombstones and roll the segments."""
+        await self._require(Operation.WRITE)
+        try:
+            await self._settings.apply()
+        except SettingsForbidden as error:
+            await self._write_tombstones(scans)
+            raise Refused(
+                f"values are left, because {error}. The tombstones remove them when the cluster next compacts "
+                f"{self._topic}, which can take days. If you may, lower the topic's max.compaction.lag.ms or "
+                "segment.ms. Run this again later, until it exits with 0"
+            ) from None
+        await self._write_tombstones(scans)
+        await asyncio.sleep(ROLL_MS / 1000)
+        await self._roll(scans)
+
     async def _write_tombstones(self, scans: Sequence[Scan]) -> None:
         """A key that already has a tombstone gets another, because that one may belong to an aborted transaction."""
-        await self._require(Operation.WRITE)
-        await self._settings.apply()
         places = sorted({(scan.partition.partition, key) for scan in scans for key in scan.values})
         for partition, key in places:
             await self._producer.send(self._topic, None, key=key, partition=partition)
         await self._producer.flush()
         say(f"wrote {count_text(len(places), 'tombstone')}")
-        await asyncio.sleep(ROLL_MS / 1000)
-        await self._roll(scans)
 
     async def _roll(self, scans: Sequence[Scan]) -> None:
         """Start a new segment with one more tombstone, because compaction skips the active segment."""

@@ -1,66 +1,77 @@
 """The keys to erase, and the signs that a topic stores them in another form.
 
-Compaction compares keys byte by byte, and so does an erasure. But a key with a schema id has other bytes than the text
-that its user knows. Such a stored key is reported and never erased on a guess, because it may be another person's.
+Compaction compares keys byte by byte, and so does an erasure. But a schema id or the spacing of JSON gives a key other
+bytes than its user knows. Such a key is reported and never erased on a guess, because it may be another person's.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
-from ottla.schemas.wire import Framed, unframe
+from ottla.cli.commands.erase.likeness import KeyContent, Likeness, is_under_another_schema, key_text, likeness
 
 MAX_SIMILAR: Final = 5
+_LIKENESS_TEXTS: Final = {
+    Likeness.SAME_CONTENT: "the same content",
+    Likeness.SHARED_FIELDS: "more or fewer fields",
+    Likeness.SHARED_BYTES: "only a partial match",
+}
+
+
+class SimilarKey(NamedTuple):
+    """A stored key that resembles a wanted one. The closest sorts first."""
+
+    likeness: Likeness
+    size_difference: int
+    key: bytes
+
+    def describe(self) -> str:
+        """Return one line with the key's text, how it resembles the wanted key, and the option that names it."""
+        content = KeyContent(self.key)
+        text = repr(content.payload.decode(errors="replace"))
+        schema = "" if content.schema is None else f" with schema {content.schema}"
+        return f"{text}{schema} ({_LIKENESS_TEXTS[self.likeness]}): --key-hex {self.key.hex()}"
 
 
 class Keys:
     """The wanted keys, and what the scans have seen of them."""
 
     def __init__(self, wanted: Iterable[bytes]) -> None:
-        self.wanted = {key: _split_schema_id(key) for key in wanted}
+        self.wanted = {key: KeyContent(key) for key in wanted}
         self.found: set[bytes] = set()
         """The wanted keys that have had a record, if only a tombstone."""
-        self.similar: dict[bytes, set[bytes]] = {}
-        """For a wanted key, some other keys that have a value, and may be the same key under a schema id."""
+        self.similar: dict[bytes, list[SimilarKey]] = {}
+        """For a wanted key, the closest others that have a value. One beyond `MAX_SIMILAR` shows that more exist."""
+        self.has_match_under_another_schema = False
         self._has_plain_keys = False
         self._has_schema_ids = False
+        self._wanted_by_value: dict[bytes, set[bytes]] = {}
+        for key, content in self.wanted.items():
+            for value in content.fields.values():
+                self._wanted_by_value.setdefault(value, set()).add(key)
 
     def note_other(self, stored: bytes) -> None:
         """Examine the key of a value that is not to be erased."""
-        other = _split_schema_id(stored)
-        if other is None:
+        other = KeyContent(stored)
+        candidates = {key for value in other.values for key in self._wanted_by_value.get(value, ())}
+        if other.schema is None:
             self._has_plain_keys = True
-            return
-        self._has_schema_ids = True
-        for key, framed in self.wanted.items():
-            if key and (key in other.payload if framed is None else _may_be_same(framed, other)):
-                similar = self.similar.setdefault(key, set())
-                if len(similar) < MAX_SIMILAR:
-                    similar.add(stored)
+        else:
+            self._has_schema_ids = True
+            if matches := {key for key, wanted in self.wanted.items() if is_under_another_schema(wanted, other)}:
+                self.has_match_under_another_schema = True
+                candidates |= matches
+        for key in candidates:
+            wanted = self.wanted[key]
+            if (found := likeness(wanted, other)) is not None:
+                similar = SimilarKey(found, abs(len(other.payload) - len(wanted.payload)), stored)
+                self.similar[key] = sorted({similar, *self.similar.get(key, ())})[: MAX_SIMILAR + 1]
 
     def lacks_schema_id(self, key: bytes) -> bool:
         """Whether a key has neither a record nor a schema id, although all of the topic's keys have an id."""
-        return key not in self.found and self.wanted[key] is None and self._has_schema_ids and not self._has_plain_keys
-
-
-def _split_schema_id(key: bytes) -> Framed | None:
-    framed = unframe(key)
-    # Schema ids start at 1. A key that begins with five zero bytes is rather a binary number.
-    return None if framed is None or framed.id == 0 else framed
-
-
-def _may_be_same(one: Framed, other: Framed) -> bool:
-    """Whether two keys differ only in their schemas, and in fields that one of those adds at the end."""
-    if (one.id, one.guid) == (other.id, other.guid) or not (one.payload and other.payload):
-        return False
-    return one.payload.startswith(other.payload) or other.payload.startswith(one.payload)
-
-
-def key_text(key: bytes) -> str | None:
-    """Return the key as text, or None if it is binary."""
-    text = key.decode("utf-8", "surrogateescape")
-    return text if text.isprintable() else None
+        has_only_schema_ids = self._has_schema_ids and not self._has_plain_keys
+        return key not in self.found and self.wanted[key].schema is None and has_only_schema_ids
 
 
 def key_name(key: bytes) -> str:

@@ -13,16 +13,31 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 
-from ottla.cli.common.output import Refused, say
+from ottla.cli.common.output import Refused, describe_error, say, warn
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.controller import only
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import OffsetAndMetadata, fetch_offsets
-from ottla.config.erasure_mark import GROUP_PREFIX, MAX_LAG, MIN_LAG, NAMES, NOTHING_SAVED, OWN_SAVED, is_temporary
+from ottla.config.erasure_mark import (
+    GROUP_PREFIX,
+    JITTER,
+    MAX_LAG,
+    MIN_LAG,
+    NAMES,
+    NO_JITTER,
+    NOTHING_SAVED,
+    OWN_SAVED,
+    is_temporary,
+    temporary_names,
+)
 from ottla.config.topic_settings import EAGER_COMPACTION
-from ottla.errors import GroupAuthorizationFailed, GroupIdNotFound, InvalidConfig
+from ottla.errors import GroupAuthorizationFailed, GroupIdNotFound, InvalidConfig, InvalidRequest, PolicyViolation
 from ottla.mirror.side import Side
 from ottla.model import NO_OFFSET, TopicPartition
+
+
+class SettingsForbidden(Refused):
+    """The cluster does not let the topic have the temporary settings, as is common on managed services."""
 
 
 class TemporarySettings:
@@ -36,6 +51,7 @@ class TemporarySettings:
         self._partition = TopicPartition(topic, 0)
         self._own: dict[str, str] | None = None
         """The topic's own values, once this run has replaced them or found them replaced."""
+        self._replaced_names: tuple[str, ...] = ()
 
     async def read(self) -> Mapping[str, ConfigEntry]:
         """Return the topic's effective settings."""
@@ -48,15 +64,35 @@ class TemporarySettings:
             say(f"suspending {MIN_LAG}, so the replaced values of other keys are removed early too")
 
     async def apply(self) -> None:
-        """Have an ordinary topic compacted at once."""
-        current = _overrides(await self.read())
+        """Have an ordinary topic compacted at once. After `SettingsForbidden`, the topic is unchanged."""
+        settings = await self.read()
+        current = _overrides(settings)
         if is_temporary(current):
             await self._recall(current)
             return
-        if current:
-            await self._save(current)
-        self._own = current
-        await self._alter(OWN_SAVED if current else NOTHING_SAVED)
+        if JITTER not in settings or settings[JITTER].value in ("0", None):
+            await self._replace(NAMES, current)
+            return
+        try:
+            await self._replace((*NAMES, JITTER), current)
+        except Refused as error:  # the erasure also works with the jitter
+            await self._replace(NAMES, current)
+            warn(f"cannot suspend {JITTER}, so Kafka may start a segment for each batch until this ends: {error}")
+
+    async def _replace(self, names: tuple[str, ...], current: Mapping[str, str]) -> None:
+        """Save the topic's own values of these settings, and set the temporary ones."""
+        own = {name: current[name] for name in names if name in current}
+        if own:
+            await self._save(own)
+        temporary = {**(OWN_SAVED if own else NOTHING_SAVED), JITTER: NO_JITTER}
+        self._own, self._replaced_names = own, names  # first, because a change that times out may take effect
+        try:
+            await self._alter({name: temporary[name] for name in names})
+        except (PolicyViolation, InvalidConfig, InvalidRequest) as error:
+            if own:
+                await self._delete_group()
+            self._own = None
+            raise SettingsForbidden(f"the cluster refuses the temporary settings: {describe_error(error)}") from None
 
     async def apply_to_mirror(self) -> None:
         """Have a mirror compacted at once. Repeat it, because the copier removes the setting."""
@@ -78,7 +114,7 @@ class TemporarySettings:
             await self._recall(current)
         if (own := self._own) is not None:
             # Kafka describes a change a little after it makes it, so a value that looks restored is restored too.
-            names = [one for one in NAMES if current.get(one) in (NOTHING_SAVED[one], OWN_SAVED[one], own.get(one))]
+            names = [one for one in self._replaced_names if current.get(one) in (*_temporary_values(one), own.get(one))]
             await self._alter({name: own.get(name) for name in names})
         if own or (own is None and current):  # an earlier run may have been killed just before this step
             await self._delete_group()
@@ -104,6 +140,7 @@ class TemporarySettings:
         """Find the values that another run has replaced."""
         if self._own is not None:
             return
+        self._replaced_names = temporary_names(current)
         if current[MAX_LAG] == NOTHING_SAVED[MAX_LAG]:
             self._own = {}
             return
@@ -114,10 +151,14 @@ class TemporarySettings:
         except (KeyError, TypeError, ValueError):
             raise Refused(
                 f"an interrupted erasure has replaced the topic's own settings, and group {self._group!r} no longer "
-                f"has them; set or unset {', '.join(NAMES)} with `ottla configs`, and run this again"
+                f"has them; set or unset {', '.join(self._replaced_names)} with `ottla configs`, and run this again"
             ) from None
 
 
+def _temporary_values(name: str) -> tuple[str, ...]:
+    return (NO_JITTER,) if name == JITTER else (NOTHING_SAVED[name], OWN_SAVED[name])
+
+
 def _overrides(settings: Mapping[str, ConfigEntry]) -> dict[str, str]:
-    entries = (entry for entry in settings.values() if entry.name in NAMES)
+    entries = (entry for entry in settings.values() if entry.name in (*NAMES, JITTER))
     return {entry.name: entry.value for entry in entries if entry.source is ConfigSource.TOPIC and entry.value}
