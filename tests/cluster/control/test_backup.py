@@ -19,6 +19,7 @@ from ottla.cluster.errors import NotOwner
 from ottla.cluster.store.owner import Claimant
 from ottla.cluster.tools.check import check_cluster
 from ottla.errors import ProducerFenced, UnknownMemberId
+from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC
 from ottla.server import StartError
 from tests.cluster.control.harness import clustered
 from tests.cluster.services import Postgres
@@ -153,15 +154,14 @@ async def test_a_broker_that_keeps_failing_to_start_skips_ids_once(nodes):
 async def test_a_restore_fences_members_and_transactions_but_a_move_or_failover_does_not(nodes, event):
     settings = {
         "group.initial.rebalance.delay.ms": "0",
-        "offsets.topic.num.partitions": "1",
-        "transaction.state.log.num.partitions": "1",
+        "offsets.topic.num.partitions": "3",
+        "transaction.state.log.num.partitions": "3",
     }
     node = await nodes.start(1, settings)
     await node.wire.create("t")
     await retrying(find_coordinators, node.wire)
-    member = await Member.connect(node.wire, session_timeout_ms=600_000)
-    check(await member.join())
-    await member.sync()
+    await make_epochs_unequal(nodes, node, settings)
+    members = await join_a_group_in_each_shard(node)
     producer = await retrying(WireProducer(node.wire, KIP_890).init)
     await retrying(producer.write, b"old")
     if event == "accept-loss":  # the broker keeps running, with its block of producer ids
@@ -174,29 +174,50 @@ async def test_a_restore_fences_members_and_transactions_but_a_move_or_failover_
         nodes.services = nodes.services | {DATABASE: copy}
         await nodes.sql("update ottla.lease set timeout_ms = 200")
         node = await nodes.start(1, settings)
-    member.peer = producer.connection = await node.wire.connect()
+    producer.connection = await node.wire.connect()
 
-    async def commit_offset():
+    async def commit_offset(member):
+        member.peer = await node.wire.connect()
         check(await member.commit("t", 0, 1))
 
     if event in ("move", "failover"):
-        await retrying(commit_offset)
+        for member in members:
+            await retrying(commit_offset, member)
         await retrying(producer.end, commit=True)
         return
-    with pytest.raises(UnknownMemberId):
-        await retrying(commit_offset)
+    for member in members:
+        with pytest.raises(UnknownMemberId):
+            await retrying(commit_offset, member)
     with pytest.raises(ProducerFenced):
         await retrying(producer.end, commit=True)
-    successor = await retrying(WireProducer(member.peer, KIP_890).init)
+    successor = await retrying(WireProducer(producer.connection, KIP_890).init)
     await retrying(successor.write, b"new")
-    member = await Member.connect(node.wire, session_timeout_ms=600_000)
-    check(await member.join())
-    await member.sync()
+    members = await join_a_group_in_each_shard(node)
     await nodes.stop(node)
     node = await nodes.start(2, settings)  # the next leader keeps the clients that came after the restore
-    member.peer = successor.connection = await node.wire.connect()
-    await retrying(commit_offset)
+    successor.connection = await node.wire.connect()
+    for member in members:
+        await retrying(commit_offset, member)
     await retrying(successor.end, commit=True)
+
+
+async def make_epochs_unequal(nodes, node, settings):
+    """Move the first shard of each coordinator to another broker and back, several times."""
+    other = await nodes.start(3, settings | {"auto.leader.rebalance.enable": "false"})
+    for topic, leader in itertools.product((OFFSETS_TOPIC, TRANSACTION_TOPIC), [other, node] * 3):
+        await nodes.move(topic, leader)
+    await nodes.stop(other)
+    first, *others = (one.leader_epoch for one in node.broker.partitions_of(OFFSETS_TOPIC))
+    assert first > max(others) + 3, "a restart must not make up the difference"
+
+
+async def join_a_group_in_each_shard(node):
+    """The hashes of the groups' ids are consecutive."""
+    members = [await Member.connect(node.wire, group_id=name, session_timeout_ms=600_000) for name in "abc"]
+    for member in members:
+        check(await member.join())
+        await member.sync()
+    return members
 
 
 async def newest_epoch(nodes):
