@@ -1,6 +1,7 @@
 """Transfers that share a link, in simulated time, and servers that refuse writes or only seem to accept them."""
 
 import asyncio
+import math
 import selectors
 import ssl
 import threading
@@ -63,7 +64,7 @@ class Link:
     def __init__(self, bytes_per_second, latency_seconds=0.02, lease_ms=10_000):
         self.bytes_per_second, self.latency_seconds = bytes_per_second, latency_seconds
         self.is_dead, self.carried_bytes = False, 0
-        self.hanging_keys = set()
+        self.hanging_keys, self.hangs_above_bytes = set(), math.inf
         self._wire = asyncio.Lock()
         self.store = ObjectStore("s3://bucket?endpoint=http://127.0.0.1:1", Limits.for_lease(lease_ms))
         self.store._store = self
@@ -81,7 +82,8 @@ class Link:
         return {}
 
     async def _carry(self, size_bytes):
-        await (asyncio.Future() if self.is_dead else asyncio.sleep(self.latency_seconds))
+        is_lost = self.is_dead or size_bytes > self.hangs_above_bytes
+        await (asyncio.Future() if is_lost else asyncio.sleep(self.latency_seconds))
         for _ in range(0, size_bytes, PACKET_BYTES):
             async with self._wire:
                 await asyncio.sleep(PACKET_BYTES / self.bytes_per_second)
@@ -197,6 +199,32 @@ def test_a_long_outage_does_not_pass_for_a_slow_link():
                 await link.store.within(link.store.replace("claim", b"1"), 10)
         link.is_dead = False
         assert await upload <= 610 + REQUEST_SECONDS
+
+    simulated(scenario)
+
+
+@pytest.mark.parametrize("direction", ["get", "put"])
+@pytest.mark.parametrize("hangs_above_bytes", [20_000, 300_000])
+@pytest.mark.parametrize(("seconds", "size_bytes"), [(21, 8 * MIB), (45, MIB), (101, MIB), (130, MIB), (700, 400_000)])
+def test_a_hung_transfer_completes_soon_after_the_store_recovers(direction, hangs_above_bytes, seconds, size_bytes):
+    async def scenario():
+        link = Link(10**8)
+        link.hangs_above_bytes = hangs_above_bytes
+        transfers = asyncio.gather(*(link.transfer(direction, size_bytes) for _ in range(2)))
+        await asyncio.sleep(seconds)
+        link.hangs_above_bytes = math.inf
+        assert max(await transfers) < seconds + REQUEST_SECONDS + 1
+        await asyncio.sleep(0)
+        assert asyncio.all_tasks() == {asyncio.current_task()}
+
+    simulated(scenario)
+
+
+@pytest.mark.parametrize(("bytes_per_second", "size_bytes", "cost"), [(20_000, MIB, 1.15), (400_000, 16 * MIB, 1.35)])
+def test_hedges_neither_end_a_slow_upload_nor_delay_it_much(bytes_per_second, size_bytes, cost):
+    async def scenario():
+        ended_at = await Link(bytes_per_second).transfer("put", size_bytes)
+        assert ended_at < REQUEST_SECONDS + cost * size_bytes / bytes_per_second
 
     simulated(scenario)
 

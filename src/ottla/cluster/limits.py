@@ -115,6 +115,11 @@ class Limits(Pace):
     """A transfer to or from a bucket is repeated, and transfers then run one at a time. Once they have been slow, the
     limit grows to at most 20 minutes, which is also the limit of `ottla cluster` commands. A broker that has discarded
     records is ready again once it uploads 1 MiB within the shortest limit."""
+    hedge_seconds: float
+    """For a second attempt beside a transfer that has exceeded its shortest limit. The next one begins after
+    twice this time."""
+    sample_seconds: float
+    """Before such an attempt, an eighth of the bytes (at most 256 KiB) must pass within this time."""
     upload_seconds: float
     """If records have waited this long for a store that fails or does not respond, they are discarded, and their
     producers get a retriable error."""
@@ -125,6 +130,9 @@ class Limits(Pace):
     is reported as unreachable."""
     confirmation_seconds: float
     """The longest that a paused peer delays the response to a change of ACLs, users, quotas or configs."""
+    late_commit_seconds: float
+    """Producers are paused once a commit has taken this long plus twice the time of the previous one, which counts up
+    to the limit of a statement."""
     produce_seconds: float
     """A write waits this long for its partition or for buffer space, and twice as long for the lease. The connection's
     later requests wait too, and must still commit before their producer repeats them."""
@@ -173,9 +181,12 @@ class Limits(Pace):
             change_seconds=15 * stretch,
             request_seconds=20 * stretch,
             transfer_seconds=20 * stretch,
+            hedge_seconds=8 * stretch,
+            sample_seconds=2 * stretch,
             upload_seconds=30 * stretch,
             peer_seconds=4 * stretch,
             confirmation_seconds=0.5,
+            late_commit_seconds=2 * stretch,
             produce_seconds=10.0,
             awaited_seconds=round(10 * stretch),
             load_seconds=15 * stretch,

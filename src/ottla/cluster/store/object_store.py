@@ -25,6 +25,7 @@ from obstore.store import LocalStore, S3Store
 from ottla.client.runtime.threads import THREAD_PER_CALL
 from ottla.cluster.errors import ClusterError, CorruptData, MissingObject, StoreError, StoreRefused, StoreSilent
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
+from ottla.cluster.store.hedging import hedged, sample_size
 from ottla.cluster.store.transfers import Lane, Patience
 from ottla.health.waits import OutsideWait, Waits
 from ottla.storage.fs.files import LocalFileSystem
@@ -37,6 +38,8 @@ PART_BYTES: Final = 8 << 20
 CONCURRENT_PARTS: Final = 2
 FOLDER_THREADS: Final = 16
 CONFIRMING_BYTES: Final = 64
+SAMPLE_KEY: Final = "probe-sample"
+"""All brokers overwrite this object with their samples, and none reads it. See `hedging.py`."""
 KEY_WRITE_ATTEMPTS: Final = 20
 """Each starting broker writes a claim, so about this many can start at once."""
 
@@ -265,7 +268,8 @@ class ObjectStore(Store):
                     key, parts, use_multipart=True, chunk_size=PART_BYTES, max_concurrency=CONCURRENT_PARTS
                 )
             elif self._folder is None:
-                await self._put_confirmed(key, data)
+                sample = partial(self._put_sample, sample_size(size_bytes))
+                await hedged(partial(self._put_confirmed, key, data), sample, self._limits)
             else:
                 await self._store.put_async(key, data, use_multipart=False)
             await self._sync(key)
@@ -342,6 +346,10 @@ class ObjectStore(Store):
         self.failure_count += 1
         raise StoreError(f"{self.name} accepted an upload but does not return it; does a proxy respond in its place?")
 
+    async def _put_sample(self, size_bytes: int) -> None:
+        self.requests["put"] += 1
+        await self._write(SAMPLE_KEY, bytes(size_bytes))
+
     async def _write(self, key: str, data: bytes, mode: Literal["create", "overwrite"] = "overwrite") -> None:
         await self._store.put_async(key, data, mode=mode)
         await self._sync(key)
@@ -376,7 +384,10 @@ class ObjectStore(Store):
             self._timed_out_keys.discard(key)
         try:
             async with self._transfer(self.downloads, size_bytes, wait):
-                return await self._read_range(key, position, size_bytes)
+                read = partial(self._read_range, key, position)
+                if self._folder is not None:  # each attempt that hangs would keep a thread
+                    return await read(size_bytes)
+                return await hedged(partial(read, size_bytes), partial(read, sample_size(size_bytes)), self._limits)
         except TimeoutError:
             self._timed_out_keys.add(key)
             raise

@@ -1,0 +1,56 @@
+"""Completes a transfer that hangs, by making it a second time while the first attempt continues.
+
+The S3 client does not show how far a request has come, so a hung transfer looks like a slow one and may get many
+minutes. Shortening that time on a guess could keep a slow transfer from ever completing. A *hedge* needs no guess: it
+is a second attempt with a short limit, and whichever attempt completes first ends the other.
+
+On a slow link, a hedge would take the bandwidth that the first attempt needs. So a small sample must pass first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final, TypeVar
+
+from obstore.exceptions import BaseError
+
+from ottla.cluster.errors import StoreError
+from ottla.cluster.limits import Limits
+from ottla.system.timeouts import timeout_after
+
+T = TypeVar("T")
+
+MAX_SAMPLE_BYTES: Final = 256 << 10
+
+
+def sample_size(size_bytes: int) -> int:
+    """Return the size of a transfer's sample: an eighth of it, and at least one byte."""
+    return min(size_bytes // 8 + 1, MAX_SAMPLE_BYTES)
+
+
+async def hedged(transfer: Callable[[], Awaitable[T]], sample: Callable[[], Awaitable[object]], limits: Limits) -> T:
+    """Return the result of `transfer`, which must be safe to run twice at once. Only the first attempt raises."""
+    attempts = [asyncio.ensure_future(transfer()), asyncio.ensure_future(_hedge_repeatedly(transfer, sample, limits))]
+    try:
+        done, _ = await asyncio.wait(attempts, return_when=asyncio.FIRST_COMPLETED)
+        return done.pop().result()
+    finally:
+        for attempt in attempts:
+            attempt.cancel()
+
+
+async def _hedge_repeatedly(
+    transfer: Callable[[], Awaitable[T]], sample: Callable[[], Awaitable[object]], limits: Limits
+) -> T:
+    loop = asyncio.get_running_loop()
+    due_at = loop.time() + limits.transfer_seconds
+    while True:
+        await asyncio.sleep(due_at - loop.time())
+        due_at = loop.time() + 2 * limits.hedge_seconds
+        with suppress(BaseError, OSError, StoreError):  # a timeout is an `OSError`
+            async with timeout_after(limits.sample_seconds):
+                await sample()
+            async with timeout_after(limits.hedge_seconds):
+                return await transfer()
