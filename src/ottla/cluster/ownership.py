@@ -7,11 +7,13 @@ only after the owner's `SharedLog.resign` has completed, or together with fencin
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol
 from uuid import UUID
 
 from ottla.cluster.database.sessions import Connection
 from ottla.cluster.errors import StoreError
+from ottla.engine import SharedLog, Ticket
 from ottla.model import ProducerIdentity, TopicId, TopicPartition
 
 
@@ -34,6 +36,28 @@ class LeaseListener(Protocol):
         self, partition: TopicPartition, producer: ProducerIdentity, sequence: int, expires_ms: int
     ) -> None:
         """This batch was discarded, and its producer's later ones must not overtake it. See `ExpectedRetries`."""
+
+
+class LateCommit(NamedTuple):
+    """A commit that seems to hang. `next_end` completes when any commit ends; ask again then."""
+
+    age_seconds: float
+    next_end: Ticket
+
+
+class LeasedLog(SharedLog, Protocol):
+    """The data plane, which commits under the lease that it is attached to."""
+
+    @property
+    def confirmed_seq(self) -> int: ...
+
+    def attach(self, lease_id: UUID, listener: LeaseListener, /) -> None: ...
+
+    def detach(self) -> None: ...
+
+    def new_object(self) -> AbstractContextManager[str]: ...
+
+    def late_commit(self) -> LateCommit | None: ...
 
 
 class Assignment(NamedTuple):

@@ -3,6 +3,7 @@
 import asyncio
 import math
 import time
+from contextlib import asynccontextmanager
 
 import pytest
 
@@ -163,3 +164,57 @@ async def test_a_broker_that_cannot_commit_counts_no_silence_of_its_peers(nodes)
     assert await look() == await look()
     keeper._silence.note_own_renewal(time.monotonic())
     assert await look() < await look()
+
+
+def appended(node):
+    return node.broker.partition("t", 0).offsets().log_end_offset
+
+
+@asynccontextmanager
+async def running_commit(node, seconds):
+    """Keep the commit of one record from ending, and let it seem this old. Yields another connection."""
+    leadership, before = node.control.leadership.log.leadership, appended(node)
+    watch = leadership.commit_watch
+    watch._monotonic = lambda: 0
+    async with leadership.writer._lock:
+        writing = asyncio.create_task(node.wire.request(patient_request(), 12))
+        await until(lambda: appended(node) > before and watch._start_times)
+        watch._monotonic = lambda: seconds
+        yield await node.wire.connect()
+    await writing
+
+
+async def impatient_leader(nodes):
+    nodes.limits["produce_seconds"] = 0
+    node = await nodes.start(1)
+    await node.wire.create("t")
+    await until(lambda: node.led("t"))
+    return node
+
+
+@clustered
+async def test_a_commit_that_hangs_does_not_collect_a_producers_attempts(nodes):
+    node = await impatient_leader(nodes)
+    async with running_commit(node, seconds=60) as connection:
+        response = await connection.request(produce_request({"t": {0: batch(b"v")}}), 12)
+        assert response.responses[0].partition_responses[0].error_code == NotLeaderOrFollower.code
+    assert await node.wire.append("t", b"next") == 1
+
+
+@clustered
+async def test_a_late_commit_fails_no_write_within_its_timeout_and_holds_none_without_acks(nodes):
+    node = await impatient_leader(nodes)
+    async with running_commit(node, seconds=60) as connection:
+        held = asyncio.create_task(connection.request(patient_request(), 12))
+        await until(lambda: node.control.leadership._waiters)
+        (await node.wire.connect()).send(produce_request({"t": {0: batch(b"no acks")}}, acks=0), 12)
+        await until(lambda: appended(node) == 2)
+    assert (await held).responses[0].partition_responses[0].base_offset == 2
+
+
+@clustered
+async def test_only_a_commit_that_is_much_slower_than_the_previous_one_is_late(nodes):
+    node = await impatient_leader(nodes)
+    for seconds, is_late in [(1, False), (8, True), (8, False), (16, False), (130, True), (30, True), (0, False)]:
+        async with running_commit(node, seconds):
+            assert (node.control.leadership.log.late_commit() is not None) == is_late, seconds

@@ -27,7 +27,8 @@ from ottla.broker.runtime.shards import ShardSet
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise, wait_for
 from ottla.cluster.limits import Limits
-from ottla.engine import Offload, SharedLog, Ticket
+from ottla.cluster.ownership import LeasedLog
+from ottla.engine import Offload, Ticket
 from ottla.errors import KafkaError, NotLeaderOrFollower, RequestTimedOut
 from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
@@ -64,7 +65,7 @@ class ClusterLeadership:
 
     def __init__(
         self,
-        log: SharedLog,
+        log: LeasedLog,
         lease: Lease,
         offload: Offload,
         refresh: Callable[[Callable[[bool], None]], None],

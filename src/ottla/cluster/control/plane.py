@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractContextManager, suppress
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 from uuid import UUID, uuid4
 
 from ottla.broker.broker import Broker
@@ -42,11 +42,11 @@ from ottla.cluster.data.usage import CAP_SETTING
 from ottla.cluster.database.neighbours import describe_publications
 from ottla.cluster.database.stalled_sessions import ending_stalled_sessions
 from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, ServiceError, StoreError
-from ottla.cluster.ownership import LeaseListener
+from ottla.cluster.ownership import LeasedLog
 from ottla.cluster.services import Services
 from ottla.cluster.store.owner import rule_out_stale_promotion
 from ottla.config.broker_config import BrokerConfig
-from ottla.engine import Offload, SharedLog
+from ottla.engine import Offload
 from ottla.errors import DuplicateBrokerRegistration
 from ottla.health.health import Health
 from ottla.model import ProducerIdentity, TopicPartition
@@ -57,19 +57,6 @@ LEAVE_SECONDS: Final = 2.0
 _DRAIN_POLL_SECONDS: Final = 0.01
 
 _log = logging.getLogger(__name__)
-
-
-class LeasedLog(SharedLog, Protocol):
-    """The data plane, which commits under the lease that it is attached to."""
-
-    @property
-    def confirmed_seq(self) -> int: ...
-
-    def attach(self, lease_id: UUID, listener: LeaseListener, /) -> None: ...
-
-    def detach(self) -> None: ...
-
-    def new_object(self) -> AbstractContextManager[str]: ...
 
 
 class ControlPlane:

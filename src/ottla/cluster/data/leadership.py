@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import logging
+import time
 from uuid import UUID
 
+from ottla.cluster.data.commit_watch import CommitWatch
 from ottla.cluster.data.committer import Committer
 from ottla.cluster.data.loader import Loader
 from ottla.cluster.data.maintenance import Maintenance
@@ -35,7 +37,8 @@ class PartitionLeadership:
         self.serving: dict[TopicPartition, LedPartition] = {}
         self.is_closed = False
         self.tasks = Tasks(self.fail)
-        self.writer = LeaseWriter(resources.services, lease)
+        self.commit_watch = CommitWatch(resources.services.database.limits, self._offload, time.monotonic)
+        self.writer = LeaseWriter(resources.services, lease, self.commit_watch)
         sealer = Sealer(self.writer, resources.services.store, resources.context.clock, resources.cache_share_bytes)
         self.committer = Committer(resources, self.writer, sealer, self.tasks, self._on_discarded)
         self.pager = Pager(self.writer, resources.services.database.session(), self.tasks, self._offload)

@@ -6,11 +6,15 @@ the frequent ones only if they name a partition that is not served here.
 Produce also waits for loads, handovers, the lease and backpressure. A log accepts any sequence from a producer that it
 does not know, so rejecting one batch and accepting the next would lose the first. For the same reason, a wait that
 expires closes the connection. Nothing waits for a lease that has lapsed, because the next leader is another broker.
+
+While a commit is late, Produce waits too, so that the broker does not store each of a producer's attempts. A request
+with acks=0 is exempt: its producer never repeats it, and would not learn of a refusal.
 """
 
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator
+from functools import partial
 from operator import attrgetter
 from typing import Any, Final
 
@@ -45,10 +49,10 @@ class ClusterGate(Interceptor):
         self._broker = broker
         self._leadership = leadership
         self._lease = leadership.lease
-        self._backpressure: Ticket | None = None
+        self._awaited: set[Ticket] = set()
 
     def allows_fast_path(self, context: RequestContext) -> bool:
-        return self._accepts_records()
+        return self._accepts_records(may_be_repeated=True)
 
     def on_request(self, exchange: Exchange) -> HandlerResult:
         api, request, is_long = SERVED_APIS[exchange.header.api_key], exchange.request, exchange.context.is_long
@@ -61,7 +65,7 @@ class ClusterGate(Interceptor):
         is_served = not is_long and _are_led(self._partitions(exchange))
         if not isinstance(request, ProduceRequest):
             return None if is_served else self._handle_when_loaded(exchange)
-        if is_served and self._accepts_records():
+        if is_served and self._accepts_records(may_be_repeated=request.acks != 0):
             return None
         if not is_long:  # a long request has its own buffer
             copy_records(request.topic_data)
@@ -90,9 +94,8 @@ class ClusterGate(Interceptor):
 
     def _produce_when_ready(self, exchange: Exchange, request: ProduceRequest) -> Steps[Settled]:
         leadership, incarnation_id = self._leadership, self._lease.incarnation_id
-        max_seconds = leadership.limits.produce_seconds * (1 if self._lease.is_valid() else STALL_FACTOR)
-        deadline = leadership.deadline(min(max(request.timeout_ms / 1000, BRIEF_WAIT_SECONDS), max_seconds))
-
+        accepts_records = partial(self._accepts_records, may_be_repeated=request.acks != 0)
+        deadline = leadership.deadline(self._max_wait_seconds(request))
         arrived_at = self._broker.clock.monotonic()
 
         def has_failed_earlier_batches() -> bool:
@@ -100,25 +103,43 @@ class ClusterGate(Interceptor):
             return was_fenced or arrived_at <= leadership.discarded_at
 
         def is_decided() -> bool:
-            return has_failed_earlier_batches() or self._accepts_records()
+            return has_failed_earlier_batches() or accepts_records()
 
         while (
             not leadership.has_lapsed
             and (yield from self._wait_for_partitions(exchange, deadline))
             and not has_failed_earlier_batches()
         ):
-            if self._accepts_records():
+            if accepts_records():
                 return (yield from run_handler(exchange))
             if not (yield from leadership.wait_until(is_decided, deadline)):
                 break
         return (yield from _refuse_and_close(exchange, request, NotLeaderOrFollower()))
 
-    def _accepts_records(self) -> bool:
-        ticket = self._leadership.log.backpressure()
-        if ticket is not None and ticket is not self._backpressure:
-            self._backpressure = ticket
-            ticket.on_done(self._leadership.notify)
+    def _max_wait_seconds(self, request: ProduceRequest) -> float:
+        timeout_seconds = max(request.timeout_ms / 1000, BRIEF_WAIT_SECONDS)
+        max_seconds = self._leadership.limits.produce_seconds
+        if not self._lease.is_valid():
+            max_seconds *= STALL_FACTOR
+        elif (late := self._leadership.log.late_commit()) is not None:
+            # A commit that ends within the producer's timeout is only slow, and must not make a write fail.
+            max_seconds = max(max_seconds, timeout_seconds - late.age_seconds)
+        return min(timeout_seconds, max_seconds)
+
+    def _accepts_records(self, *, may_be_repeated: bool) -> bool:
+        """Return whether records may be appended now. If not, the waiting requests are woken when that may change."""
+        log = self._leadership.log
+        ticket = log.backpressure()
+        if ticket is None and may_be_repeated and (late := log.late_commit()) is not None:
+            ticket = late.next_end
+        if ticket is not None and ticket not in self._awaited:
+            self._awaited.add(ticket)
+            ticket.on_done(partial(self._end_wait, ticket))
         return ticket is None and self._lease.is_valid()
+
+    def _end_wait(self, ticket: Ticket) -> None:
+        self._awaited.remove(ticket)
+        self._leadership.notify()
 
     def _wait_for_partitions(self, exchange: Exchange, deadline: float) -> Steps[bool]:
         """Return True once it is certain which of the request's partitions are served here."""
