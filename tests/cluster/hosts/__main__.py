@@ -12,7 +12,7 @@ from tests.cluster.hosts.network import BROKERS
 from tests.cluster.hosts.runs import checked_run, say
 from tests.cluster.hosts.workload import PRODUCERS
 
-MANUAL = Path(__file__).parents[3] / "docs/cluster/operations.md"
+PAGE = Path(__file__).parents[3] / "benchmarks/README.md"
 
 parser = argparse.ArgumentParser(prog="python -m tests.cluster.hosts", description=__doc__)
 parser.add_argument("--minutes", type=float, default=60, help="for how long to draw faults (default: 60)")
@@ -23,7 +23,7 @@ parser.add_argument(
     nargs="*",
     choices=FAULTS,
     metavar="FAULT",
-    help="measure these faults, or all, one at a time. All faults need --store s3, and rewrite the manual's table",
+    help="measure these faults, or all, one at a time. All faults need --store s3, and rewrite the published table",
 )
 arguments = parser.parse_args()
 
@@ -42,7 +42,7 @@ with checked_run(folder, arguments.store) as run:
 say("passed")
 if arguments.table == [] and run.faults == [*FAULTS]:
     table = "".join(f"{row}\n" for row in rows)
-    text, count = re.subn(r"(?m)^\| Fault \| Not ready .*\n(\|.*\n)+", table, MANUAL.read_text())
+    text, count = re.subn(r"(?m)^\| Fault \| Not ready .*\n(\|.*\n)+", table, PAGE.read_text())
     if count != 1:
-        raise SystemExit(f"{MANUAL} has {count} tables that begin with '| Fault | Not ready', instead of one")
-    MANUAL.write_text(text)
+        raise SystemExit(f"{PAGE} has {count} tables that begin with '| Fault | Not ready', instead of one")
+    PAGE.write_text(text)
