@@ -5,8 +5,9 @@ import pytest
 
 from ottla.client import sync
 from ottla.inputs.doubts import Doubts
-from ottla.tables import read_topic, sql
+from ottla.tables import read_topic
 from ottla.tables.printing import json_texts
+from ottla.tables.queries import sql
 
 
 @pytest.fixture

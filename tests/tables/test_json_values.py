@@ -12,9 +12,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ottla.records.record import Record
-from ottla.tables import RecordMismatch, TableError, json_values
+from ottla.tables import RecordMismatch, TableError
 from ottla.tables.columns import JSON, NO_FIELDS, ReadAs, leaves_of, replaced
-from ottla.tables.decoding import PartDecoder
+from ottla.tables.formats import json_values
+from ottla.tables.formats.decoding import PartDecoder
 from ottla.tables.printing import json_texts
 
 

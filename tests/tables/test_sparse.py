@@ -6,8 +6,9 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
-from ottla.tables import decoding, sparse
+from ottla.tables import sparse
 from ottla.tables.columns import JSON, MAP
+from ottla.tables.formats import decoding
 from ottla.tables.printing import json_texts
 from tests.tables.harness import Topic, hidden, needs_marks_in_maps
 

@@ -18,9 +18,9 @@ import pyarrow as pa
 from ottla.records.record import Headers, Record
 from ottla.search.decoding import may_name_schema
 from ottla.tables.columns import ReadAs, converted, leaves_of, replaced
-from ottla.tables.decoding import Format, PartDecoder
 from ottla.tables.errors import TableError, Unfit
-from ottla.tables.json_values import parse
+from ottla.tables.formats.decoding import Format, PartDecoder
+from ottla.tables.formats.json_values import parse
 from ottla.tables.names import CHECK_COLUMNS, RAW_COLUMNS, RESERVED
 from ottla.tables.printing import json_texts
 from ottla.tables.strings import DAY_FIRST, MONTH_FIRST, Reading

@@ -19,13 +19,13 @@ from ottla.search.errors import Unexaminable
 from ottla.search.fetching import Ranges, count
 from ottla.search.wrappers import split_envelope
 from ottla.tables.columns import MAP, ReadAs
-from ottla.tables.decoding import Format, PartDecoder
 from ottla.tables.errors import Path
-from ottla.tables.json_types import names_inside
-from ottla.tables.json_values import parse
+from ottla.tables.formats.decoding import Format, PartDecoder
+from ottla.tables.formats.json_types import names_inside
+from ottla.tables.formats.json_values import parse
+from ottla.tables.formats.readers import FormatReader
 from ottla.tables.notation import Notation
 from ottla.tables.ranges import TopicSource
-from ottla.tables.readers import FormatReader
 from ottla.tables.strings import Reading
 
 SAMPLE_OFFSETS: Final = 1000

@@ -16,8 +16,8 @@ from ottla.records.record import Record
 from ottla.search.fetching import Ranges, count
 from ottla.tables.choosing import path_to, with_type
 from ottla.tables.columns import MAP, ReadAs, converted, is_open, leaves_of, mapped, objects_in, replaced
-from ottla.tables.decoding import PartDecoder
 from ottla.tables.errors import Path, RecordMismatch, TableError
+from ottla.tables.formats.decoding import PartDecoder
 from ottla.tables.names import RECORD_COLUMNS, RESERVED
 from ottla.tables.ranges import RecordChunk, TopicSource, latest_of
 from ottla.tables.sampling import SAMPLE_OFFSETS, ScanOptions, decoders_for, learn

@@ -15,9 +15,9 @@ from ottla.schemas.avro.scalars import Output, ValueForm, label
 from ottla.schemas.json_text import compact, load_value
 from ottla.schemas.model import SchemaType
 from ottla.schemas.shapes import Kind, json_kinds, json_parts
-from ottla.tables.avro_types import decimal_scale, is_variable_decimal, time_type
 from ottla.tables.columns import JSON
 from ottla.tables.errors import Unfit
+from ottla.tables.formats.avro_types import decimal_scale, is_variable_decimal, time_type
 from ottla.tables.printing import Spelling, json_texts, seconds_text
 from ottla.tables.sparse import stands_for_absence
 

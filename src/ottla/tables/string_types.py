@@ -10,7 +10,7 @@ import pyarrow.compute as pc
 from ottla.schemas.json_text import Number
 from ottla.tables.columns import JSON, values_at, with_room
 from ottla.tables.errors import Path
-from ottla.tables.json_types import Inference
+from ottla.tables.formats.json_types import Inference
 from ottla.tables.notation import Notation
 from ottla.tables.strings import BOOLEANS, DAY_FIRST, MISSING_OR_NAN, MONTH_FIRST, YEAR_LAST, Reading, nulled
 

@@ -21,8 +21,8 @@ from ottla.search.fetching import Ranges
 from ottla.system.whole_files import replacing
 from ottla.tables.choosing import parse_type
 from ottla.tables.columns import JSON, NO_FIELDS, mapped, mixed_in
-from ottla.tables.decoding import Format, PartDecoder
-from ottla.tables.json_values import python_value
+from ottla.tables.formats.decoding import Format, PartDecoder
+from ottla.tables.formats.json_values import python_value
 from ottla.tables.names import CHECK_COLUMNS, RAW_COLUMNS
 from ottla.tables.notation import Notation, checked_formats
 from ottla.tables.ranges import Bound, TopicSource

@@ -18,7 +18,7 @@ from pyarrow import types
 from ottla.schemas.json_text import compact, load_value
 from ottla.tables.columns import NO_COLUMN, ReadAs, converted
 from ottla.tables.errors import Path, TableError, Unfit
-from ottla.tables.json_values import JsonReader
+from ottla.tables.formats.json_values import JsonReader
 from ottla.tables.printing import json_texts
 from ottla.tables.strings import DAY_FIRST, MONTH_FIRST, Reading
 

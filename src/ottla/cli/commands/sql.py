@@ -57,9 +57,9 @@ def sql(
     require_tables("duckdb")
 
     def answer() -> int:
-        from ottla.tables import sql as engine
+        from ottla.tables.queries import sql as engine
+        from ottla.tables.queries.statements import tokens_of
         from ottla.tables.ranges import show_progress
-        from ottla.tables.statements import tokens_of
 
         # DuckDB knows only the topics that a query names.
         if [token for token in tokens_of(query) if token not in ("all", ";")] == ["show", "tables"]:

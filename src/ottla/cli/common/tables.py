@@ -29,8 +29,8 @@ from ottla.schemas.numerals import DECIMAL_MARKS
 
 if TYPE_CHECKING:
     from ottla.client.registry.client import RegistryClient
+    from ottla.tables.formats.readers import FormatReader
     from ottla.tables.notation import Notation
-    from ottla.tables.readers import FormatReader
     from ottla.tables.scan import TopicScan
 
 _FORMAT: Final = click.Choice(["auto", "json", "connect", "registry", "text", "bytes"])
@@ -221,7 +221,7 @@ def _proto_readers(proto: ProtoOptions, value_format: str, key_format: str) -> d
             raise click.UsageError(f"--proto and --{part}-format cannot both decide how the {part}s are written")
 
     from ottla.schemas.model import InvalidSchema
-    from ottla.tables.protobuf import ProtobufReader
+    from ottla.tables.formats.protobuf import ProtobufReader
 
     try:
         return {part: ProtobufReader(one.descriptor) for part, one in messages.items()}

@@ -15,11 +15,11 @@ from ottla.records.record import Headers, Record
 from ottla.search.errors import Unexaminable
 from ottla.search.wrappers import split_envelope
 from ottla.tables.columns import ReadAs, filled, mapped, merged, with_room
-from ottla.tables.connect import ConnectReader
 from ottla.tables.errors import TableError, Unfit
-from ottla.tables.json_values import JsonReader, outlines_of
-from ottla.tables.readers import FormatReader, PlainReader
-from ottla.tables.registered import RegisteredReaders
+from ottla.tables.formats.connect import ConnectReader
+from ottla.tables.formats.json_values import JsonReader, outlines_of
+from ottla.tables.formats.readers import FormatReader, PlainReader
+from ottla.tables.formats.registered import RegisteredReaders
 
 Format: TypeAlias = Literal["auto", "json", "connect", "registry", "text", "bytes"]
 

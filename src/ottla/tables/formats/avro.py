@@ -22,11 +22,11 @@ from ottla.schemas.avro.unions import RECORDS
 from ottla.schemas.json_text import compact
 from ottla.schemas.model import InvalidSchema, InvalidValue
 from ottla.search.connect_types import MAX_DIGITS
-from ottla.tables.avro_types import decimal_scale, is_variable_decimal, time_type
 from ottla.tables.columns import DECIMAL_DIGITS, JSON, NUMERAL, array_of
 from ottla.tables.errors import Path, Unfit
-from ottla.tables.json_types import MAX_DEPTH
-from ottla.tables.readers import MAX_SCHEMA_FIELDS, TypedReader
+from ottla.tables.formats.avro_types import decimal_scale, is_variable_decimal, time_type
+from ottla.tables.formats.json_types import MAX_DEPTH
+from ottla.tables.formats.readers import MAX_SCHEMA_FIELDS, TypedReader
 
 _TYPES: Final = {
     "boolean": pa.bool_(),

@@ -21,8 +21,8 @@ from ottla.schemas.iso_times import parse_iso
 from ottla.schemas.json_text import Number, bounded_number, compact, exact, is_numeral, load_value, shown
 from ottla.tables.columns import JSON, NO_COLUMN, NUMERAL, ReadAs, array_of, replaced
 from ottla.tables.errors import Path, TableError, Unfit
-from ottla.tables.json_types import EXACT_INTEGERS, MAX_LEAVES, NOT_FINITE_NAMES, Inference, bounded, is_double
-from ottla.tables.readers import FormatReader
+from ottla.tables.formats.json_types import EXACT_INTEGERS, MAX_LEAVES, NOT_FINITE_NAMES, Inference, bounded, is_double
+from ottla.tables.formats.readers import FormatReader
 from ottla.tables.strings import BOOLEANS, MISSING
 
 _LONG_NUMERAL: Final = r"[0-9.]{17}|[0-9][eE]-[0-9]{3}"

@@ -10,8 +10,8 @@ from pyarrow import types
 
 from ottla.tables.columns import JSON
 from ottla.tables.errors import Path
-from ottla.tables.scopes import ITEM, NESTED, EveryField, Reference, Step
-from ottla.tables.treatments import Treatment
+from ottla.tables.queries.scopes import ITEM, NESTED, EveryField, Reference, Step
+from ottla.tables.queries.treatments import Treatment
 
 
 class UsedNames:

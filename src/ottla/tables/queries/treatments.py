@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import Flag, auto
 from typing import Final, NamedTuple
 
-from ottla.tables.statements import Node
+from ottla.tables.queries.statements import Node
 
 
 class Treatment(Flag):

@@ -21,13 +21,13 @@ from pyarrow import types
 from ottla.inputs.doubts import doubt, only_warning
 from ottla.tables.columns import JSON, NO_FIELDS, mixed_in, replaced
 from ottla.tables.errors import Path, TableError
-from ottla.tables.query_uses import uses_in
+from ottla.tables.queries.query_uses import uses_in
+from ottla.tables.queries.statements import check_is_query, mentions, parse_tree, tokens_of
+from ottla.tables.queries.text_advice import TextAdvice, listed
+from ottla.tables.queries.treatments import Treatment
+from ottla.tables.queries.used_names import UsedNames
 from ottla.tables.scan import TopicScan
 from ottla.tables.sparse import AbsentNames, options_for
-from ottla.tables.statements import check_is_query, mentions, parse_tree, tokens_of
-from ottla.tables.text_advice import TextAdvice, listed
-from ottla.tables.treatments import Treatment
-from ottla.tables.used_names import UsedNames
 
 BATCH_ROWS: Final = 10_000
 RESULT_BYTES: Final = 8 * 1024 * 1024

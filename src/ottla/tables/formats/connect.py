@@ -10,9 +10,9 @@ from ottla.search.connect_types import readable_payload
 from ottla.search.errors import Unexaminable
 from ottla.tables.columns import DECIMAL_DIGITS, JSON, NUMERAL, ReadAs, array_of
 from ottla.tables.errors import Unfit
-from ottla.tables.json_types import MAX_DEPTH
-from ottla.tables.json_values import convert_all, parse
-from ottla.tables.readers import TypedReader
+from ottla.tables.formats.json_types import MAX_DEPTH
+from ottla.tables.formats.json_values import convert_all, parse
+from ottla.tables.formats.readers import TypedReader
 
 _TYPES: Final = {
     "boolean": pa.bool_(),

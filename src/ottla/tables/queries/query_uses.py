@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
-from ottla.tables.scopes import (
+from ottla.tables.queries.scopes import (
     COMPUTED,
     ITEM,
     NESTED,
@@ -23,8 +23,15 @@ from ottla.tables.scopes import (
     renamed,
     united,
 )
-from ottla.tables.statements import Node
-from ottla.tables.treatments import ORDERED, Effect, Treatment, effect_of_function, effect_of_operator, literal_of
+from ottla.tables.queries.statements import Node
+from ottla.tables.queries.treatments import (
+    ORDERED,
+    Effect,
+    Treatment,
+    effect_of_function,
+    effect_of_operator,
+    literal_of,
+)
 
 _MEMBER_FUNCTIONS: Final = ("struct_extract", "list_extract", "array_extract", "map_extract_value")
 _PICKING_FUNCTIONS: Final = ("arg_max", "arg_min", "argmax", "argmin", "max_by", "min_by")

@@ -17,8 +17,8 @@ from ottla.schemas.protobuf.scalars import is_repeated
 from ottla.schemas.protobuf.values import DURATION, TIMESTAMP, WELL_KNOWN, WRAPPERS, map_entry, read_message
 from ottla.tables.columns import JSON, array_of
 from ottla.tables.errors import Unfit
-from ottla.tables.json_types import MAX_DEPTH
-from ottla.tables.readers import MAX_SCHEMA_FIELDS, TypedReader
+from ottla.tables.formats.json_types import MAX_DEPTH
+from ottla.tables.formats.readers import MAX_SCHEMA_FIELDS, TypedReader
 
 _TYPES: Final = {
     FieldDescriptor.CPPTYPE_BOOL: pa.bool_(),

@@ -15,7 +15,7 @@ from ottla.records.record import Headers
 from ottla.schemas.model import InvalidSchema, SchemaType
 from ottla.tables.errors import Unfit
 from ottla.tables.extra import require_extra
-from ottla.tables.readers import FormatReader, PlainReader, TypedReader
+from ottla.tables.formats.readers import FormatReader, PlainReader, TypedReader
 
 Finder = Callable[[bytes], tuple[FormatReader, bytes]]
 """Takes what follows the schema id, and returns its reader and the payload for that."""
@@ -71,7 +71,7 @@ class RegisteredReaders:
 
     def _avro(self, schema: Any) -> TypedReader:
         require_extra("fastavro")
-        from ottla.tables.avro import AvroReader
+        from ottla.tables.formats.avro import AvroReader
 
         if schema.root.type == "bytes":  # Confluent's format has no length before such a value
             return PlainReader(pa.binary())
@@ -85,7 +85,7 @@ def _find_message(
 
     indexes, rest = read_indexes(payload)
     if indexes not in readers:
-        from ottla.tables.protobuf import ProtobufReader
+        from ottla.tables.formats.protobuf import ProtobufReader
 
         try:
             readers[indexes] = ProtobufReader(schema.descriptor(schema.message_of(payload)))

@@ -8,7 +8,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from ottla.schemas.avro.logical import logical_type
-from ottla.tables.connect import LOGICAL_TYPES
+from ottla.tables.formats.connect import LOGICAL_TYPES
 
 _UNITS: Final = {"millis": "ms", "micros": "us", "nanos": "ns"}
 _TIMES: Final = {

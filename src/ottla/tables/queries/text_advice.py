@@ -13,12 +13,12 @@ import pyarrow.compute as pc
 from ottla.tables.columns import values_at
 from ottla.tables.errors import Path
 from ottla.tables.notation import Notation
-from ottla.tables.notation_search import NotationSearch
+from ottla.tables.queries.notation_search import NotationSearch
+from ottla.tables.queries.treatments import Treatment
+from ottla.tables.queries.used_names import UsedNames
 from ottla.tables.scan import TopicScan
 from ottla.tables.string_types import StringInference, distinct_values
 from ottla.tables.strings import MISSING_OR_NAN, nulled
-from ottla.tables.treatments import Treatment
-from ottla.tables.used_names import UsedNames
 
 _NUMERAL: Final = r"^[+-]?(\d*[.,]?\d+([eE][+-]?\d+)?|\d{1,3}((,\d{3})+(\.\d+)?|(\.\d{3})+,\d+))$"
 """With either decimal mark, such as `+3`, `9,9`, `1e-3` or `1,234.50`."""

@@ -1,0 +1,1 @@
+"""Keys and values as Arrow arrays. `decoding.py` gives each record to the reader of its format."""
