@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import closing
+from contextvars import copy_context
 from dataclasses import replace
 from itertools import compress
 from typing import Any, Final, Self, TypeVar
@@ -11,6 +12,7 @@ from typing import Any, Final, Self, TypeVar
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from ottla.inputs.doubts import doubt, only_warning
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.records.record import Record
 from ottla.search.fetching import Ranges, count
@@ -57,6 +59,10 @@ class TopicScan:
         """Whether the open fields have been checked against the whole range."""
         self._added: dict[str, pa.DataType] = {}
         """The fields that have a type in the options, but are in no record."""
+        self._watches_sample = options.keeps_errors
+        """Whether to warn of the next record that only the sample's types keep from fitting."""
+        with only_warning():
+            self._context = copy_context()  # DuckDB reads on its own threads, which lack the command's `Doubts`
         self._arrange()
 
     @classmethod
@@ -103,7 +109,7 @@ class TopicScan:
 
     def _string_types(self) -> dict[Path, Reading]:
         inferences = [StringInference(path, self.options.notation) for path in self.paths_of(pa.string())]
-        for batch in self.batches():
+        for batch in self.batches(warns=False):
             for inference in inferences:
                 inference.add(batch)
         return {inference.path: inference.reading for inference in inferences}
@@ -244,7 +250,12 @@ class TopicScan:
     # ---- the rows
 
     def batches(
-        self, schema: pa.Schema | None = None, raw: Collection[str] = (), absent_names: AbsentNames | None = None
+        self,
+        schema: pa.Schema | None = None,
+        raw: Collection[str] = (),
+        absent_names: AbsentNames | None = None,
+        *,
+        warns: bool = True,
     ) -> Iterator[pa.RecordBatch]:
         """Yield the rows. Raises `RecordMismatch`.
 
@@ -252,16 +263,41 @@ class TopicScan:
             schema: The columns, if they differ from the scan's: with JSON for fields without values, or with `raw`.
             raw: Those of `_raw` and `_raw_key` that are filled in every row.
             absent_names: Is shown the rows together with their records.
+            warns: Whether to warn if a valid record gets an `_error` because the sample was too small.
         """
         schema = self.schema if schema is None else schema
         with closing(self.source.read(self.ranges)) as chunks:
             for chunk in latest_of(chunks) if self.options.latest else chunks:
                 found = self._batch(chunk, raw)
+                if warns and self._watches_sample:
+                    self._check_sample(chunk, found["_error"])
                 columns = [self._converted(found[field.name], field) for field in schema]
                 rows = pa.record_batch(columns, schema.names)
                 if absent_names is not None and absent_names.watches_objects:
                     self._find_absent_names(rows, chunk.records, absent_names)
                 yield rows
+
+    def _check_sample(self, chunk: RecordChunk, errors: pa.Array) -> None:
+        """Warn once of a record that has an error, but would fit if it had been in the sample."""
+        unfit = pc.indices_nonzero(errors.is_valid()).to_pylist()
+        if not unfit:
+            return
+        misfits = RecordChunk([chunk.partitions[at] for at in unfit], [chunk.records[at] for at in unfit])
+        decoders = {part: self.decoders[part].widened(misfits.records) for part in self._targets}
+        wider = TopicScan(self.source, self.ranges, {**self.decoders, **decoders}, self.options)
+        wider._added = self._added
+        wider._arrange()
+        if wider.schema == self.schema:
+            return
+        _, still_unfit = wider._decode(misfits)
+        if valid := [at for index, at in enumerate(unfit) if index not in still_unfit]:
+            first, self._watches_sample = valid[0], False
+            self._context.copy().run(
+                doubt,
+                f"{self.topic}-{chunk.partitions[first]} at offset {chunk.records[first].offset} is valid, but differs "
+                f"from the sample, so a part of it is null or left out ({errors[first]}); "
+                "--sample all (sample=None in Python) takes the columns from all records",
+            )
 
     def _find_absent_names(self, rows: pa.RecordBatch, records: list[Record], absent_names: AbsentNames) -> None:
         if self.options.keeps_errors and (fits := rows["_error"].is_null()).false_count:  # a misfit is null too
