@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from ottla.client import Admin, Producer, ProducerSettings, TopicPartition
+from ottla.client import Admin, Consumer, DeadLetters, Producer, ProducerSettings, TopicPartition
 from ottla.console import resending
 from tests.console.support import field_errors, form_of, submit, text_of, visiting
 
@@ -65,6 +65,27 @@ def test_the_preview_and_the_result_name_an_open_transaction_that_hides_matches(
             preview = await submit(client, "/topics/dead/resend", target="t")
             for page in (preview, await submit(client, preview.url)):
                 assert re.findall(r"(dead-\d) has an open transaction at offset (\d)", page.text) == [("dead-0", "1")]
+
+    asyncio.run(check())
+
+
+def test_finished_letters_and_receipts_are_named_before_they_are_sent(ottla_broker):
+    def store(value):
+        ottla_broker.produce("dead", value, partition=0, headers=[("ottla.dead.origin", b"t-0@0")])
+
+    async def check():
+        for value in ("17", "17", "still bad"):
+            store(value)
+        async with Consumer(ottla_broker.address) as consumer:
+            await consumer.replay(lambda record: int(record.value), DeadLetters("dead", bad=ValueError))
+        store("17")  # it has failed once more, after its receipt
+        async with visiting(ottla_broker.address) as client:
+            for query, counts in (("", ["2", "1"]), ("q=17&in=value", ["2"]), ("q=still", [])):
+                preview = await submit(client, f"/topics/dead/resend?{query}", target="t")
+                assert re.findall(r"(?:already finished|Receipts of a replay): (\d)", preview.text) == counts
+            for offset, notes in enumerate([["finished this"], ["finished this"], [], ["the receipt"], []]):
+                page = await client.get(f"/topics/dead/records/0/{offset}/resend")
+                assert re.findall("finished this|the receipt", page.text) == notes
 
     asyncio.run(check())
 

@@ -24,6 +24,7 @@ from ottla.client.producer.delivery import Delivery
 from ottla.client.producer.producer import Producer, ProducerSettings
 from ottla.console.problems import EXPECTED, PageProblem, Rejected, explain
 from ottla.console.queries.browsing import RecordRow, Search, examine_all, row_of
+from ottla.console.queries.letters import Replayed
 from ottla.errors import CorruptMessage, InvalidRecord, KafkaError, MessageTooLarge, RecordListTooLarge
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Record
@@ -73,6 +74,8 @@ class Resend:
 
     Attributes:
         without_schema: How many matching values name no schema.
+        finished_letters: How many matches are dead letters that a replay has finished.
+        receipts: How many matches are the receipts of a replay.
         missing: How many matches were deleted before they could be sent.
         refusals: The first of the `refused` records, as partition, offset and reason.
     """
@@ -86,6 +89,7 @@ class Resend:
         self.rows: list[RecordRow] = []
         self.offsets = count(plan.ranges)
         self.examined = self.matches = self.without_schema = self.sent = self.missing = self.refused = 0
+        self.finished_letters = self.receipts = 0
         self.refusals: list[tuple[int, int, str]] = []
         self._bootstrap = bootstrap
         self._admin = admin
@@ -147,10 +151,12 @@ class Resend:
     async def _find(self, decoder: Decoder) -> None:
         search = replace(self.plan.search, isolation=IsolationLevel.READ_COMMITTED)
         records = examine_all(self._admin.cluster, self.plan.ranges, search, decoder, self.unexamined)
+        replayed = Replayed()
         async for run, record, fields in records:
             if self._stops:
                 return
             self.examined += 1
+            replayed.add(run.partition, record, is_match=fields is not None)
             if fields is None:
                 continue
             if self.matches == MAX_MATCHES:
@@ -160,6 +166,7 @@ class Resend:
             self._pending[run.partition].append(record.offset)
             if len(self.rows) < PREVIEW_ROWS:
                 self.rows.append(row_of(run, record, fields, search.columns))
+        self.finished_letters, self.receipts = replayed.letters, replayed.receipts
         self.phase = Phase.READY if self.matches else Phase.DONE
 
     async def _send_all(self) -> None:

@@ -9,13 +9,13 @@ from starlette.responses import Response
 
 from ottla.client.admin.rules import check_not_internal
 from ottla.client.network.metadata import TopicInfo
-from ottla.client.requests.positions import describe_open_transaction
 from ottla.console.editing import Editor, HeaderEditor, editor_for
 from ottla.console.forms import Form, FormField, InvalidFields, encode_fields, run_form
 from ottla.console.pages import produce, selection
 from ottla.console.pages.topics import check_not_mirror
 from ottla.console.problems import EXPECTED, explain
 from ottla.console.queries.browsing import write_of
+from ottla.console.queries.letters import replay_warning
 from ottla.console.queries.outcomes import Outcome, Outcomes, find_outcomes
 from ottla.console.queries.writing import stored_schema
 from ottla.console.resending import Phase, ResendPlan
@@ -23,7 +23,7 @@ from ottla.console.visit import Visit, url
 from ottla.model import IsolationLevel
 from ottla.records.record import Headers
 from ottla.search.decoding import may_name_schema
-from ottla.search.fetching import log_ranges
+from ottla.search.fetching import committed_ranges
 from ottla.search.parts import Part
 
 PATIENCE_SECONDS: Final = 1.0
@@ -75,7 +75,9 @@ async def one(visit: Visit) -> Response:
     fields += [produce.PARTITION._replace(hint=hint), *([_ALLOW_RAW] if visit.settings.registry else [])]
     subject = f"{source.name}, partition {run.partition.partition}, offset {record.offset}"
     back = url(visit.path.removesuffix("/resend"))
-    return await run_form(visit, Form("Resend record", back, fields, subject, note=_uncommitted(outcomes)), submit)
+    replayed = "" if visit.is_post else await replay_warning(visit.admin, run.partition, record)
+    note = f"{_uncommitted(outcomes)} {replayed}".strip()
+    return await run_form(visit, Form("Resend record", back, fields, subject, note=note), submit)
 
 
 async def _editor(visit: Visit, name: str, part: Part, headers: Headers) -> Editor:
@@ -115,12 +117,10 @@ async def matches(visit: Visit) -> Response:
         if keeps_partitions and partitions[-1].partition >= len(target.partitions):
             problem = f"{target.name} has no partition {partitions[-1].partition}."
             raise InvalidFields({"keep_partitions": problem})
-        written = await log_ranges(visit.admin, partitions, IsolationLevel.READ_UNCOMMITTED)  # first, as logs grow
-        ranges = await selection.selected_ranges(visit, partitions, IsolationLevel.READ_COMMITTED)
-        warnings = tuple(
-            describe_open_transaction(key, read.stop) for key, read in ranges.items() if read.stop < written[key].stop
-        )
-        plan = ResendPlan(source, ranges, search, description, target.name, keeps_partitions, warnings)
+        logs, warnings = await committed_ranges(visit.admin, partitions)
+        selected = await selection.selected_ranges(visit, partitions, IsolationLevel.READ_COMMITTED)
+        ranges = {key: range(selected[key].start, log.stop) for key, log in logs.items()}  # the ends that were checked
+        plan = ResendPlan(source, ranges, search, description, target.name, keeps_partitions, tuple(warnings))
         job = visit.session.resends.start(plan, selection.decoder_of(visit))
         await job.wait(PATIENCE_SECONDS)
         return visit.redirect(url("/resends", id=job.id))
