@@ -44,6 +44,12 @@ def test_a_pickled_policy_of_0_8_0_is_complete():
     assert pickle.loads(pickle.dumps(policy)) == policy
 
 
+def test_the_models_in_a_pickled_serializer_of_0_10_0_are_found():
+    pickled = b"cottla.client.registry.pydantic_models\n%b\n(cpydantic\nRootModel\ntR."  # a call with the model
+    writer, reader = (pickle.loads(pickled % name) for name in (b"ModelWriter", b"ModelReader"))
+    assert reader.from_json(None, writer.as_json([1])).root == [1]
+
+
 def test_a_consumer_may_have_its_own_way_to_replay():
     class Worker(Consumer):
         def __init__(self):
