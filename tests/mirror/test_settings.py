@@ -4,20 +4,27 @@ import asyncio
 from contextlib import aclosing
 from unittest.mock import AsyncMock
 
-from ottla.client import sync
+from ottla.client import Admin, sync
 from ottla.client.admin.configs import ConfigResource, ConfigSource
-from ottla.errors import PolicyViolation
+from ottla.config.topic_settings import REQUIRED_GROUPS
+from ottla.errors import InvalidConfig, PolicyViolation
 from ottla.mirror.settings import copy_settings, failures_of
 from ottla.mirror.side import Side
 from ottla.testing import EmbeddedBroker
-from tests.mirror.harness import Pair, settings
+from tests.mirror.harness import Pair, commit, committed, settings, values
 
 TOPIC = ConfigResource.topic("orders")
+DAY = 86_400
 
 
 def set_retention(broker, value):
     with sync.Admin(broker.address) as admin:
         assert not any(admin.alter_configs({TOPIC: {"retention.ms": value}}).values())
+
+
+def require(broker, groups):
+    with sync.Admin(broker.address) as admin:
+        assert not any(admin.alter_configs({TOPIC: {REQUIRED_GROUPS: groups}}).values())
 
 
 def copy_once(pair, prepare=lambda source, target: None):
@@ -70,3 +77,53 @@ def test_a_chosen_value_does_not_depend_on_the_targets_brokers(ottla):
         assert copy_once(pair) == []
         with sync.Admin(target.address) as admin:
             assert admin.describe_configs([TOPIC])[TOPIC]["retention.ms"].source is ConfigSource.TOPIC
+
+
+def test_required_groups_follow_the_source(orders):
+    orders.copy()
+    for groups in ("billing,audit", "audit", None):
+        require(orders.source, groups)
+        assert copy_once(orders) == []
+        assert settings(orders.target).get(REQUIRED_GROUPS) == groups
+
+
+def test_required_groups_that_were_set_for_a_migration_from_kafka_stay(orders):
+    def act_as_kafka(source, target):
+        source.next_producer_id = AsyncMock(return_value=None)
+
+    orders.copy()
+    require(orders.target, "billing")
+    assert copy_once(orders, act_as_kafka) == []
+    assert settings(orders.target)[REQUIRED_GROUPS] == "billing"
+
+
+def test_a_target_without_required_groups_gets_all_else_but_is_not_promoted(orders, monkeypatch):
+    require(orders.source, "billing")
+    set_retention(orders.source, "86400000")
+    alter_configs = Admin.alter_configs
+
+    async def refuse_required_groups(admin, changes):
+        if REQUIRED_GROUPS in changes.get(TOPIC, ()):
+            return {TOPIC: InvalidConfig(f"Unknown topic config name: {REQUIRED_GROUPS}")}
+        return await alter_configs(admin, changes)
+
+    monkeypatch.setattr(Admin, "alter_configs", refuse_required_groups)
+    for result in (orders.run(), orders.try_to_promote()):
+        assert result.code == 1
+        assert "would delete unread records of orders" in result.err
+    assert orders.is_identical()
+    assert settings(orders.target)["retention.ms"] == "86400000"
+
+
+def test_a_promoted_standby_keeps_records_until_their_required_group_has_read_them(orders):
+    require(orders.source, "billing")
+    commit(orders.source, "billing", 1)
+    orders.copy()
+    orders.target.advance(8 * DAY)
+    orders.promote()
+    orders.target.advance(8 * DAY)
+    assert orders.is_identical()
+    assert committed(orders.target, "billing").offset == 1
+    commit(orders.target, "billing", len(values(orders.source)))
+    orders.target.advance(DAY)
+    assert values(orders.target) == []
