@@ -4,7 +4,8 @@ A second connection sends ApiVersions without a pause. The figure is the most CP
 during one of these requests, so other load on the machine hardly affects it. For compaction, whose thread can hold the
 GIL, it is that of all threads.
 
-`python -m benchmarks.stalls WORD` measures only the large groups whose description contains that word.
+`python -m benchmarks.stalls WORD` measures only the large groups whose description contains that word. The word
+`required` selects retention with required groups.
 """
 
 from __future__ import annotations
@@ -26,7 +27,9 @@ from benchmarks.report import BOLD, Sheet, progress
 from benchmarks.systems import SYSTEMS
 from benchmarks.target import LoadFailed, Target, own_broker
 from benchmarks.wire import TIMEOUT_S, Connection, Frame, fetch_request, produce_request
-from ottla.model import MAX_TIMESTAMP
+from ottla.client import sync
+from ottla.client.requests.results import all_or_raise
+from ottla.model import EARLIEST_TIMESTAMP, MAX_TIMESTAMP, TopicPartition
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.messages.streams_group_heartbeat import Subtopology, TopicInfo, Topology
 from ottla.records.compression import Codec
@@ -429,9 +432,42 @@ def _measure_large_groups(sheet: Sheet, word: str = "") -> None:
                 _put(sheet, target, name, work)
 
 
+def _measure_required_groups(sheet: Sheet) -> None:
+    """Let retention check expired records that three groups require: a consumer group, a share group and a new one."""
+    options = [text for setting in SETTINGS for text in ("-o", setting)]
+    configs = {"ottla.required.groups": "reader,queue,late", "retention.ms": "1"}
+    with (
+        own_broker(SYSTEMS[SYSTEM], options) as target,
+        Connection(target.address) as connection,
+        sync.Admin(target.address) as admin,
+    ):
+        partitions = [TopicPartition(name, number) for name in TOPICS for number in range(WIDTH)]
+
+        def count_emptied() -> int:
+            starts = all_or_raise(admin.list_offsets(dict.fromkeys(partitions, EARLIEST_TIMESTAMP)))
+            return sum(start.offset for start in starts.values())
+
+        for name in TOPICS:
+            target.create_topic(name, WIDTH, configs)
+        _Audit(target, connection, 0).send([_batches(TOPICS, WIDTH, batch(b"v"))])
+        all_or_raise(admin.groups.commit("reader", dict.fromkeys(partitions, 1)))
+        all_or_raise(admin.share_groups.alter_offsets("queue", dict.fromkeys(partitions, 1)))
+        wait = partial(time.sleep, BACKGROUND_SECONDS)
+        _put(sheet, target, "Retention with three required groups, keeping", wait)
+        if count_emptied():
+            raise LoadFailed("retention deleted records that a required group had not read")
+        all_or_raise(admin.groups.commit("late", dict.fromkeys(partitions, 1)))
+        _put(sheet, target, "Retention with three required groups, deleting", wait)
+        if not count_emptied():
+            raise LoadFailed("retention deleted nothing during the measurement")
+
+
 def measure_stalls(word: str | None = None) -> Sheet:
-    """Measure everything, or only the large groups whose description contains `word`."""
+    """Measure everything, or only what `word` selects."""
     sheet, http_port = Sheet(f"Longest wait of another client with {SIZE:,} of everything, ms of CPU"), find_free_port()
+    if word == "required":
+        _measure_required_groups(sheet)
+        return sheet
     if word is not None:
         _measure_large_groups(sheet, word)
         return sheet
@@ -444,6 +480,7 @@ def measure_stalls(word: str | None = None) -> Sheet:
                 _put(sheet, target, name, work)
         print(*(line for line in target.server.output.splitlines() if "stalled" in line), sep="\n", file=sys.stderr)
     _measure_cold_log(sheet)
+    _measure_required_groups(sheet)
     _measure_large_groups(sheet)
     return sheet
 
