@@ -740,8 +740,8 @@ KAFKA_BROKER_SETTINGS: Final = table(
     Setting("ssl.enabled.protocols", LIST, ("TLSv1.2", "TLSv1.3"), ANY_ITEMS, MEDIUM, PER_BROKER,
             doc="TLS versions that are allowed."),
     Setting("ssl.endpoint.identification.algorithm", STRING, "https", None, LOW, PER_BROKER,
-            doc="Host name verification of outgoing connections. No effect: for the JWKS endpoint it is a JAAS "
-                "option."),
+            doc="If it is empty at startup, a certificate that lacks the listener's advertised name is not reported "
+                "as a problem. For the JWKS endpoint, it is a JAAS option."),
     Setting("ssl.engine.factory.class", CLASS, None, None, LOW, PER_BROKER,
             doc="Java class that creates TLS engines. " + notes.BUILT_IN_ONLY),
     Setting("ssl.key.password", PASSWORD, None, None, MEDIUM, PER_BROKER,

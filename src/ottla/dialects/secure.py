@@ -72,8 +72,8 @@ class SecureListeners:
     def _verified_name(self, listener: Listener) -> str | None:
         """Return the name that a listener is set to advertise, or None if the settings turn verification off."""
         config = self._broker.config
-        algorithm = config.for_listener(listener.name).raw.get("ssl.endpoint.identification.algorithm", "https")
-        if algorithm.strip().lower() != "https":
+        algorithm = config.for_listener(listener.name).text("ssl.endpoint.identification.algorithm") or ""
+        if algorithm.lower() != "https":
             return None
         return next((one.host for one in config.advertised_listeners if one.name == listener.name and one.host), None)
 
