@@ -8,7 +8,7 @@ PARTITIONS, COMMITS = "client/worker/partitions/", "client/consumer/commits.py"
 FINISHED_LIST, STAGE = "client/consumer/finished_list.py", "client/worker/stage/transactions.py"
 SCHEDULE, ATTEMPTS = "client/worker/schedule.py", "client/worker/attempts.py"
 REPLAY, POSITIONS = "client/worker/replay.py", "client/consumer/commit_positions.py"
-QUEUE = "client/worker/queue/"
+QUEUE, LETTERS = "client/worker/queue/", "client/worker/letters/writer.py"
 PLANTED_IN_CLIENT = {
     # Membership
     "no_heartbeats_in_a_rebalance": Planted(
@@ -161,18 +161,46 @@ PLANTED_IN_CLIENT = {
         QUEUE + "source.py",
         "self._take_held([job for job, lock in self._lock_of.items() if not self._locks.is_held(lock)])",
         "self._acknowledgements.send(AcknowledgeType.RELEASE, self._take_held([j for j in self._lock_of if j.outage]))",
-        31,
+        86,
     ),
     "second_delivery_runs_beside_the_first": Planted(
         QUEUE + "source.py", "(window := self._windows.get(record[:3])) is None", "True", 73
     ),
-    "job_starts_without_its_lock": Planted("client/worker/assembly.py", " and locks.may_start(record)", "", 86),
+    "job_starts_without_its_lock": Planted("client/worker/assembly.py", " and locks.may_start(record)", "", 31),
     "fetch_drops_its_acknowledgements": Planted(
         "client/share/session.py", "_fetch_topics(added, carried)", "_fetch_topics(added, carried[1:])", 45
     ),
     "queue_ends_with_one_partition": Planted(
         QUEUE + "end.py", "    while ends:", "    count = len(ends)\n    while ends and len(ends) == count:", 35
     ),
+    "queue_ends_one_job_early": Planted(QUEUE + "end.py", "progress.lag == 0", "progress.lag in (0, 1)", 67),
+    "queue_ends_at_a_slow_job": Planted(
+        QUEUE + "end.py", "await _unfinished_at_leaders(cluster, member, ends)", "{}", 69
+    ),
+    "queue_ends_without_the_held_jobs": Planted(
+        QUEUE + "end.py", "results.get(one) is not True", "results.get(one) is False", 69
+    ),
+    "queue_ends_without_the_jobs_of_others": Planted(
+        QUEUE + "end.py", "results.get(one) is not True", "one not in results", 56
+    ),
+    "excerpt_lacks_its_last_job": Planted(
+        "records/excerpts.py", "cursor.offset <= last_offset", "cursor.offset < last_offset", 67
+    ),
+    # Jobs that keep failing
+    "failed_job_stays_alone": Planted(
+        QUEUE + "source.py", "job.is_finished or job.outage is not None", "job.is_finished", 60
+    ),
+    "stop_releases_a_last_delivery": Planted(
+        QUEUE + "releases.py", "delivery_count >= limit", "delivery_count > limit", 60
+    ),
+    "stop_assumes_the_default_limit": Planted(QUEUE + "releases.py", "return int(limit)", "return DEFAULT_LIMIT", 60),
+    "stop_waits_for_no_letter": Planted(QUEUE + "source.py", "await self._releases.wait()", "pass", 87),
+    "stop_accepts_a_job_unstored": Planted(LETTERS, "await self._store(record, reason)", "pass", 60),
+    "one_attempt_too_many": Planted(LETTERS, "for job in jobs) + 1", "for job in jobs)", 89),
+    "failure_counts_twice": Planted(LETTERS, "job.counted_failures += 1", "job.counted_failures += 2", 89),
+    "returned_retry_finishes_its_job": Planted("client/worker/retries.py", "raise RetryRequested(entry)", "pass", 89),
+    "returned_retry_loses_its_delay": Planted(LETTERS, "return error.retry", "return retry", 89),
+    "blockage_is_silent": Planted("broker/share/share_partition.py", "self._blockage.begin(window)", "pass", 60),
     # Several brokers
     "seek_forgets_the_epochs": Planted(
         "client/consumer/subscription.py", "or not 0 <= offset <= self.fetch_offset:", "or True:", 18

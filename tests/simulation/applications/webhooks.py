@@ -17,6 +17,11 @@ def always_fails(job):
     return job[2] % 11 == 3
 
 
+def times_out(job):
+    """The first failing job of a partition fails slowly, so that stops often find it running."""
+    return job[2] == 3
+
+
 def is_slow(job):
     return job[2] % 22 == 8
 
@@ -42,6 +47,8 @@ class Caller(CrewMember):
             await asyncio.sleep(LOCK_SECONDS + 5)
         if not self.queue.is_endpoint_down or not any(map(always_fails, jobs)):
             return await super().work(records, jobs)
+        if any(map(times_out, jobs)):
+            await asyncio.sleep(4)
         if self.world.chance(0.4):
             return Retry(self.random.choice((500, 8000)))
         raise ConnectionRefusedError
