@@ -100,6 +100,7 @@ SHAPES: Final[dict[str, Shape]] = {
             ],
             "replication_factor": "number",
             "configs": {"*": "text?"},
+            "required_groups": [{"group": "text", "unread": "number?", "has_offsets": "yes/no?", "error": "text?"}],
         }
     ],
     "topics alter": OUTCOMES,
@@ -175,6 +176,7 @@ SHAPES: Final[dict[str, Shape]] = {
             **GROUP,
             "members": "number",
             "lag": "number?",
+            "missed": "number?",
             "partitions": [
                 {
                     **PLACE,
@@ -182,6 +184,7 @@ SHAPES: Final[dict[str, Shape]] = {
                     "beginning_offset": "number?",
                     "high_watermark": "number?",
                     "lag": "number?",
+                    "missed": "number?",
                     "metadata": "text",
                     "member_id": "text?",
                 }
