@@ -142,6 +142,13 @@ test-lowest test-newest test-free-threaded: test-%: $(DEPENDENCIES)
 	@PYTHONPATH=$(CURDIR)/src .venv-$*/bin/python -m pytest -q -n $(WORKERS) --dist worksteal -pno:anyio \
 		--ignore=tests/security/test_documentation.py $(addprefix tests/,$(TESTS))
 
+# Pydantic pins pydantic-core, so it has an environment of its own, and the other one keeps the oldest pydantic-core.
+test-lowest test-newest: test-%: test-%-pydantic
+test-%-pydantic: $(DEPENDENCIES)
+	@tools/environment $*-pydantic .venv-$*-pydantic
+	@PYTHONPATH=$(CURDIR)/src .venv-$*-pydantic/bin/python -m pytest -q -n $(WORKERS) --dist worksteal -pno:anyio \
+		-p ottla.testing.plugin tests/client/registry/test_*model*.py
+
 test-arm64: $(DEPENDENCIES) ## use a broker on ARM64 in QEMU, and kill it; needs apt-get
 	@tools/environment arm64 .venv-arm64
 	@$(BIN)/python -m pytest -q --timeout 1800 -m soak tests/install/test_arm64.py

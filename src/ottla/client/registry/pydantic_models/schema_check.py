@@ -153,14 +153,13 @@ def _string(node: dict[str, Any]) -> Any:
 def _number(node: dict[str, Any]) -> Any:
     """Translate a number or an integer. As in JSON Schema, 5.0 is an integer."""
     bounds = {name: node[keyword] for keyword, name in _BOUNDS.items() if keyword in node}
-    if node["type"] == "number":
-        return core_schema.float_schema(**bounds)
-    whole_float = core_schema.float_schema(multiple_of=node.get("multipleOf", 1), **bounds)
-    if "multipleOf" in node:
-        bounds["multiple_of"] = node["multipleOf"]
-    if any(type(bound) is not int for bound in bounds.values()):
-        return whole_float
-    return _first_that_fits([core_schema.int_schema(**bounds), whole_float])
+    is_integer = node["type"] == "integer"
+    step = node.get("multipleOf", 1) if is_integer else None
+    as_float = core_schema.float_schema(multiple_of=step, **bounds)
+    if any(type(limit) is float for limit in (step, *bounds.values())):
+        return as_float
+    as_integer = core_schema.int_schema(multiple_of=step, **bounds)  # Pydantic 2.11 takes no long integer as a float
+    return _first_that_fits([as_integer, as_float] if is_integer else [as_float, as_integer])
 
 
 def _first_that_fits(choices: list[Any]) -> Any:
