@@ -59,7 +59,7 @@ def committed(address, topic):
 
 
 def is_stopping(consumer):
-    return consumer._target._processing.worker.is_stopping
+    return consumer._target._running_call.worker.is_stopping
 
 
 def test_keys_run_at_once_and_each_in_order_in_the_callers_context(consumer, committed):

@@ -57,7 +57,7 @@ def outcome(address, topic, group=None):
 
 
 def is_stopping(consumer):
-    return consumer._processing.worker.is_stopping
+    return consumer._running_call.worker.is_stopping
 
 
 @pytest.mark.parametrize("number", SIGNALS)
@@ -111,7 +111,7 @@ def test_sigterm_also_stops_later_calls_and_says_so_once_while_ctrl_c_does_not(a
 def test_a_signal_stops_a_replay_after_its_running_handler(address, topic):
     def handle(record):
         signal.raise_signal(signal.SIGTERM)
-        wait_until(lambda: consumer._target._letter_replay._is_stopping)
+        wait_until(lambda: consumer._target._running_call._replay._is_stopping)
 
     policy = DeadLetters(f"{topic}.dead", bad=ZeroDivisionError)
     with sync.Consumer(address, auto_offset_reset="earliest") as consumer:
@@ -182,7 +182,7 @@ def test_a_signal_lets_the_running_jobs_of_a_blocking_queue_worker_finish(addres
     def handle(record):
         if record.offset == 2:
             signal.raise_signal(number)
-            wait_until(lambda: consumer._target._queue_source.worker.is_stopping)
+            wait_until(lambda: consumer._target._running_call.worker.is_stopping)
         done.append((record.offset, record.delivery_count))
 
     with sync.Admin(address) as admin:

@@ -13,7 +13,6 @@ import asyncio
 import sys
 from asyncio import current_task
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
@@ -52,8 +51,7 @@ from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.worker.batched import Batched
 from ottla.client.worker.failures import FailedRecord
 from ottla.client.worker.letters.policy import DeadLetters, ReplayResult
-from ottla.client.worker.letters.tally import LetterTally
-from ottla.client.worker.stopping import closing_on_signal
+from ottla.client.worker.running_call import RunningCall
 from ottla.clock import Clock, SystemClock
 from ottla.config.offset_reset import NO_RESET, OffsetReset
 from ottla.errors import KafkaError, OffsetOutOfRange
@@ -65,8 +63,6 @@ if TYPE_CHECKING:
     from ottla.client.worker.options import ProcessOptions
     from ottla.client.worker.partitions.source import PartitionSource
     from ottla.client.worker.replay import Reader, Replay
-    from ottla.client.worker.stage.outputs import Receipts
-    from ottla.client.worker.worker import Worker
 
 
 @checked_arguments
@@ -132,12 +128,15 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             preparations,
             needs_positions=fetching.auto_offset_reset == NO_RESET,
         )
-        self._processing: PartitionSource | None = None
-        self._process_error: tuple[str, object] | None = None
-        """The type of the error that has ended `process`, and the last reader then. A later poll sets another."""
-        self._letter_replay: Replay | None = None
-        self._letter_tally = LetterTally()
-        self._deferred_close: asyncio.Task[None] | None = None
+        self._running_call: RunningCall[PartitionSource] = RunningCall(
+            self._cluster,
+            assemble=self._assemble_worker,
+            is_closed=lambda: self._poller.is_closed,
+            shut_down=self._shut_down,
+            end_polls=self._poller.close,
+            last_reader=lambda: self._poller.reader,
+            new_replay=self._assemble_replay,
+        )
 
     # ---- lifecycle
 
@@ -165,32 +164,19 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         await self._close()
 
     async def _close(self) -> None:
-        is_in_handler = self._is_in_replay or (self._processing is not None and self._processing.is_in_handler)
-        if is_in_handler or (self._group is not None and self._group.is_in_listener):  # closing waits for the caller
-            self._close_soon()
+        call = self._running_call
+        is_in_listener = self._group is not None and self._group.is_in_listener
+        if call.is_in_handler or call.is_in_replay or is_in_listener:  # closing waits for the caller
+            call.close_soon()
             return
-        self._stop_reading()
+        call.stop_reading()
         await self._shut_down()
-        if self._deferred_close is not None:
-            await asyncio.wait([self._deferred_close])
-
-    def _close_soon(self) -> asyncio.Task[None]:
-        """Close in the background. `process` waits for that before it returns."""
-        self._stop_reading()
-        self._deferred_close = self._deferred_close or asyncio.create_task(self._shut_down())
-        return self._deferred_close
-
-    def _stop_reading(self) -> None:
-        if self._letter_replay is not None:
-            self._letter_replay.request_stop()
-        if self._processing is None:
-            self._poller.close()
-        else:
-            self._processing.worker.request_stop()
+        if call.closing is not None:
+            await asyncio.wait([call.closing])
 
     async def _shut_down(self) -> None:
         try:
-            await stop_process(self)
+            await self._running_call.stop()
         finally:
             self._poller.close()
             try:
@@ -209,7 +195,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         self._cluster.check_loop()
 
     def _reject_handler(self) -> None:
-        if self._processing is not None and self._processing.is_in_handler:
+        if self._running_call.is_in_handler:
             raise RuntimeError("a handler cannot change the partitions: the call would wait for the handler itself")
 
     async def __aenter__(self) -> Self:
@@ -266,8 +252,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         self._collector.recall()
         kept = set(wanted)
         removed = [state for partition, state in self._subscription.states.items() if partition not in kept]
-        if self._processing is not None:
-            self._processing.drop(removed)
+        if self._running_call.source is not None:
+            self._running_call.source.drop(removed)
         new = self._subscription.assign(wanted)
         for state in removed:
             self._collector.forget(state)
@@ -353,7 +339,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             ValueError: The consumer has no group.
         """
         group = self._require_group()
-        if self._is_in_replay:  # the offset of a letter's record would move the group back
+        if self._running_call.is_in_replay:  # the offset of a letter's record would move the group back
             return
         wanted = None if offsets is None else with_metadata(offsets)
         if wanted is None:
@@ -371,7 +357,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             ValueError: The consumer has no group, auto-commit is enabled, or the caller is a handler of `replay`.
         """
-        if self._is_in_replay:
+        if self._running_call.is_in_replay:
             raise ValueError("a handler of `replay` cannot commit offsets, since that would move the group back")
         commits = self._require_group().commits
         commits.leave_to_transactions()
@@ -513,8 +499,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         self._fetcher.kick_soon()
 
     def _check_seek(self, states: Iterable[PartitionState]) -> None:
-        if self._processing is not None:
-            self._processing.windows.check_seek(states)
+        if self._running_call.source is not None:
+            self._running_call.source.windows.check_seek(states)
 
     def _before_seek(self, state: PartitionState) -> None:
         self._collector.forget(state)
@@ -546,7 +532,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
 
     def _reported_position(self, state: PartitionState) -> int:
         """Programs store the position to resume from it, so it must not include what `process` has only read ahead."""
-        return state.position if self._processing is None else self._processing.windows.position(state)
+        source = self._running_call.source
+        return state.position if source is None else source.windows.position(state)
 
     @hot_path
     def known_position(self, partition: TopicPartition) -> int | None:
@@ -630,8 +617,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         for state in self._subscription.chosen_to("pause", partitions):
             state.is_paused = True
             self._collector.park(state)
-            if self._processing is not None:
-                self._processing.pause(state)
+            if self._running_call.source is not None:
+                self._running_call.source.pause(state)
         self._fetcher.on_drained()
 
     def resume(self, *partitions: Partitions) -> None:
@@ -645,15 +632,15 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         """
         for state in self._subscription.chosen(partitions):
             state.is_paused = False
-            if self._processing is not None:
-                self._processing.windows.resume(state)
+            if self._running_call.source is not None:
+                self._running_call.source.windows.resume(state)
         self._fetcher.kick_soon()
         self._buffer.wake()
 
     @property
     def paused(self) -> Sequence[TopicPartition]:
         """The paused partitions."""
-        held = () if self._processing is None else self._processing.windows.held
+        held = () if self._running_call.source is None else self._running_call.source.windows.held
         return [one.partition for one in self._subscription.states.values() if one.is_paused and one not in held]
 
     @hot_path
@@ -691,7 +678,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         self._collector.recall()
         state = self._subscription.state(partition)
         lag = state.stable_lag if self._settings.isolation_level is IsolationLevel.READ_COMMITTED else state.lag
-        return lag if lag is None or self._processing is None else lag + self._processing.windows.pending(state)[0]
+        source = self._running_call.source
+        return lag if lag is None or source is None else lag + source.windows.pending(state)[0]
 
     def status(self) -> ConsumerStatus:
         """Describe the consumer for a health check or for metrics, without sending a request.
@@ -708,7 +696,9 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
 
         partitions = {}
         for partition, state in self._subscription.states.items():
-            pending = (0, 0.0) if self._processing is None else self._processing.windows.pending(state)
+            pending = (
+                (0, 0.0) if self._running_call.source is None else self._running_call.source.windows.pending(state)
+            )
             lag = None if is_unreadable(state) else self.lag(partition)
             partitions[partition] = ConsumerPartitionStatus(lag, *pending)
         committed = None if group is None else since(group.commits.committed_at)
@@ -716,18 +706,20 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             membership, contact = "none", since(self._fetcher.responded_at)
         else:
             membership, contact = group.standing, group.lease.seconds_since_renewal
-        return ConsumerStatus(membership, contact, committed, partitions, self._problems(now), self._letter_tally.total)
+        return ConsumerStatus(
+            membership, contact, committed, partitions, self._problems(now), self._running_call.letters.total
+        )
 
     def _problems(self, now: float) -> dict[str, str]:
-        if self._process_error is not None and self._process_error[1] is self._poller.reader:
-            return {"stopped": f"`process` has ended with {self._process_error[0]}"}
+        if (failure := self._running_call.describe_error()) is not None:
+            return {"stopped": failure}
         if self._poller.is_closed:
             return {"stopped": "the consumer is closed"}
-        source = self._processing
+        source = self._running_call.source
         found = find_problems(self._subscription, self._group, () if source is None else source.windows.held, now)
         if source is not None:
             found |= source.problems()
-        found["dead_letters"] = self._letter_tally.describe_run(now)
+        found["dead_letters"] = self._running_call.letters.describe_run(now)
         return {kind: sentence for kind, sentence in found.items() if sentence is not None}
 
     # ---- records
@@ -756,7 +748,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
 
         Args:
             handler: An `async def` function that takes a record, or `Batched` for one that takes a list of them. A
-                plain function must not block.
+                plain function must not block. It may return `Retry(delay_ms)` to be called again.
             concurrency: The most handlers that run at once.
             order: Which records of a partition run one after another: those with the same "key", all of the
                 "partition", or "none". A record without a key waits for no other under "key".
@@ -784,8 +776,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         options = ProcessOptions(
             handler, concurrency, order, until_end, on_error, max_pending_records, drain_timeout_ms
         )
-        with closing_on_signal(self._close_soon, asyncio.get_running_loop()) if stop_on_signal else nullcontext():
-            error = await run_process(self, options)
+        with self._running_call.signals(stop_on_signal, asyncio.get_running_loop()):
+            error = await self._running_call.process(options)
         if error is not None:
             raise error
 
@@ -838,8 +830,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         options = ProcessOptions(
             handler, concurrency, order, until_end, on_error, max_pending_records, drain_timeout_ms, producer=producer
         )
-        with closing_on_signal(self._close_soon, asyncio.get_running_loop()) if stop_on_signal else nullcontext():
-            error = await run_transform(self, options)
+        with self._running_call.signals(stop_on_signal, asyncio.get_running_loop()):
+            error = await self._running_call.process(options)
         if error is not None:
             raise error
 
@@ -869,6 +861,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             handler: As for `process`. Its record has the topic, partition, offset and timestamp of the one that failed.
                 Its calls of `commit` do nothing.
             dead_letters: The workers' `on_error`. Other failures are retried as by `process` with `until_end`.
+                A letter that uses up `max_attempts` stays for the next replay.
             producer: For the letters of `transform`, a transactional producer. The outputs that the handler returns are
                 then written in one transaction with the letter's receipt.
             concurrency: As for `process`.
@@ -890,15 +883,51 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         options = ProcessOptions(
             handler, concurrency, order, True, dead_letters, max_pending_records, drain_timeout_ms, producer=producer
         )
-        with closing_on_signal(self._close_soon, asyncio.get_running_loop()) if stop_on_signal else nullcontext():
-            outcome = await run_replay(self, options)
+        with self._running_call.signals(stop_on_signal, asyncio.get_running_loop()):
+            outcome = await self._running_call.replay(options)
         if isinstance(outcome, BaseException):
             raise outcome
         return outcome
 
-    @property
-    def _is_in_replay(self) -> bool:
-        return self._letter_replay is not None and self._letter_replay.is_in_handler
+    def _assemble_worker(self, options: ProcessOptions) -> PartitionSource:
+        from ottla.client.worker.assembly import Host, assemble_for_partitions
+        from ottla.client.worker.partitions.windows import ConsumerParts
+
+        if options.producer is not None and options.receipts is None:  # a replay's transactions have no offsets
+            self._check_stage_producer(options.producer)
+        if self._group_settings is not None:
+            self._require_group()
+        return assemble_for_partitions(
+            options,
+            Host(_group_id_of(self), self._letter_producer, self._running_call.letters, self._cluster.api_timeout_ms),
+            self,
+            ConsumerParts(self._poller, self._subscription, self._collector, self._fetcher),
+            deserializers=self._deserializers,
+            max_bytes=self._settings.max_buffered_bytes,
+        )
+
+    def _check_stage_producer(self, producer: Producer) -> None:
+        """Raise `ValueError` unless this consumer and the producer can share the transactions of `transform`."""
+        from ottla.client.producer.outputs import check_transactional, cluster_id_of
+
+        check_transactional(producer)
+        if self._settings.isolation_level is not IsolationLevel.READ_COMMITTED:
+            raise ValueError(
+                'isolation_level is "read_uncommitted", so `transform` would also copy aborted records; '
+                'use Consumer(..., isolation_level="read_committed")'
+            )
+        self._require_group()
+        own, other = self._cluster.cluster_id, cluster_id_of(producer)
+        if own and other and own != other:
+            raise ValueError(
+                f"the consumer reads cluster {own} and the producer writes to {other}, "
+                "but a transaction cannot span two"
+            )
+
+    def _assemble_replay(self, options: ProcessOptions) -> Replay:
+        from ottla.client.worker.replay import Replay
+
+        return Replay(options, _group_id_of(self), self._letter_reader, self._letter_producer)
 
     def _letter_producer(self, *, settings: ProducerSettings) -> Producer:
         return Producer(self._bootstrap, settings=settings, cluster=self._cluster.settings, clock=self._clock)
@@ -915,7 +944,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             cluster=replace(self._cluster.settings, allow_auto_create_topics=False),
             clock=self._clock,
         )
-        return Reader(consumer, partial(run_process, consumer), partial(_worker_of, consumer), consumer._close_soon)
+        return Reader(consumer, consumer._running_call)
 
     @hot_path
     async def next_batch(
@@ -1043,103 +1072,13 @@ async def open_transactions(consumer: Consumer) -> dict[TopicPartition, int]:
 
 
 def _group_id_of(consumer: Consumer) -> str | None:
-    """This is no property, which would keep a subclass from setting its own `_group_id`."""
+    """Return the id of the group. A property would keep a subclass from setting its own `_group_id`."""
     return None if consumer._group_settings is None else consumer._group_settings.group_id
 
 
-def _worker_of(consumer: Consumer) -> Worker | None:
-    return None if consumer._processing is None else consumer._processing.worker
-
-
-async def run_process(
-    consumer: Consumer, options: ProcessOptions, receipts: Receipts | None = None
-) -> BaseException | None:
-    """Run `process` for either consumer. It returns the error, since a coroutine cannot raise every kind unchanged."""
-    from ottla.client.worker.assembly import Host, assemble_for_partitions
-    from ottla.client.worker.partitions.windows import ConsumerParts
-
-    consumer._cluster.check_loop()
-    if consumer._poller.is_closed:  # a stop signal may precede the call
-        return None
-    if consumer._processing is not None:
-        raise RuntimeError("`process` is already running on this consumer; raise its concurrency instead")
-    if consumer._group_settings is not None:
-        consumer._require_group()
-    source = consumer._processing = assemble_for_partitions(
-        options,
-        Host(
-            _group_id_of(consumer), consumer._letter_producer, consumer._letter_tally, consumer._cluster.api_timeout_ms
-        ),
-        consumer,
-        ConsumerParts(consumer._poller, consumer._subscription, consumer._collector, consumer._fetcher),
-        deserializers=consumer._deserializers,
-        max_bytes=consumer._settings.max_buffered_bytes,
-        receipts=receipts,
-    )
-    consumer._process_error = None
-    try:
-        error = await source.worker.run(source)
-    finally:
-        consumer._processing = None
-    if error is not None:
-        consumer._process_error = type(error).__name__, consumer._poller.reader
-    if consumer._deferred_close is not None:  # a handler, the listener or a signal has closed the consumer
-        await asyncio.shield(consumer._deferred_close)
-    return error
-
-
-async def run_transform(consumer: Consumer, options: ProcessOptions) -> BaseException | None:
-    """Run `transform` for either consumer, as `run_process` does."""
-    from ottla.client.producer.outputs import check_transactional, cluster_id_of
-
-    assert options.producer is not None
-    check_transactional(options.producer)
-    if consumer._settings.isolation_level is not IsolationLevel.READ_COMMITTED:
-        raise ValueError(
-            'isolation_level is "read_uncommitted", so `transform` would also copy aborted records; '
-            'use Consumer(..., isolation_level="read_committed")'
-        )
-    consumer._require_group()
-    own, other = consumer._cluster.cluster_id, cluster_id_of(options.producer)
-    if own and other and own != other:
-        raise ValueError(
-            f"the consumer reads cluster {own} and the producer writes to {other}, but a transaction cannot span two"
-        )
-    return await run_process(consumer, options)
-
-
-async def run_replay(consumer: Consumer, options: ProcessOptions) -> ReplayResult | BaseException:
-    """Run `replay` for either consumer. Like `run_process`, it returns a handler's error."""
-    from ottla.client.worker.replay import Replay
-
-    consumer._cluster.check_loop()
-    if consumer._poller.is_closed:
-        return ReplayResult(0, 0)
-    if consumer._letter_replay is not None:
-        raise RuntimeError("`replay` is already running on this consumer; raise its concurrency instead")
-    replay = consumer._letter_replay = Replay(
-        options, _group_id_of(consumer), consumer._letter_reader, consumer._letter_producer
-    )
-    try:
-        error = await replay.run()
-    finally:
-        consumer._letter_replay = None
-    if consumer._deferred_close is not None:
-        await asyncio.shield(consumer._deferred_close)
-    return replay.result if error is None else error
-
-
-async def stop_process(consumer: Consumer) -> None:
-    """Stop `process` and `replay` gracefully, if they are running."""
-    if consumer._processing is not None:
-        await consumer._processing.worker.stop()
-    if consumer._letter_replay is not None:
-        await consumer._letter_replay.stop()
-
-
-def close_soon(consumer: Consumer) -> asyncio.Task[None]:
-    """Stop a running `process` or `replay`, and return the task that then closes the consumer."""
-    return consumer._close_soon()
+def running_call_of(consumer: Consumer) -> RunningCall[PartitionSource]:
+    """Return the object through which the blocking consumer runs and stops its handlers."""
+    return consumer._running_call
 
 
 def poller_of(consumer: Consumer) -> Poller:

@@ -13,7 +13,7 @@ import asyncio
 import math
 import sys
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from contextlib import asynccontextmanager, nullcontext, suppress
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Self
 
@@ -33,9 +33,8 @@ from ottla.client.share.records import ShareRecord, deserialize_all
 from ottla.client.worker.batched import Batched
 from ottla.client.worker.failures import FailedRecord
 from ottla.client.worker.letters.policy import DeadLetters
-from ottla.client.worker.letters.tally import LetterTally
 from ottla.client.worker.options import ProcessOptions
-from ottla.client.worker.stopping import closing_on_signal
+from ottla.client.worker.running_call import RunningCall
 from ottla.clock import real_monotonic
 from ottla.model import AcknowledgeType, TopicPartition
 from ottla.system.timeouts import timeout_after
@@ -89,11 +88,12 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
             key_deserializer, value_deserializer, self._locks.changed.set
         )
         self._closing: asyncio.Task[None] | None = None
-        self._queue_source: QueueSource | None = None
-        self._process_error: str | None = None
-        """The type of the error that has ended the last call of `process`."""
-        self._letter_tally = LetterTally()
-        self._deferred_close: asyncio.Task[None] | None = None
+        self._running_call: RunningCall[QueueSource] = RunningCall(
+            self._cluster,
+            assemble=self._assemble_worker,
+            is_closed=lambda: self._closing is not None,
+            shut_down=self._close_after_process,
+        )
 
     async def start(self) -> None:
         """Connect to the cluster.
@@ -110,18 +110,18 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
         A running `process` first stops gracefully. In a handler, this requests that and returns at once.
         """
         self._cluster.check_loop()
-        if self._queue_source is None:
+        if self._running_call.source is None:
             await self._close_now()
-        elif self._queue_source.worker.is_in_handler:
-            close_soon(self)
+        elif self._running_call.is_in_handler:
+            self._running_call.close_soon()
         else:
-            closing = close_soon(self)
-            await stop_process(self)  # cancelling this abandons the handlers
+            closing = self._running_call.close_soon()
+            await self._running_call.stop()  # cancelling this abandons the handlers
             await asyncio.shield(closing)
 
     async def _close_after_process(self) -> None:
         try:
-            await stop_process(self)
+            await self._running_call.stop()
         finally:
             await self._close_now()
 
@@ -153,10 +153,6 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
         if self._closing is not None:
             raise ClientClosed
         self._cluster.check_loop()
-
-    @property
-    def _has_begun_close(self) -> bool:
-        return self._closing is not None or self._deferred_close is not None
 
     def _check_subscribed(self) -> None:
         if not self._member.membership.topics:
@@ -196,12 +192,13 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
 
         A job whose lock is lost is logged, and is delivered again. Its handler goes on, and this worker starts the job
         again only after that. A stop accepts the running jobs once they have finished, and releases the waiting ones.
+        If a job is in its last delivery, so that the broker would give it up, `DeadLetters` stores it instead.
 
         Outages are logged and outlasted, except with `until_end`. Cancelling this call cancels the running handlers.
 
         Args:
             handler: An `async def` function that takes a record, or `Batched` for one that takes a list of them. A
-                plain function must not block.
+                plain function must not block. It may return `Retry(delay_ms)` to be called again.
             concurrency: The most handlers that run at once.
             on_error: As for `Consumer.process`. A job that is skipped, or stored as a dead letter, is accepted.
             until_end: Return once the jobs that were waiting at the start are finished, by any worker.
@@ -217,11 +214,18 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
             ValueError: `stop_on_signal` is used outside the main thread.
         """
         options = queue_options(handler, concurrency, on_error, until_end, drain_timeout_ms)
-        loop = asyncio.get_running_loop()
-        with closing_on_signal(partial(close_soon, self), loop) if stop_on_signal else nullcontext():
-            error = await run_process(self, options)
+        with self._running_call.signals(stop_on_signal, asyncio.get_running_loop()):
+            error = await self._running_call.process(options)
         if error is not None:
             raise error
+
+    def _assemble_worker(self, options: ProcessOptions) -> QueueSource:
+        from ottla.client.worker.assembly import Host, assemble_for_queue  # imported lazily, to keep startup fast
+
+        self._check_subscribed()
+        new_producer = partial(Producer, self._bootstrap_addresses, cluster=self._cluster.settings)
+        host = Host(self._member.group_id, new_producer, self._running_call.letters, self._cluster.api_timeout_ms)
+        return assemble_for_queue(options, host, self._cluster, self._member, self._deserializers)
 
     def status(self) -> ConsumerStatus:
         """Describe the consumer for a health check or for metrics, without sending a request.
@@ -238,8 +242,8 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
             return None if time is None else now - time
 
         pending: dict[TopicPartition, list[float]] = {partition: [] for partition in member.partitions}
-        if self._queue_source is not None:
-            pending |= self._queue_source.pending()
+        if self._running_call.source is not None:
+            pending |= self._running_call.source.pending()
         partitions = {
             partition: ConsumerPartitionStatus(None, len(times), now - min(times, default=now))
             for partition, times in pending.items()
@@ -249,20 +253,22 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
         else:
             membership = "member" if member.membership.describe_absence() is None else "joining"
         times = since(member.membership.confirmed_at), since(member.acknowledged_at)
-        return ConsumerStatus(membership, *times, partitions, self._find_problems(now), self._letter_tally.total)
+        return ConsumerStatus(
+            membership, *times, partitions, self._find_problems(now), self._running_call.letters.total
+        )
 
     def _find_problems(self, now: float) -> dict[str, str]:
         member = self._member
-        if self._process_error is not None:
-            return {"stopped": f"`process` has ended with {self._process_error}"}
+        if (failure := self._running_call.describe_error()) is not None:
+            return {"stopped": failure}
         if self._closing is not None:
             return {"stopped": "the consumer is closed"}
         if not member.membership.topics:
             return {"stopped": "the consumer has no subscription"}
         found = {"membership": member.membership.describe_absence(), "fetch": member.describe_fetch_outage(now)}
-        if self._queue_source is not None:
-            found |= self._queue_source.problems()
-        found["dead_letters"] = self._letter_tally.describe_run(now)
+        if self._running_call.source is not None:
+            found |= self._running_call.source.problems()
+        found["dead_letters"] = self._running_call.letters.describe_run(now)
         return {kind: sentence for kind, sentence in found.items() if sentence is not None}
 
     @hot_path
@@ -321,9 +327,9 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
         """Nothing is awaited after records are taken, so cancellation cannot drop them."""
         self._check_open()
         self._check_subscribed()
-        if self._queue_source is not None:
+        if self._running_call.source is not None:
             raise RuntimeError("cannot poll while `process` runs, since that takes all records of this consumer")
-        self._process_error = None
+        self._running_call.forget_error()
         deadline = math.inf if timeout_ms is None else real_monotonic() + timeout_ms / 1000
         self._locks.demand += max_records
         self._locks.deadlines.append(deadline)
@@ -377,8 +383,8 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
         """
         self._cluster.check_loop()
         _check_records(records)
-        if records and self._queue_source is not None:
-            raise RuntimeError("cannot put a job back while `process` runs; raise an error, and let on_error retry it")
+        if records and self._running_call.source is not None:
+            raise RuntimeError("cannot put a job back while `process` runs; return Retry(), or let on_error retry it")
         self._locks.put_back(records)
 
     @hot_path
@@ -482,44 +488,9 @@ def queue_options(
     return ProcessOptions(handler, concurrency, "partition", until_end, on_error, sys.maxsize, drain_timeout_ms)
 
 
-async def run_process(consumer: ShareConsumer, options: ProcessOptions) -> BaseException | None:
-    """Run `process` for either consumer. It returns the error, since a coroutine cannot raise every kind unchanged."""
-    from ottla.client.worker.assembly import Host, assemble_for_queue  # imported lazily, to keep startup fast
-
-    cluster, member = consumer._cluster, consumer._member
-    cluster.check_loop()
-    if consumer._has_begun_close:  # a stop signal may precede the call
-        return None
-    if consumer._queue_source is not None:
-        raise RuntimeError("`process` is already running on this consumer; raise its concurrency instead")
-    consumer._check_subscribed()
-    new_producer = partial(Producer, consumer._bootstrap_addresses, cluster=cluster.settings)
-    host = Host(member.group_id, new_producer, consumer._letter_tally, cluster.api_timeout_ms)
-    source = consumer._queue_source = assemble_for_queue(options, host, cluster, member, consumer._deserializers)
-    consumer._process_error = None
-    try:
-        error = await source.worker.run(source)
-    finally:
-        consumer._queue_source = None
-    if error is not None:
-        consumer._process_error = type(error).__name__
-    if consumer._deferred_close is not None:
-        await asyncio.shield(consumer._deferred_close)
-    return error
-
-
-async def stop_process(consumer: ShareConsumer) -> None:
-    """Stop `process` gracefully, if it is running."""
-    if consumer._queue_source is not None:
-        await consumer._queue_source.worker.stop()
-
-
-def close_soon(consumer: ShareConsumer) -> asyncio.Task[None]:
-    """Stop `process`, and close the consumer in the background. `process` waits for that before it returns."""
-    if consumer._queue_source is not None:
-        consumer._queue_source.worker.request_stop()
-    consumer._deferred_close = consumer._deferred_close or asyncio.create_task(consumer._close_after_process())
-    return consumer._deferred_close
+def running_call_of(consumer: ShareConsumer) -> RunningCall[QueueSource]:
+    """Return the object through which the blocking consumer runs and stops its handlers."""
+    return consumer._running_call
 
 
 def _check_records(records: Iterable[object]) -> None:

@@ -4,23 +4,23 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import nullcontext
 from typing import Any, TypeVar
 
-from ottla.client.worker.stopping import CloseSoon, closing_on_signal, stop_after_interruption
+from ottla.client.worker.running_call import RunningCall
+from ottla.client.worker.stopping import stop_after_interruption
 
 T = TypeVar("T")
 
 
 def run_handlers(
+    call: RunningCall[Any],
     run: Callable[[], Awaitable[T | BaseException]],
-    stop: Callable[[], Awaitable[None]],
-    close_at_signal: CloseSoon | None,
     *,
+    stop_on_signal: bool,
     loop: asyncio.AbstractEventLoop,
     wait: Callable[[Coroutine[Any, Any, None]], None],
 ) -> T:
-    """Call `run`, and raise the error that it returns. After Ctrl-C, `stop` ends it gracefully.
+    """Wait for `run`, which starts `call`, and raise the error that it returns. Ctrl-C stops the call gracefully.
 
     `wait` runs a coroutine on `loop`, and blocks until it has ended.
     """
@@ -35,12 +35,12 @@ def run_handlers(
         finally:
             is_running = False
 
-    with nullcontext() if close_at_signal is None else closing_on_signal(close_at_signal, loop):
+    with call.signals(stop_on_signal, loop):
         try:
             wait(process())
         except BaseException:
             if is_running:  # this thread was interrupted
-                wait(stop_after_interruption(stop))
+                wait(stop_after_interruption(call.stop))
             raise
     (outcome,) = outcomes
     if isinstance(outcome, BaseException):

@@ -82,10 +82,11 @@ class ShareConsumer(Client[async_share.ShareConsumer[ReadKeyT, ReadValueT]]):
         handlers.
         """
         options = async_share.queue_options(handler, concurrency, on_error, until_end, drain_timeout_ms)
+        call = async_share.running_call_of(self._target)
         run_handlers(
-            partial(async_share.run_process, self._target, options._replace(uses_threads=True)),
-            partial(async_share.stop_process, self._target),
-            partial(async_share.close_soon, self._target) if stop_on_signal else None,
+            call,
+            partial(call.process, options._replace(uses_threads=True)),
+            stop_on_signal=stop_on_signal,
             loop=self._on_loop(asyncio.get_running_loop),
             wait=self._loop.run,
         )

@@ -16,6 +16,7 @@ from ottla.client.network.cluster import Cluster
 from ottla.client.producer.outputs import OutputWriter
 from ottla.client.share.member import ShareGroupMember
 from ottla.client.share.records import deserialized_share_record
+from ottla.client.worker.batched import Batched
 from ottla.client.worker.letters.letter_format import is_no_receipt
 from ottla.client.worker.letters.policy import DeadLetters
 from ottla.client.worker.letters.sender import ProducerFactory
@@ -30,10 +31,9 @@ from ottla.client.worker.queue.acknowledgements import Acknowledgements
 from ottla.client.worker.queue.end import wait_for_end
 from ottla.client.worker.queue.releases import Releases
 from ottla.client.worker.queue.source import QueueSource
-from ottla.client.worker.schedule import Schedule
+from ottla.client.worker.schedule import Purpose, Schedule
 from ottla.client.worker.stage.completion import TransactionCommits
 from ottla.client.worker.stage.output_keeper import OutputKeeper
-from ottla.client.worker.stage.outputs import Receipts
 from ottla.client.worker.throttle import Throttle
 from ottla.client.worker.worker import Worker
 
@@ -55,7 +55,6 @@ def assemble_for_partitions(
     *,
     deserializers: Deserializers | None,
     max_bytes: int,
-    receipts: Receipts | None,
 ) -> PartitionSource:
     """Return the source of a worker for `process`, or for `transform` if the options have a producer."""
     options.check()
@@ -63,20 +62,21 @@ def assemble_for_partitions(
     group, keeper = parts.poller.group, None
     dead_letters = _dead_letter_writer(options, host, throttle)
     if options.producer is not None:
-        keeper = OutputKeeper(
-            options.function, OutputWriter(options.producer), _patience(options, host), receipts, throttle
-        )
+        writer = OutputWriter(options.producer)
+        keeper = OutputKeeper(options.function, writer, _patience(options, host), options.receipts, throttle)
         options = options.with_function(keeper.handle_on_thread if options.uses_threads else keeper.handle)
     if dead_letters is not None and keeper is not None:
         dead_letters.keep = keeper.keep_letter
     if dead_letters is not None and group is not None:
         dead_letters.is_subscribed_to = group.is_subscribed_to
 
-    def new_schedule(notify: Callable[[], None]) -> Schedule:
-        is_owner = (lambda: True) if group is None else group.lease.is_valid
-        limits = options.concurrency, options.max_pending_records, max_bytes
-        return Schedule(options.order, *limits, notify, is_owner, keeper is not None, *options.batching)
-
+    new_schedule = partial(
+        _new_schedule,
+        options,
+        purpose=Purpose.PROCESS if keeper is None else Purpose.STAGE,
+        max_bytes=max_bytes,
+        is_owner=(lambda: True) if group is None else group.lease.is_valid,
+    )
     handler_context = copy_context()
     if group is not None:
         handler_context.run(HANDLER_GROUP.set, group.commits.metadata())
@@ -105,13 +105,10 @@ def assemble_for_queue(
     locks, membership = member.locks, member.membership
 
     def admits(record: Any) -> bool:
-        """A job whose lock is lost does not start, since another worker may have it by now."""
+        """Return whether a job may start: it is no receipt, and this worker still holds its lock."""
         return is_no_receipt(record) and locks.may_start(record)
 
-    def new_schedule(notify: Callable[[], None]) -> Schedule:
-        limits = options.concurrency, options.max_pending_records, sys.maxsize
-        return Schedule(options.order, *limits, notify, lambda: True, False, *options.batching)
-
+    new_schedule = partial(_new_schedule, options, purpose=Purpose.QUEUE, max_bytes=sys.maxsize, is_owner=lambda: True)
     options = options._replace(admits=admits, decode=deserialized_share_record)
     if (dead_letters := _dead_letter_writer(options, host, throttle)) is not None:
         dead_letters.is_subscribed_to = lambda topic: topic in membership.topics
@@ -121,6 +118,28 @@ def assemble_for_queue(
     acknowledgements = Acknowledgements(member)
     releases = Releases(cluster, member, acknowledgements, worker)
     return QueueSource(worker, member, acknowledgements, releases, deserializers, end)
+
+
+def _new_schedule(
+    options: ProcessOptions,
+    notify: Callable[[], None],
+    *,
+    purpose: Purpose,
+    max_bytes: int,
+    is_owner: Callable[[], bool],
+) -> Schedule:
+    batched = options.handler if isinstance(options.handler, Batched) else None
+    return Schedule(
+        order=options.order,
+        concurrency=options.concurrency,
+        max_records=options.max_pending_records,
+        max_bytes=max_bytes,
+        notify=notify,
+        is_owner=is_owner,
+        purpose=purpose,
+        batch_size=0 if batched is None else batched.max_records,
+        batch_wait_seconds=0.0 if batched is None else batched.max_wait_ms / 1000,
+    )
 
 
 def _dead_letter_writer(options: ProcessOptions, host: Host, throttle: Throttle) -> DeadLetterWriter | None:

@@ -73,8 +73,9 @@ class _MustRunAlone(Exception):
 
 
 class Attempts:
-    """`fail` gets each error that ends the work, and `post` schedules a callback on the loop, both on any thread.
+    """Runs the steps of each attempt: `call`, after an error `consult`, and then `finish` or one of `end_*`.
 
+    `fail` stops the worker with an error, and `post` schedules a callback on the loop; any thread may call both.
     `dispatch` has the runner start a record whose retry is due.
     """
 
@@ -108,7 +109,7 @@ class Attempts:
         """Returns whether the handler gets a raw record. Any other record is finished at once."""
 
     def call(self, work: Work) -> object:
-        """Return what the handler returns."""
+        """Decode the record or batch, call the handler, and return its result."""
         CURRENT.set(Attempt(work))
         if isinstance(work, Batch):
             records = self._records_of(work)
@@ -116,7 +117,7 @@ class Attempts:
         return self._handler(self._record_of(work)) if self._is_admitted(work) else None
 
     def _is_admitted(self, job: Job) -> bool:
-        """The usual check looks only at headers, so it is skipped for a record that has none."""
+        """Return whether the handler gets a record. The usual check needs headers, so it is skipped without any."""
         return (self._admits_without_headers and not job.fields[HEADERS]) or self._admits(job.record)
 
     def _record_of(self, job: Job) -> Any:
@@ -134,6 +135,7 @@ class Attempts:
             raise
 
     def _records_of(self, batch: Batch) -> list[ConsumerRecord]:
+        """Decode a batch. If one of several records fails, raise `_MustRunAlone`, so that the others are not blamed."""
         records = []
         batch.handled = [job for job in batch.jobs if self._is_admitted(job)]
         for job in batch.handled:
@@ -148,7 +150,7 @@ class Attempts:
         return records
 
     def consult(self, work: Work, error: Exception) -> object:
-        """Return the decision about a handler's error, which may be awaitable, or None if the error ends the call."""
+        """Decide about an error. Return a split, `Retry`, `Skip` or None to stop the worker, or an awaitable of one."""
         jobs = work.jobs
         if isinstance(error, _MustRunAlone):
             return _Split([jobs[: error.index], [jobs[error.index]], jobs[error.index + 1 :]])
@@ -165,6 +167,7 @@ class Attempts:
         return _halves(jobs) if len(jobs) > 1 else self._on_error(failed)
 
     def _consult_dead_letters(self, dead_letters: DeadLetterWriter, failed: FailedRecord, jobs: list[Job]) -> object:
+        """Apply `DeadLetters`. Only a single record can become a letter, so a bad batch is split first."""
         if len(jobs) == 1:
             if self._uses_threads:
                 return dead_letters.decide_on_thread(failed, jobs[0])
@@ -176,6 +179,7 @@ class Attempts:
     # ---- the ways in which an attempt ends
 
     def finish(self, work: Work) -> None:
+        """End an attempt that has succeeded."""
         self._letters.run = 0
         self._end(work, is_finished=True)
 
@@ -184,13 +188,13 @@ class Attempts:
         self._repeat(work, [work.jobs])
 
     def _repeat(self, work: Work, parts: list[list[Job]]) -> None:
-        """The schedule leaves out the records that are given up, as a single record here always is."""
+        """End an attempt unfinished, and have a batch run again in `parts`. Abandoned records do not run again."""
         if isinstance(work, Batch):
             work.repeat_in(parts)
         self._end(work, is_finished=False)
 
     def end_failed(self, work: Work, error: BaseException, decision: object = None) -> None:
-        """Carry out what `consult` has returned. What is no decision ends the call with `error`."""
+        """Carry out the decision of `consult`. Any result other than a split, `Retry` or `Skip` stops the worker."""
         if isinstance(decision, _Split):
             self._repeat(work, decision.parts)
         elif work.is_abandoned:
@@ -223,7 +227,7 @@ class Attempts:
         self._fail(error)
 
     def end_undone(self, work: Work, result: object) -> None:
-        """Refuse a result for which `is_undone` holds. No `on_error` may skip that, since it affects every record."""
+        """Stop the worker because of a result that `is_undone`. Every record would fail, so `on_error` is not asked."""
         if isinstance(result, CoroutineType):
             result.close()
         kind = "plain" if self._uses_threads else "`async def` or plain"
@@ -255,6 +259,7 @@ class Attempts:
         self._post(self._loop.call_later, decision.delay_ms / 1000, self._retry, work, was_undecoded)
 
     def _retry(self, work: Work, was_undecoded: bool) -> None:
+        """Hand work back to the schedule when its delay is over."""
         if was_undecoded:  # it has not failed in the handler, so it need not stay in a batch of its own
             (work,) = work.jobs
             self._renew_deserializers(work)
@@ -271,12 +276,12 @@ class Attempts:
 
 
 def is_undone(result: object) -> bool:
-    """Return whether a handler's result is work that nobody will do: its own body, or outputs to write."""
+    """Return whether a result is a coroutine or generator that nobody runs, or outputs that nobody writes."""
     return isinstance(result, _NOT_RUN) or _has_outputs(result)
 
 
 def _has_outputs(result: object) -> bool:
-    """The handler of a batch may return a list of outputs for each record."""
+    """Return whether a result contains a `NewRecord`. That of a batch may have a list of them for each record."""
     if isinstance(result, list | tuple) and isinstance(current_work(), Batch):
         return _is_or_holds_output(result) or any(_is_or_holds_output(entry) for entry in result)
     return _is_or_holds_output(result)

@@ -34,10 +34,11 @@ class Intake(NamedTuple):
     leader_epoch: int
     read_at: float
     is_suspect: bool = False
-    """Whether they may have ended earlier workers. Each then runs in a batch of its own."""
+    """Whether these jobs of a queue may have crashed earlier workers. Each then runs in a batch of its own."""
 
 
 def size_of(key: bytes | None, value: bytes | None, headers: Headers) -> int:
+    """Return the approximate bytes of memory that a pending record or an output takes."""
     size = OVERHEAD_BYTES + len(key or b"") + len(value or b"")
     for name, header_value in headers:
         size += OVERHEAD_BYTES + len(name) + len(header_value or b"")
@@ -45,7 +46,7 @@ def size_of(key: bytes | None, value: bytes | None, headers: Headers) -> int:
 
 
 class Job:
-    """One record, from being read until all before it are finished too."""
+    """One pending record. `schedule.py` has the table of its states."""
 
     __slots__ = (
         "attempts",
@@ -73,11 +74,12 @@ class Job:
     def __init__(self, window: JobWindow, number: int, fields: RecordFields, lane: object, intake: Intake) -> None:
         self.window = window
         self.number = number
+        """Counts the records of all partitions, in the order in which they were read."""
         self.fields = fields
         """The raw record. It is a plain tuple until `record` is used, because thousands may be pending."""
         self.intake = intake
         self.lane = lane
-        """None if the record need not wait for any other."""
+        """Records with equal lanes run in order. This is the key, True for a whole partition, or None for no order."""
         self.next: Job | None = None
         """The following record of the lane."""
         self.is_blocked = False
@@ -92,7 +94,7 @@ class Job:
         self.last_failure: str | None = None
         """The description of the latest error, for a dead letter."""
         self.outage: Outage | None = None
-        """The failed attempts, once one has been followed by a retry."""
+        """The times of the first and the latest failure, or None if no attempt has led to a retry."""
         self.is_finished = False
         self.outputs: tuple[Output, ...] = ()
         """For `transform`, what its transaction writes."""
@@ -101,7 +103,7 @@ class Job:
         self.refusal: Exception | None = None
         """Why an output could not be written. The next attempt fails with this instead of running the handler."""
         self.is_blameless = False
-        """Whether its error says nothing about it, and so ends the call whatever `on_error` would decide."""
+        """Whether the failure is not this record's fault, so that the worker stops without asking `on_error`."""
         self.size = size_of(fields[KEY], fields[VALUE], fields[HEADERS])
 
     @property
@@ -113,7 +115,7 @@ class Job:
 
     @property
     def jobs(self) -> list[Job]:
-        """With `is_abandoned`, this lets code treat a single record like a batch."""
+        """A list of only this job, so that code can treat a single record like a batch."""
         return [self]
 
     @property
@@ -129,7 +131,7 @@ class Batch:
     def __init__(self, jobs: list[Job], rest: Batch | None = None) -> None:
         self.jobs = jobs
         self.handled = jobs
-        """Those that the handler has got. The others are finished without it, as receipts are."""
+        """The jobs whose records the handler has got. The others are finished without it, as receipts are."""
         self.rest = rest
         """After a split, the part that runs when this one has ended."""
         self._original: list[ConsumerRecord] = []
@@ -144,16 +146,16 @@ class Batch:
 
     @property
     def is_list_changed(self) -> bool:
-        """Records are compared by identity, because values such as arrays have no plain equality."""
+        """Whether the handler has changed its list. It compares identities, since arrays have no plain equality."""
         return len(self._lent) != len(self._original) or any(map(operator.is_not, self._lent, self._original))
 
     @property
     def is_abandoned(self) -> bool:
-        """Whether any of its records is."""
+        """Whether any of its records is abandoned."""
         return any(job.window.is_abandoned for job in self.jobs)
 
     def repeat_in(self, parts: Sequence[list[Job]]) -> None:
-        """Have parts of this batch run in order once it has ended. Its own call is no attempt of their records."""
+        """Chain parts of this batch to run in order after it, without counting its call as an attempt."""
         for part in reversed(parts):
             for job in part:
                 job.attempts -= 1
@@ -166,17 +168,21 @@ Work = Job | Batch
 
 
 class JobWindow:
-    """A partition's pending records: its oldest unfinished one, and all that were read after it."""
+    """A partition's pending records: its oldest unfinished one, and all that were read after it.
+
+    A window is first open. Once it is closed, no record starts. Once it is abandoned, no record finishes either.
+    """
 
     def __init__(self, partition: TopicPartition) -> None:
         self.partition = partition
         self.jobs: deque[Job] = deque()
         self.size = self.unfinished = self.output_size = 0
         self.inheritance = Inheritance()
+        """The records that the partition's previous owner has finished beyond its committed offset."""
         self.kept: dict[int, Job] = {}
         """For `transform`, the records that were finished before a rebalance and are not read again yet, by offset."""
         self.discard_count: int | None = None
-        """The partition's count when its last records were added. It changes if the position jumps."""
+        """The partition's `discard_count` at the last read. Another value shows that the position has jumped since."""
         self.last_before_jump = 0
         """The number of the last record that was read before such a jump."""
         self.lanes: dict[object, Job] = {}
@@ -190,10 +196,11 @@ class JobWindow:
         self.parked: list[Job] | None = None
         """While the application has paused the partition, the records that would be ready."""
         self.deferred: list[Job] = []
-        """The records that would be ready, if the outputs that wait left room for theirs."""
+        """For `transform`, the records that may not start because uncommitted outputs fill the memory limit."""
 
 
 def describe(work: Work) -> str:
+    """Name a record or batch for the log, as in "offset 7 of orders-0"."""
     first, count = work.jobs[0], len(work.jobs)
     place = f"offset {first.record.offset} of {first.window.partition}"
     return place if count == 1 else f"the batch of {count} records that begins with {place}"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from ottla.client.arguments.validation import check_callback
 from ottla.client.consumer.decoding import deserialized_for_handler
@@ -15,13 +15,24 @@ from ottla.client.worker.failures import FailedRecord
 from ottla.client.worker.letters.policy import DeadLetters
 
 if TYPE_CHECKING:
+    from ottla.client.producer.new_record import NewRecord
     from ottla.client.producer.producer import Producer
 
 ORDERS: Final = ("key", "partition", "none")
 
 
+class Receipts(Protocol):
+    """How a replay notes that a dead letter is finished. Both methods take the raw letter."""
+
+    def receipts_of(self, letter: ConsumerRecord) -> list[NewRecord[bytes, bytes]]:
+        """Return the records to write with the letter's outputs. Any thread may call this."""
+
+    def note_stored(self, letter: ConsumerRecord) -> None:
+        """Note that their transaction has committed."""
+
+
 class ProcessOptions(NamedTuple):
-    """The public arguments come first, in the order of `Consumer.process`."""
+    """The settings of one call. The public arguments come first, in the order of `Consumer.process`."""
 
     handler: Callable[[Any], Any] | Batched
     concurrency: int
@@ -37,17 +48,13 @@ class ProcessOptions(NamedTuple):
     """Turns a raw record into the one for the handler."""
     producer: Producer | None = None
     """For `transform`, and the replay of its letters."""
+    receipts: Receipts | None = None
+    """For a replay with a producer, provides the receipts that join each letter's outputs."""
 
     @property
     def function(self) -> Callable[[Any], Any]:
         """The handler's function, which takes a record or a list of them."""
         return self.handler.handler if isinstance(self.handler, Batched) else self.handler
-
-    @property
-    def batching(self) -> tuple[int, float]:
-        """The most records in a batch, or 0 for a plain handler, and the seconds for which a batch may fill."""
-        handler = self.handler
-        return (handler.max_records, handler.max_wait_ms / 1000) if isinstance(handler, Batched) else (0, 0.0)
 
     def with_function(self, function: Callable[[Any], Any]) -> ProcessOptions:
         """Return the options with a wrapper in the place of `function`."""
@@ -55,6 +62,7 @@ class ProcessOptions(NamedTuple):
         return self._replace(handler=replace(handler, handler=function) if isinstance(handler, Batched) else function)
 
     def check(self) -> None:
+        """Raise `TypeError` or `ValueError` for an invalid argument."""
         if self.uses_threads and isinstance(self.handler, Batched):
             check_callback("handler", self.function)
         if self.order not in ORDERS:

@@ -13,7 +13,10 @@ from ottla.client.worker.worker import CHECK_SECONDS, Worker
 
 
 class RegistryWait:
-    """The source does not sleep, because it must also follow its group. `wake` tells it to ask the registry again."""
+    """Times the pauses between requests for a schema, and calls `wake` after each.
+
+    The source itself cannot sleep, because it must also follow its group.
+    """
 
     def __init__(self, worker: Worker, preparations: Preparations | None, wake: Callable[[], None]) -> None:
         self.is_resting = False
@@ -26,7 +29,7 @@ class RegistryWait:
         self._failures = 0
 
     def rest_or_raise(self, error: RegistryError) -> None:
-        """Delay the next request for a schema. `DeadLetters` waits after any error, and a service after an outage."""
+        """Start a pause, or raise. `DeadLetters` waits after any error, and a call without `until_end` in an outage."""
         worker, now = self._worker, self._loop.time()
         is_outage = isinstance(error, RegistryUnavailable) and not worker.options.until_end
         if not is_outage and worker.dead_letters is None:
@@ -48,6 +51,7 @@ class RegistryWait:
         self._outage = None
 
     def describe_outage(self) -> str | None:
+        """Return the problem `registry` for the status, once the failures have lasted."""
         retrying = None if self._preparations is None else self._preparations.outage
         outage = self._outage if retrying is None else retrying.after(self._outage)
         if outage is None or not outage.is_lasting:

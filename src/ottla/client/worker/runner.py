@@ -42,6 +42,7 @@ class Runner(ABC):
         self._context.run(_RUNNER.set, self)
         self._context.run(CURRENT.set, Attempt(None))
         self._awake = 0
+        """How many tasks or threads are taking records."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = math.inf
         """When the next batch is due."""
@@ -58,7 +59,7 @@ class Runner(ABC):
 
     def dispatch(self) -> None:
         """Wake as many tasks or threads as there are records or batches to run."""
-        if self._schedule.batch_size:
+        if self._schedule.is_batched:
             self._set_timer(self._loop.time())
         while self._awake < min(self._schedule.concurrency, self._schedule.active):
             self._awake += 1
@@ -90,6 +91,7 @@ class Runner(ABC):
         self.dispatch()
 
     def _rest(self, _: object = None) -> None:
+        """Note that a task or thread has become idle, and wake it again if a record has become ready meanwhile."""
         self._awake -= 1
         self.dispatch()
 
@@ -120,6 +122,7 @@ class TaskRunner(Runner):
         self._tasks: dict[asyncio.Task[Any], Work | None] = {}
         """Each task and its latest record or batch."""
         self._yield_at = 0.0
+        """When the current time slice ends, or 0 if none has begun in this iteration of the loop."""
         self._variables = [(variable, value) for variable, value in self._context.items() if variable is not CURRENT]
 
     def _wake_one(self) -> None:
@@ -130,6 +133,7 @@ class TaskRunner(Runner):
         task.add_done_callback(self._rest)
 
     async def _work(self, context: Context) -> None:
+        """Run one record or batch after another, until none is ready or a handler has left the task unfit for reuse."""
         task = asyncio.current_task()
         assert task is not None
         if task not in self._tasks:  # an eager task must not run handlers in the middle of its creator's work
@@ -151,7 +155,7 @@ class TaskRunner(Runner):
         return len(context) != len(self._context)
 
     async def _pace(self) -> None:
-        """Let heartbeats run, even if handlers never wait. All tasks share one time slice per loop iteration."""
+        """Yield to the loop once the tasks' shared time slice is used up, so that heartbeats can run."""
         while self._yield_at and real_monotonic() >= self._yield_at:
             await asyncio.sleep(0)
         if not self._yield_at:
@@ -162,6 +166,7 @@ class TaskRunner(Runner):
         self._yield_at = 0.0
 
     async def _run(self, work: Work, task: asyncio.Task[Any]) -> None:
+        """Make one attempt. The inner `try` catches the errors for `on_error`, and the outer one all others."""
         attempts = self._attempts
         try:
             try:
@@ -193,7 +198,10 @@ class TaskRunner(Runner):
         return work.is_abandoned or (self._owner is not None and self._owner.cancelling() > self._cancellations)
 
     def _end_cancelled(self, work: Work, error: asyncio.CancelledError) -> None:
-        """Raising `CancelledError` from `process` would look as if its caller had been cancelled."""
+        """End an attempt whose handler was cancelled. If the worker has not caused that, it stops with an error.
+
+        The error is a `RuntimeError`, since a `CancelledError` would look as if the caller of `process` was cancelled.
+        """
         if self._is_given_up(work):
             self._attempts.end_interrupted(work)
         else:
@@ -208,7 +216,7 @@ class TaskRunner(Runner):
                 task.cancel()
 
     def close(self) -> None:
-        """A task ends as soon as it is idle."""
+        """Do nothing, since a task ends as soon as it is idle."""
 
     async def wait_closed(self) -> None:
         if self._tasks:
@@ -237,12 +245,14 @@ class ThreadRunner(Runner):
                 self._fail(error)
 
     def _work(self) -> None:
+        """After each wakeup, run records until none is ready, each in a fresh copy of the caller's context."""
         while self._wakeups.get():
             while (work := self._schedule.take()) is not None:
                 self._context.copy().run(self._run, work)
             self._loop.call_soon_threadsafe(self._rest)
 
     def _run(self, work: Work) -> None:
+        """Make one attempt. The inner `try` catches the errors for `on_error`, and the outer one all others."""
         attempts = self._attempts
         try:
             try:
@@ -261,10 +271,10 @@ class ThreadRunner(Runner):
                 attempts.finish(work)
 
     def interrupt(self, jobs: Collection[Job]) -> None:
-        """A thread cannot be cancelled."""
+        """Do nothing, since a thread cannot be cancelled."""
 
     async def wait_closed(self) -> None:
-        """No handler has been cancelled."""
+        """Return at once, since no handler has been cancelled."""
 
     def close(self) -> None:
         for _ in range(self._threads):

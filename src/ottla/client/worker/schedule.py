@@ -2,13 +2,24 @@
 
 Records that must run in order form a *lane*: those with one key, or all of a partition. Only the first record of a lane
 is ready, and the ready record that was read first starts first. So one handler gets records in the order of the log.
-Retries take turns with those records. They are older, so a few that keep failing could otherwise occupy every handler.
+Retries and ready records take turns. By age alone, a few records that keep failing could occupy every handler.
 
 A batch takes ready records together with those that follow them in their lanes. A lane stays blocked until its records
 in that batch are finished, so no two running batches share one. A batch that is split or retried waits among the
 retries. When its turn comes, it gives up the records that may not start then, which join later batches.
 
-For `transform`, a finished record stays in its window with its outputs, until a transaction releases it.
+Each pending record is a `Job` in its partition's window, and is in one of these states:
+
+| State | Shown by | Lasts until |
+|---|---|---|
+| Blocked | `job.is_blocked` | The record before it in its lane finishes, or takes it into a batch |
+| Ready | `_ready` | `take` starts it, or parks or defers it |
+| Parked | `window.parked` | The application resumes its partition, which makes it ready |
+| Deferred | `window.deferred` | A transaction frees the memory of outputs, which makes it ready |
+| Running | `running` | `end` finishes it, or leaves it delayed. The parts of a split batch become due |
+| Delayed | A timer of `Attempts` | `retry` makes it due |
+| Due | `_retries` | `take` starts it again |
+| Finished | `job.is_finished` | It leaves the window, as the schedule's `Purpose` says |
 
 The runner's threads call `take` and `end` themselves, since a trip to the loop would cost more than a short handler.
 A lock therefore guards the state. Signals never interrupt those threads, so the loop may wait for it.
@@ -19,6 +30,7 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable
+from enum import Enum, auto
 from heapq import heapify, heappop, heappush
 from itertools import groupby, islice
 from operator import attrgetter
@@ -31,6 +43,19 @@ from ottla.model import TopicPartition
 
 _RUN_KEY: Final = attrgetter("is_finished", "intake.leader_epoch")
 _NUMBER: Final = attrgetter("number")
+_RESUME_FRACTION: Final = 0.5
+"""A full window takes records again when it has fallen below this part of its limits."""
+
+
+class Purpose(Enum):
+    """The kind of worker, which decides what becomes of a finished record. Each kind can have batches."""
+
+    PROCESS = auto()
+    """The record leaves its window once all records before it are finished."""
+    STAGE = auto()
+    """The record stays in its window with its outputs, until `release` says that a transaction has committed it."""
+    QUEUE = auto()
+    """The record leaves its window and is added to `finished`, so that the source can accept it."""
 
 
 class Schedule:
@@ -48,43 +73,55 @@ class Schedule:
         max_bytes: int,
         notify: Callable[[], object],
         is_owner: Callable[[], bool],
-        keeps_finished: bool = False,
+        *,
+        purpose: Purpose = Purpose.PROCESS,
         batch_size: int = 0,
         batch_wait_seconds: float = 0.0,
     ) -> None:
+        self.concurrency = concurrency
         self.batch_size = batch_size
-        self._batch_wait_seconds = batch_wait_seconds
+        self.is_batched = batch_size > 0
         self.capacity = concurrency * max(1, batch_size)
         """The most records that run at once."""
-        self._finished: deque[Job] | None = None
-        self._running_batches = 0
-        self._now = 0.0
-        """The loop time at which `next_due_at` was last called."""
-        self._keeps_finished = keeps_finished
-        self.concurrency = concurrency
-        self.running: set[Job] = set()
+        self.max_bytes = max_bytes
         self.partitions = 1
         """How many partitions share `max_bytes`."""
+        self._is_stage = purpose is Purpose.STAGE
+        self._is_queue = purpose is Purpose.QUEUE
         self._order = order
         self._max_records = max_records
-        self.max_bytes = max_bytes
+        self._batch_wait_seconds = batch_wait_seconds
         self._notify = notify
         self._is_owner = is_owner
+
         self._lock = threading.Lock()
         self._ready: list[tuple[int, Job]] = []
+        """A heap, ordered by the jobs' numbers."""
         self._retries: deque[Work] = deque()
+        self.running: set[Job] = set()
+        self.finished: deque[Job] = deque()
+        """In a queue, the finished jobs that the source has not taken yet."""
+        self._running_batches = 0
+        self._last_number = 0
+        self._unfinished = self._size = self._output_size = 0
+        """The sums of the windows' counters."""
         self._was_retry = False
-        self._count = self._unfinished = self._size = self._output_size = 0
+        """Whether a retry has had the last turn."""
+        self._now = 0.0
+        """The loop time at which `next_due_at` was last called."""
         self._is_halted = False
-        self._is_reader_waiting = self._is_stage_waiting = False
+        self._is_reader_waiting = False
+        """Whether to call `notify` when the runner needs records."""
+        self._is_stage_waiting = False
+        """Whether to call `notify` when there is a record to commit."""
 
     @property
     def active(self) -> int:
         """The number of records or batches that are running or could start."""
-        running = self._running_batches if self.batch_size else len(self.running)
+        running = self._running_batches if self.is_batched else len(self.running)
         if self._is_halted or not self._is_owner():
             return running
-        if not self.batch_size:
+        if not self.is_batched:
             return running + len(self._retries) + len(self._ready)
         with self._lock:
             most_batches = min(len(self._ready), self._unfinished // self.batch_size + 1)
@@ -104,19 +141,20 @@ class Schedule:
     def wants_records(self) -> bool:
         """Return whether the runner could run out of records. If not, `notify` is called when that changes."""
         with self._lock:
-            self._is_reader_waiting = self._is_halted or not self._is_short()
+            self._is_reader_waiting = self._is_halted or not self._needs_records()
             return not self._is_reader_waiting
 
-    def _is_short(self) -> bool:
+    def _needs_records(self) -> bool:
+        """Return whether a handler has no new work to start, or fewer than two rounds of work are pending."""
         if self._retries and not self._ready:
             return True
-        if not self.batch_size:
+        if not self.is_batched:
             return self._unfinished < 2 * self.concurrency or len(self.running) + len(self._ready) < self.concurrency
         is_starving = self._running_batches < self.concurrency and not self._can_fill_batch()
         return is_starving or self._unfinished < 2 * self.capacity
 
     def next_due_at(self, now: float) -> float | None:
-        """Note the loop time, and return the later one at which a batch must start although it is not full."""
+        """Note the loop time, and return when the next batch must start even if it is not full, or None."""
         with self._lock:
             now = self._now = max(now, self._now)
             due_at = self._ready[0][1].intake.read_at + self._batch_wait_seconds if self._ready else now
@@ -127,14 +165,19 @@ class Schedule:
         return self._max_records - len(window.jobs)
 
     def add(self, window: JobWindow, records: Iterable[RecordFields], intake: Intake) -> list[Job]:
-        """Append raw records to a window, and note if that fills it. Those that it has inherited are finished."""
+        """Append raw records to a window, and return their jobs.
+
+        A job starts out ready, or blocked behind its lane. It is finished at once if the partition's previous owner has
+        finished the record, or if this worker has kept its outputs through a rebalance.
+        """
         added = []
-        lanes, by_key, lane = window.lanes, self._order == "key", True if self._order == "partition" else None
+        lanes, by_key = window.lanes, self._order == "key"
+        lane = True if self._order == "partition" else None  # one lane for all records, or no lane
         inheritance = window.inheritance
         with self._lock:
             for fields in records:
-                self._count += 1
-                job = Job(window, self._count, fields, fields[KEY] if by_key else lane, intake)
+                self._last_number += 1
+                job = Job(window, self._last_number, fields, fields[KEY] if by_key else lane, intake)
                 added.append(job)
                 window.jobs.append(job)
                 window.size += job.size
@@ -149,7 +192,7 @@ class Schedule:
                 window.unfinished += 1
                 if job.lane is not None and (last := lanes.get(job.lane)) is not None:
                     last.next, job.is_blocked = job, True
-                elif self.batch_size and intake.is_suspect:
+                elif self.is_batched and intake.is_suspect:
                     self._retries.append(Batch([job]))
                 else:
                     heappush(self._ready, (job.number, job))
@@ -159,7 +202,10 @@ class Schedule:
         return added
 
     def _finish_with_kept_outputs(self, job: Job) -> bool:
-        """If another record has replaced a kept one, as after a truncation, all later ones run again too."""
+        """Finish a job with the outputs that its record had before a rebalance, and return whether there were any.
+
+        If another record now has the offset, as after a truncation, all kept outputs are dropped.
+        """
         kept = job.window.kept
         earlier = kept.pop(job.record.offset, None)
         if earlier is None:
@@ -178,9 +224,10 @@ class Schedule:
 
     def note_jump(self, window: JobWindow) -> None:
         """Note that the next records do not follow the earlier ones, as after a truncation or an offset reset."""
-        window.last_before_jump = self._count
+        window.last_before_jump = self._last_number
 
     def _trim(self, window: JobWindow) -> None:
+        """Remove the finished records at the front of a window."""
         jobs = window.jobs
         while jobs and jobs[0].is_finished:
             size = jobs.popleft().size
@@ -188,7 +235,10 @@ class Schedule:
             self._size -= size
 
     def _exceeds(self, window: JobWindow, fraction: float) -> bool:
-        """A partition may use more than its share of the bytes while the others leave them unused."""
+        """Return whether a window has reached this fraction of its limit on records or on bytes.
+
+        A partition may use more than its share of the bytes while the others leave theirs unused.
+        """
         max_bytes = self.max_bytes * fraction
         is_large = self._size >= max_bytes and window.size * self.partitions >= max_bytes
         return is_large or len(window.jobs) >= self._max_records * fraction
@@ -196,7 +246,7 @@ class Schedule:
     def recheck(self, window: JobWindow) -> None:
         """Note if a full window has got room because other partitions have released memory."""
         with self._lock:
-            window.is_full = window.is_full and self._exceeds(window, 0.5)
+            window.is_full = window.is_full and self._exceeds(window, _RESUME_FRACTION)
 
     def progress(self, window: JobWindow, position: int) -> tuple[int | None, list[FinishedRun]]:
         """Return the lowest unfinished offset, and the finished records after it, both as of the same moment.
@@ -224,15 +274,15 @@ class Schedule:
             return self._lowest_unfinished(window)
 
     def _lowest_unfinished(self, window: JobWindow) -> int | None:
-        """For `transform`, a record counts as unfinished until it is released."""
+        """Return the lowest unfinished offset. In a stage, a record counts as unfinished until it is committed."""
         jobs = window.jobs
         if jobs and jobs[0].number > window.last_before_jump:
             return jobs[0].record.offset
-        return min((job.record.offset for job in jobs if self._keeps_finished or not job.is_finished), default=None)
+        return min((job.record.offset for job in jobs if self._is_stage or not job.is_finished), default=None)
 
     def count_pending(self, window: JobWindow) -> int:
-        """For `transform`, a finished record is pending until it is released."""
-        return len(window.jobs) if self._keeps_finished else window.unfinished
+        """Return the number of unfinished records, and in a stage also of the finished ones that are not committed."""
+        return len(window.jobs) if self._is_stage else window.unfinished
 
     def first_running(self, window: JobWindow) -> Job | None:
         """Return the lowest unfinished record, if it is running."""
@@ -250,26 +300,31 @@ class Schedule:
             return [job for job in self.running if job.window in windows and not job.window.is_abandoned]
 
     def retry(self, work: Work) -> None:
-        """Make work ready again that `end` has left unfinished. Among batches, a single record joins a new one."""
+        """Make delayed work due. If the handler takes batches, a `Job` becomes ready to join a new batch instead."""
         with self._lock:
-            if self.batch_size and isinstance(work, Job):
+            if self.is_batched and isinstance(work, Job):
                 self._leave_batch(work)
-            elif _is_open(work):
+            elif _may_retry(work):
                 self._retries.append(work)
-            self._notify_if_short()
+            self._wake_reader_if_needed()
 
     def pause(self, window: JobWindow) -> None:
+        """Have `take` park the window's records instead of starting them."""
         with self._lock:
             window.parked = window.parked or []
 
     def resume(self, window: JobWindow) -> None:
+        """Make the window's parked records ready again."""
         with self._lock:
             for job in window.parked or ():
                 heappush(self._ready, (job.number, job))
             window.parked = None
 
     def close(self, windows: Iterable[JobWindow]) -> None:
-        """Start no further record of these windows. Only their running records stay in the lanes."""
+        """Start no further record of these windows.
+
+        Each lane is cut after its last running record. If the partition returns, new records wait behind that one.
+        """
         with self._lock:
             closed = [window for window in windows if window.is_open]
             for window in closed:
@@ -282,7 +337,7 @@ class Schedule:
                     job.window.lanes[job.lane], job.next = job, None
             self._ready = [entry for entry in self._ready if entry[1].window.is_open]
             heapify(self._ready)
-            self._retries = deque(work for work in self._retries if _is_open(work))
+            self._retries = deque(work for work in self._retries if _may_retry(work))
 
     def abandon(self, windows: set[JobWindow]) -> list[Job]:
         """Close windows, and return their running records, which can no longer finish."""
@@ -302,15 +357,10 @@ class Schedule:
 
     # ---- called by a queue
 
-    def report_finished(self) -> deque[Job]:
-        """Return a queue that gets each record as it finishes. From now on, `notify` is called whenever one ends."""
-        self._finished = deque()
-        return self._finished
-
     def count_vacancies(self) -> int:
         """Return how many more records could start at once, if each had a lane of its own."""
         with self._lock:
-            occupied = (self._running_batches if self.batch_size else len(self.running)) + len(self._retries)
+            occupied = (self._running_batches if self.is_batched else len(self.running)) + len(self._retries)
             return 0 if self._is_halted else self.capacity - occupied * max(1, self.batch_size) - len(self._ready)
 
     # ---- called by the transactions of `transform`
@@ -342,7 +392,7 @@ class Schedule:
             window.size -= size
             self._size -= size
             self._count_outputs(window, -output_size)
-            window.is_full = window.is_full and self._exceeds(window, 0.5)
+            window.is_full = window.is_full and self._exceeds(window, _RESUME_FRACTION)
             self._resume_deferred(window)
 
     def reopen(self, job: Job) -> None:
@@ -355,13 +405,14 @@ class Schedule:
             job.window.unfinished += 1
 
     def _count_outputs(self, window: JobWindow, size: int) -> None:
+        """Add bytes of outputs to the memory in use, or subtract them if `size` is negative."""
         window.output_size += size
         window.size += size
         self._output_size += size
         self._size += size
 
     def _keep(self, job: Job) -> None:
-        """Count the outputs of a record that has just finished."""
+        """Count the outputs of a record that has just finished, and wake the stage if it can now commit."""
         window, size = job.window, 0
         for record in job.outputs:
             size += size_of(record.key, record.value, record.headers)
@@ -374,7 +425,10 @@ class Schedule:
             self._notify()
 
     def _must_defer(self, job: Job) -> bool:
-        """Records that are read already may have far larger outputs. The first always starts, since all wait for it."""
+        """Return whether uncommitted outputs fill the memory limit.
+
+        The window's oldest record is exempt, because the commit waits for it.
+        """
         window = job.window
         is_large = self._output_size >= self.max_bytes and window.output_size * self.partitions >= self.max_bytes
         return is_large and job is not window.jobs[0]
@@ -392,7 +446,7 @@ class Schedule:
 
     def take(self) -> Work | None:
         """Return the next record or batch to run, if any is ready."""
-        if self.batch_size:
+        if self.is_batched:
             return self._take_batch()
         with self._lock:
             while (self._ready or self._retries) and not self._is_halted and self._is_owner():
@@ -402,11 +456,11 @@ class Schedule:
                     job.attempts += 1
                     self.running.add(job)
                     return job
-            self._notify_if_short()
+            self._wake_reader_if_needed()
             return None
 
     def _set_aside(self, job: Job) -> bool:
-        """Keep a ready record for later if its partition is paused, or has too many outputs."""
+        """Park a record if its partition is paused, or defer it if memory is full. Return whether it must wait."""
         if job.window.parked is not None:
             job.window.parked.append(job)
         elif self._output_size >= self.max_bytes and self._must_defer(job):
@@ -422,9 +476,10 @@ class Schedule:
                 self._end(work, is_finished)
             else:
                 self._end_batch(work, is_finished)
-            self._notify_if_short()
+            self._wake_reader_if_needed()
 
     def _end(self, job: Job, is_finished: bool) -> None:
+        """End one running job: unblock the next of its lane, finish it, and notify whoever waits for that."""
         window = job.window
         self.running.remove(job)
         if is_finished or not window.is_open:  # the lane may go on in a later window of the partition
@@ -438,26 +493,27 @@ class Schedule:
             job.is_finished = True
             self._unfinished -= 1
             window.unfinished -= 1
-            if self._keeps_finished:
+            if self._is_stage:
                 self._keep(job)
             else:
                 self._trim(window)
-            if self._finished is not None:
-                self._finished.append(job)
-        if not window.is_open or self._finished is not None:
+            if self._is_queue:
+                self.finished.append(job)
+        if not window.is_open or self._is_queue:
             self._notify()
-        elif window.is_full and not self._exceeds(window, 0.5):
+        elif window.is_full and not self._exceeds(window, _RESUME_FRACTION):
             window.is_full = False
             self._notify()
 
-    def _notify_if_short(self) -> None:
-        if self._is_reader_waiting and self._is_short():
+    def _wake_reader_if_needed(self) -> None:
+        if self._is_reader_waiting and self._needs_records():
             self._is_reader_waiting = False
             self._notify()
 
     # ---- batches
 
     def _can_fill_batch(self) -> bool:
+        """Return whether the ready records and those behind them in their lanes make a full batch."""
         if self._unfinished < self.batch_size:
             return False
         count = 0
@@ -471,7 +527,7 @@ class Schedule:
         return False
 
     def _is_batch_due(self) -> bool:
-        """A batch does not wait for more records while the window of its first is full."""
+        """Return whether a new batch may start: it has waited long enough, no more can be read, or it is full."""
         if not self._ready:
             return False
         first = self._ready[0][1]
@@ -479,6 +535,7 @@ class Schedule:
         return has_waited or first.window.is_full or self._can_fill_batch()
 
     def _take_batch(self) -> Batch | None:
+        """Mark the next batch and its records as running, and return it."""
         with self._lock:
             batch = self._next_batch()
             if batch is not None:
@@ -487,10 +544,11 @@ class Schedule:
                     job.attempts += 1
                     job.outputs = ()  # of an earlier call that has not counted
                     self.running.add(job)
-            self._notify_if_short()
+            self._wake_reader_if_needed()
             return batch
 
     def _next_batch(self) -> Batch | None:
+        """Choose a batch that waits among the retries or a new one, in turns. Return None if neither may start."""
         while not self._is_halted and self._is_owner():
             is_due = self._is_batch_due()
             self._was_retry = bool(self._retries) and not (self._was_retry and is_due)
@@ -541,12 +599,16 @@ class Schedule:
         return startable
 
     def _leave_batch(self, job: Job) -> None:
+        """Take a job out of its batch, and make it ready unless it is blocked or its window is closed."""
         job.batch = None
         if job.window.is_open and not job.is_blocked:
             heappush(self._ready, (job.number, job))
 
     def _end_batch(self, batch: Batch, is_finished: bool) -> None:
-        """A record with a refused output does not finish with its batch, nor do the later records of its lane."""
+        """End each job of a batch, and queue the part that runs next.
+
+        A record with a refused output stays unfinished, together with the later records of its lane.
+        """
         unfinished: list[Job] = []
         followers: set[Job | None] = set()
         for job in batch.jobs:
@@ -570,6 +632,6 @@ class Schedule:
             batch.rest, self._was_retry = None, False
 
 
-def _is_open(work: Work) -> bool:
-    """A batch may have records of other windows too, so it is checked only when its turn comes."""
+def _may_retry(work: Work) -> bool:
+    """Return whether work may wait among the retries. A batch spans windows, so it is checked only at its turn."""
     return isinstance(work, Batch) or work.window.is_open

@@ -63,12 +63,13 @@ class _StopSignals:
                 self.restore()
 
     def _explain_stop(self) -> None:
-        """Without this, a program that goes on after a SIGTERM would seem to find no records."""
+        """Log once that an earlier SIGTERM stops this call, which would otherwise seem to find no records."""
         if signal.SIGTERM in self._received and not self._has_explained_stop:
             self._has_explained_stop = True
             _log.warning("this process has received SIGTERM, so calls with stop_on_signal return without any work")
 
     def _install(self) -> None:
+        """Replace the program's handlers. An earlier SIGTERM still counts, unless the program has a new handler."""
         for number in STOP_SIGNALS:
             earlier = signal.getsignal(number)
             self._earlier_handlers[number] = signal.SIG_DFL if earlier is None else earlier  # None: set by C code
@@ -88,7 +89,7 @@ class _StopSignals:
         self._received.clear()
 
     def reset(self) -> None:
-        """Also forget a SIGTERM, which was not meant for a forked child."""
+        """Restore the handlers and forget any SIGTERM, as a forked child must."""
         self.restore()
         self.forget_termination()
 
@@ -98,9 +99,10 @@ class _StopSignals:
         self._has_explained_stop = False
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
-        """A second Ctrl-C goes to the earlier handler, which ends the wait for the running handlers.
+        """Stop all calls. Pass a second Ctrl-C to the earlier handler, which ends the wait for the running handlers.
 
-        A second SIGTERM does not, since a wrapper such as `timeout` passes on a signal that the program also gets.
+        A second SIGTERM is not passed on, since a wrapper such as `timeout` repeats a signal that the program also
+        gets.
         """
         is_second_interrupt = number == signal.SIGINT and number in self._received
         self._received.add(number)

@@ -7,7 +7,6 @@ import logging
 import math
 import threading
 from collections import defaultdict
-from collections.abc import Hashable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -58,7 +57,7 @@ class Throttle:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._lock = threading.Lock()
-        self._histories: defaultdict[Hashable, _History] = defaultdict(_History)
+        self._histories: defaultdict[tuple[str, object], _History] = defaultdict(_History)
         self._is_closed = False
 
     def warn(
@@ -66,7 +65,7 @@ class Throttle:
         logger: logging.Logger,
         message: str,
         *arguments: object,
-        kind: Hashable = None,
+        kind: object = None,
         subject: Subject | None = None,
         traceback_of: BaseException | None = None,
     ) -> None:
@@ -85,7 +84,7 @@ class Throttle:
         logger: logging.Logger,
         message: str,
         *arguments: object,
-        kind: Hashable = None,
+        kind: object = None,
         subject: Subject | None = None,
     ) -> None:
         """Log a lasting condition, such as an outage. Noticing it again is no new event, so that is not counted."""

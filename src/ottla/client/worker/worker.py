@@ -37,6 +37,8 @@ FAILING_ATTEMPTS: Final = 4
 class Source(Protocol):
     """Adds records to a worker's schedule, and has them completed. The worker calls these in the order given."""
 
+    worker: Worker
+
     def start(self) -> asyncio.Task[None]:
         """Start the task that reads records. Its end stops the worker."""
 
@@ -63,7 +65,7 @@ class Source(Protocol):
 
 
 class Worker:
-    """`new_schedule` takes the function by which the schedule reports progress."""
+    """Owns the schedule and the runner of one call. `new_schedule` builds the schedule from a `notify` function."""
 
     def __init__(
         self,
@@ -127,6 +129,7 @@ class Worker:
         return self._errors[0] if self._errors else None
 
     async def _wind_down(self, source: Source, reader: asyncio.Task[None]) -> None:
+        """Run the steps of the stop. Even if the wait for the handlers is cancelled, the records are given back."""
         self.request_stop()
         try:
             try:
@@ -144,6 +147,7 @@ class Worker:
                 await self.dead_letters.close()
 
     def _on_reader_done(self, reader: asyncio.Task[None]) -> None:
+        """Stop the worker when the source's task has ended, with that task's error if it has one."""
         if reader.cancelled():
             if not self.is_stopping:
                 self.fail(RuntimeError("the task that reads records for `process` was cancelled"))
@@ -152,6 +156,7 @@ class Worker:
         self.request_stop()
 
     def _check(self, source: Source) -> None:
+        """Have the source look for stuck records, and log the counted warnings, each second until the stop."""
         if not self.is_stopping:
             self._loop.call_later(CHECK_SECONDS, self._check, source)
             source.check()
@@ -195,7 +200,7 @@ class Worker:
         self._runner.dispatch_gradually()
 
     def notify(self) -> None:
-        """Have the source look at the schedule. Any thread may call this."""
+        """Schedule one call of the source's `on_progress` on the loop. Any thread may call this."""
         if not self._is_notified:
             self._is_notified = True
             self._post(self._on_progress)
@@ -203,7 +208,7 @@ class Worker:
     def _on_progress(self) -> None:
         self._is_notified = False
         self._progress.set()
-        if self.schedule.batch_size:
+        if self.schedule.is_batched:
             self.dispatch()
         if self._source is not None:
             self._source.on_progress()
@@ -233,6 +238,7 @@ class Worker:
         self._progress.set()
 
     def report_outage(self, error: Exception) -> None:
+        """Log that records cannot be read, at most once a minute."""
         self.throttle.remind(_log, "the consumer cannot read records, and keeps trying: %s", error)
 
     def describe_failing(self, windows: Iterable[JobWindow]) -> str | None:
@@ -259,5 +265,6 @@ class Worker:
 
 
 def _report_errors(errors: Iterable[BaseException]) -> None:
+    """Log the errors that `process` cannot raise, because it raises another."""
     for error in errors:
         _log.warning("a further error occurred while processing was stopping: %r", error, exc_info=error)

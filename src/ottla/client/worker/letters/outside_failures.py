@@ -44,7 +44,7 @@ def causes(error: BaseException | None) -> Iterator[BaseException]:
 
 
 def is_outside_failure(error: BaseException) -> bool:
-    """Return whether this error, apart from its causes, says nothing about the record."""
+    """Return whether this error, apart from its causes, shows that a service, file or module is unavailable."""
     if isinstance(error, RegistryError):
         return not error.is_not_found
     if (status := _number(error, "http_status_code")) is not None:  # confluent-kafka's registry client

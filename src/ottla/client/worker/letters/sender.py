@@ -49,7 +49,7 @@ class LetterSender:
         await asyncio.gather(*(producer.abandon() for producer in self._producers.values()))
 
     async def _send(self, settings: ProducerSettings, record: ConsumerRecord, headers: Headers) -> None:
-        """The copy gets the current time. With the record's own, retention could delete it at once."""
+        """Send a letter and wait for it. It gets the current time, or retention could delete it at once."""
         if self._is_closed:
             raise ClientClosed
         if settings not in self._producers:
@@ -66,7 +66,7 @@ class LetterSender:
             raise
 
     async def _raise_once_deleted(self, producer: Producer) -> None:
-        """A producer that has known the topic would wait for it during the whole `delivery_timeout_ms`."""
+        """Raise when the topic no longer exists. The send would wait for it during all of `delivery_timeout_ms`."""
         while True:
             await asyncio.sleep(PLAIN.max_block_ms / 1000)
             try:

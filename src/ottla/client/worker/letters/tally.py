@@ -23,7 +23,7 @@ class LetterTally:
     """The loop time of the last letter."""
 
     def add(self, error: Exception, now: float, *, is_stored: bool = True) -> None:
-        """A letter that waits for a transaction is not stored yet."""
+        """Count a letter in the current run, and in the total unless it still waits for its transaction."""
         if is_stored:
             self.total += 1
         self.run += 1

@@ -242,7 +242,7 @@ def retry_delay_seconds(failures: int) -> float:
 
 
 def _consists_of(error: BaseException, types: ErrorTypes) -> bool:
-    """A handler's `TaskGroup` wraps its errors in a group. If one of them may pass, the record is retried."""
+    """Return whether an error has one of these types, or is a group of only such errors, as from a `TaskGroup`."""
     if isinstance(error, types):
         return True
     return isinstance(error, ExceptionGroup) and all(_consists_of(one, types) for one in error.exceptions)

@@ -29,7 +29,7 @@ READ_BYTES: Final = 1 << 20
 
 
 class PartitionReader:
-    """`deserializers` are those of all records, unless the poller prepares them for each."""
+    """Polls for a worker. `deserializers` are those of all records, unless the poller prepares them for each."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class PartitionReader:
             await self._poll(backlog)  # a rebalance may have refused the commit
 
     async def _poll(self, backlog: Backlog | None) -> None:
-        """Without a backlog, outages are only logged."""
+        """Poll and schedule records until the backlog ends. Without a backlog, go on for ever and only log outages."""
         while True:
             try:
                 if await self._poller.next(self._take, None, backlog) is None:
@@ -111,7 +111,7 @@ class PartitionReader:
         return True
 
     def _follow_position(self, state: PartitionState, window: JobWindow) -> None:
-        """Before the first records from a new position, take over what is finished beyond it."""
+        """If the position has jumped, tell the window which records beyond the new position are finished already."""
         if window.discard_count != state.discard_count:
             window.discard_count = state.discard_count
             self._schedule.note_jump(window)
@@ -119,6 +119,7 @@ class PartitionReader:
             state.finished_list = NO_FINISHED_LIST
 
     def _take_batch(self, end: int, limit: int) -> list[RecordFields]:
+        """Take up to `limit` buffered records below the offset `end`, within the limit of `READ_BYTES`."""
         share = self._schedule.max_bytes // self._schedule.partitions
         self._collector.widen(limit, min(READ_BYTES, share // 4 + 1))
         return self._collector.take_records(end, limit)
@@ -126,9 +127,10 @@ class PartitionReader:
     # ---- starting positions
 
     def _find_unsaved(self, upcoming: PartitionState | None) -> bool:
-        """Look for starting positions to commit, unless the partition with the next record has saved its own.
+        """Collect the partitions whose starting positions are not committed, and return whether there are any.
 
-        `transform` skips partitions with pending records, because a plain commit could overwrite the offset of their
+        The search is skipped if `upcoming`, the partition of the next record, has committed its start. `transform`
+        leaves out partitions with pending records, because a plain commit could overwrite the offset of their
         transaction.
         """
         group = self._poller.group

@@ -73,7 +73,7 @@ class PartitionSource:
                 raise
 
     async def _follow_ends(self) -> None:
-        """Keep the status current until cancelled. Unread records and pauses hold back the fetches that would do so."""
+        """Look up the partitions' ends while no fetch reports them, so that the lag stays current."""
         fetcher = self._fetcher
         while True:
             await asyncio.sleep(END_LOOKUP_SECONDS)
@@ -99,6 +99,7 @@ class PartitionSource:
         await (draining if group is None else group.wait(draining))
 
     async def _drain(self, windows: set[JobWindow], max_seconds: float) -> None:
+        """Wait for the handlers of these windows, and then for the transaction of their finished records, if any."""
         await self.worker.drain(windows, max_seconds)
         states, by_state = self._subscription.states.values(), self.windows.by_state
         await self._completion.flush({one for one in states if self.worker.is_stopping or by_state.get(one) in windows})
@@ -146,7 +147,7 @@ class PartitionSource:
 
     @property
     def is_in_abandoned_handler(self) -> bool:
-        """A task that a handler has started counts only while that handler runs."""
+        """Whether the caller is an abandoned handler that still runs, or a task that such a handler has started."""
         work, running = self.worker.work_of_caller, self.worker.schedule.running
         return work is not None and any(job.is_abandoned and job in running for job in work.jobs)
 

@@ -30,7 +30,10 @@ class Watch:
         """Each window's oldest record, and since when it has been that."""
 
     def check_membership(self) -> None:
-        """Polls do not reveal an outage to a member that has no partitions, or that starts no records."""
+        """Log if the group does not confirm this member. With `until_end`, a long outage stops the worker.
+
+        Polls do not reveal an outage to a member that has no partitions, or that starts no records.
+        """
         if (group := self._parts.poller.group) is None:
             return
         was_unconfirmed = self._is_unconfirmed
@@ -52,7 +55,7 @@ class Watch:
                 self._worker.report_outage(error)
 
     def check_oldest_records(self) -> None:
-        """Time each partition's oldest started record, from the first check that has found it to be the oldest."""
+        """Log each started record that has been the oldest of its partition for too long."""
         now = self._loop.time()
         earlier, self._oldest = self._oldest, {}
         for window in self._windows.by_state.values():

@@ -32,7 +32,7 @@ class ConsumerParts(NamedTuple):
 
 
 class Windows:
-    """A partition gets a new state with each assignment, and so a new window."""
+    """Keeps a window for each assigned partition. A partition that is assigned again gets a new one."""
 
     def __init__(self, worker: Worker, parts: ConsumerParts) -> None:
         self.by_state: dict[PartitionState, JobWindow] = {}
@@ -69,7 +69,7 @@ class Windows:
     def first_running(self, state: PartitionState, *, only_own: bool) -> int:
         """Return the offset of the first unfinished record if it is running, and otherwise `NO_OFFSET`.
 
-        With `only_own`, the caller must be its handler, and not that of a batch.
+        With `only_own`, the record counts only if the caller is its handler, and that handler takes no batches.
         """
         window = self.by_state.get(state)
         job = None if window is None or window.is_abandoned else self._schedule.first_running(window)
@@ -128,7 +128,7 @@ class Windows:
             self._parts.fetcher.kick_soon()
 
     def look_for_room(self) -> None:
-        """A window may have got room because other partitions have released memory."""
+        """Check whether the full windows have got room, because other partitions have released memory."""
         for state in self.held:
             self._schedule.recheck(self.by_state[state])
             self._worker.notify()
@@ -136,7 +136,7 @@ class Windows:
     # ---- the application's seeks and pauses
 
     def check_seek(self, states: Iterable[PartitionState]) -> None:
-        """Refuse a seek past or among records that are being processed, whose fate it would leave unclear."""
+        """Raise `RuntimeError` if one of these partitions has pending records, which a seek might skip or repeat."""
         for state in states:
             if (window := self.by_state.get(state)) is not None and window.jobs:
                 raise RuntimeError(

@@ -23,7 +23,7 @@ STOP_SECONDS: Final = 15.0
 
 
 class Acknowledgements:
-    """No acknowledgement is retried. It fails when the lock is lost, and the job is then delivered again."""
+    """Sends acknowledgements, and logs those that fail. None is retried, since a failure means a lost lock."""
 
     def __init__(self, member: ShareGroupMember) -> None:
         self._member = member
@@ -42,7 +42,7 @@ class Acknowledgements:
             warn_of_redelivery(failed, f"cannot {kind.name.lower()}", str(next(iter(failed.values()))))
 
     async def wait(self, deadline: float) -> None:
-        """Wait until all are confirmed or have failed, or log those that are not."""
+        """Wait for the confirmations until the loop time `deadline`, and log those that are missing."""
         if self._unconfirmed:
             seconds = deadline - asyncio.get_running_loop().time()
             _, late = await asyncio.wait(self._unconfirmed, timeout=seconds)

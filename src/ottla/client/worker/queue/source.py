@@ -46,7 +46,7 @@ ends. It is logged after this time.
 
 
 class QueueSource:
-    """`wait_for_end` returns when the call should stop."""
+    """Moves acquired jobs to the schedule, and acknowledges them. The worker stops when `wait_for_end` returns."""
 
     def __init__(
         self,
@@ -76,7 +76,7 @@ class QueueSource:
         self._lock_of: dict[Job, RecordLock] = {}
         """The lock of each unfinished delivery, until its loss is reported."""
         self._suspects: list[Job] = []
-        self._finished = self._schedule.report_finished()
+        self._finished = self._schedule.finished
         self._end: asyncio.Task[None] | None = None
 
     # ---- called by the worker
@@ -92,7 +92,7 @@ class QueueSource:
         self._ask_for_jobs()
 
     def check(self) -> None:
-        """Report a lost lock when it is lost, and not only when its job ends."""
+        """Log lost locks, stuck jobs and a full worker, and ask for jobs in case a suspect's time is over."""
         self._take_held([job for job, lock in self._lock_of.items() if not self._locks.is_held(lock)])
         self._ask_for_jobs()
         unfinished = self._unfinished_jobs()
@@ -101,7 +101,7 @@ class QueueSource:
             self._watch.check_full(unfinished)
 
     async def drain(self) -> None:
-        """The waiting jobs are released first, since the running ones may take long."""
+        """Release the waiting jobs, and then wait for the running ones."""
         self._ask_for_jobs()
         windows = set(self._windows.values())
         running = set(self._schedule.running_in(windows))
@@ -117,6 +117,7 @@ class QueueSource:
         self._windows.clear()
 
     async def complete(self) -> None:
+        """Release the jobs that a fetch in flight still acquires, and wait for all letters and acknowledgements."""
         await self._member.wait_for_fetches()
         self._release([])
         deadline = self._loop.time() + STOP_SECONDS
@@ -140,6 +141,7 @@ class QueueSource:
         self.worker.request_stop()
 
     async def _read(self) -> None:
+        """Schedule the jobs of each fetch, or release them during the stop, until cancelled."""
         while True:
             self._locks.changed.clear()
             if self.worker.is_stopping:
@@ -149,6 +151,7 @@ class QueueSource:
             await self._locks.changed.wait()
 
     def _read_acquired(self) -> None:
+        """Schedule the new jobs and ask for more. A fetch's error is raised, unless it is an outage to wait for."""
         self._member.check()
         try:
             self._take_acquired()
@@ -163,18 +166,20 @@ class QueueSource:
         self._ask_for_jobs()
 
     def _take_acquired(self) -> None:
-        """From here on, the member renews the locks."""
+        """Move the new locks to `_unprepared`, and have the member renew them."""
         for lock in self._locks.take_all():
             self._locks.start_processing(lock, self)
             self._unprepared.append(lock)
 
     def _schedule_prepared(self) -> None:
+        """Schedule the acquired jobs in order, up to the first that waits for its schema."""
         while self._unprepared and (functions := self._deserializers_of(self._unprepared[0])) is not None:
             self._add(self._unprepared.popleft(), functions)
             self._registry.end_outage()
         self.worker.dispatch_gradually()
 
     def _deserializers_of(self, lock: RecordLock) -> Deserializers | None:
+        """Return a job's deserializers, or None while they wait for the registry."""
         if isinstance(self._deserializers, Deserializers):
             return self._deserializers
         if self._registry.is_resting or self._deserializers.is_waiting():
@@ -182,6 +187,7 @@ class QueueSource:
         return self._deserializers.for_record(lock.record.key, lock.record.value, lock.record.headers)
 
     def _add(self, lock: RecordLock, functions: Deserializers) -> None:
+        """Add a delivery to the schedule, behind any earlier delivery of the same job."""
         record = lock.record
         if (window := self._windows.get(record[:3])) is None:
             window = self._windows[record[:3]] = JobWindow(TopicPartition(record.topic, record.partition))
@@ -200,6 +206,7 @@ class QueueSource:
         return capacity + max(WAITING_JOBS, capacity) - len(self._windows)
 
     def _ask_for_jobs(self) -> None:
+        """Tell the sessions how many jobs to fetch: enough for the free handlers, but none beside a suspect."""
         wanted = min(self._schedule.count_vacancies(), self._room()) - len(self._unprepared)
         self._suspects = [job for job in self._suspects if self._is_still_suspect(job)]
         has_suspect = bool(self._suspects) or any(map(_is_suspect, self._unprepared))
@@ -207,6 +214,7 @@ class QueueSource:
         self._member.wake_sessions()
 
     def _is_still_suspect(self, job: Job) -> bool:
+        """Return whether a job with many deliveries must still run alone, and log it if that takes long."""
         if job.is_finished or job.outage is not None:  # it has been tried, and has not ended the worker
             return False
         if self._loop.time() - job.intake.read_at < SUSPECT_SECONDS:
@@ -220,6 +228,7 @@ class QueueSource:
     # ---- finishing jobs
 
     def _accept_finished(self) -> None:
+        """Accept the jobs that have finished since the last call, and drop their empty windows."""
         jobs = [self._finished.popleft() for _ in range(len(self._finished))]  # threads may be adding more
         self._acknowledgements.send(AcknowledgeType.ACCEPT, self._take_held(jobs))
         for job in jobs:

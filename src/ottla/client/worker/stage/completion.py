@@ -75,12 +75,13 @@ class TransactionCommits(Completion):
             fetcher.kick_soon()
 
     def note_dropped(self, states: Collection[PartitionState]) -> None:
+        """Keep the finished records of these partitions, in case the next assignment returns them."""
         for state in states:
             if (window := self._windows.by_state.get(state)) is not None:
                 self._kept.setdefault(state.partition, {}).update(self._worker.schedule.finished_jobs(window))
 
     def inherit(self, state: PartitionState, window: JobWindow) -> None:
-        """A commit of `process` may list records as finished. They run again, because they have no outputs yet."""
+        """Give a window the outputs that were kept for it. A commit's finished list is ignored: it has no outputs."""
         window.kept = self._kept.pop(state.partition, {})
 
     def to_commit(self, state: PartitionState) -> tuple[int, str]:
@@ -90,6 +91,7 @@ class TransactionCommits(Completion):
         return ""
 
     def wake(self) -> None:
+        """Wake the transactions, and drop the kept outputs of partitions that have gone to another member."""
         self._stage.wake()
         if self._kept and (assigned := self._parts.subscription.states):
             self._kept = {partition: jobs for partition, jobs in self._kept.items() if partition in assigned}
@@ -113,6 +115,7 @@ class TransactionCommits(Completion):
     # ---- called by the transactions
 
     def on_committed(self, jobs: Sequence[Job]) -> None:
+        """Count the committed letters and receipts, and start the records that were waiting for memory."""
         if (dead_letters := self._worker.dead_letters) is not None:
             dead_letters.count_stored(sum(job.is_dead_letter for job in jobs))
         if (receipts := self._keeper.receipts) is not None:
@@ -123,6 +126,7 @@ class TransactionCommits(Completion):
         self._worker.notify()
 
     def on_refused(self, job: Job, error: Exception) -> None:
+        """Make a record unfinished again. A refused letter is retried, and any other refusal goes to `on_error`."""
         worker, was_letter = self._worker, job.is_dead_letter
         worker.schedule.reopen(job)
         if worker.is_stopping or not job.window.is_open:

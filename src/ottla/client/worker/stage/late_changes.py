@@ -32,19 +32,20 @@ WATCHED_OBJECTS: Final = 200
 
 
 class LateChanges:
-    """Any thread may use it. A race can only repeat the warning, or watch a few more outputs."""
+    """Watches a stage's first outputs. Any thread may use it, since a race can only repeat the warning."""
 
     def __init__(self) -> None:
         self._remaining = WATCHED_OUTPUTS
         self._has_warned = False
 
     def watched(self, result: object) -> object:
-        """Return a handler's result, or a generator with the same outputs. 0.9.0 had no batches, so none is watched."""
+        """Wrap the generator of a single record so that it is watched. Return any other result as it is."""
         if type(result) is GeneratorType and self._remaining > 0 and isinstance(current_work(), Job):
             return self._watch(checking_return(result))
         return result
 
     def _watch(self, outputs: Iterator[object]) -> Iterator[object]:
+        """Yield the outputs, and at the end compare each with its state at its last yield."""
         written: dict[int, tuple[object, int | None]] = {}
         for output in outputs:
             yield output  # it is serialized first, since a serializer may change it too

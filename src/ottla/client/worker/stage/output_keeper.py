@@ -18,8 +18,9 @@ from ottla.client.registry.errors import RegistryUnavailable
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage
 from ottla.client.worker.attempts import current_work
+from ottla.client.worker.options import Receipts
 from ottla.client.worker.stage.late_changes import LateChanges
-from ottla.client.worker.stage.outputs import OutputSteps, Preparation, Receipts, mark_as_of_output
+from ottla.client.worker.stage.outputs import OutputSteps, Preparation, mark_as_of_output
 from ottla.client.worker.stage.transaction_failures import Remedy, remedy_for
 from ottla.client.worker.throttle import Throttle
 from ottla.records.record import Headers
@@ -31,7 +32,7 @@ _NOT_RUN: Final = (AsyncGeneratorType, CoroutineType)
 
 
 class OutputKeeper:
-    """`patience_seconds` is how long a record waits for the cluster or the registry before that ends the call."""
+    """Calls the handler and serializes its outputs. They wait for the cluster or registry for `patience_seconds`."""
 
     def __init__(
         self,
@@ -80,7 +81,7 @@ class OutputKeeper:
         job.is_dead_letter = True
 
     async def _prepare(self, preparation: Preparation) -> None:
-        """Outlast an outage of the cluster or the registry. Only an error of the output may reach `on_error`."""
+        """Look up an output's topic and schema, with retries in an outage. A failure is left in `preparation.error`."""
         began_at, job = self._loop.time(), preparation.job
         try:
             while (error := await self._try_to_prepare(preparation.output)) is not None:

@@ -12,27 +12,17 @@ from __future__ import annotations
 from collections.abc import Awaitable, Iterable, Iterator
 from copy import deepcopy
 from types import GeneratorType
-from typing import Any, Protocol, TypeGuard, cast
+from typing import Any, TypeGuard, cast
 
-from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.output_serializer import Output, OutputSerializer
 from ottla.client.registry.errors import RegistryError
 from ottla.client.runtime.logs import records_text
 from ottla.client.worker.jobs import Batch, Job, Work
 from ottla.client.worker.letters.outside_failures import causes, is_outside_failure
+from ottla.client.worker.options import Receipts
 from ottla.client.worker.retries import RetryRequested, checking_return, raise_if_retry
 from ottla.errors import KafkaError
-
-
-class Receipts(Protocol):
-    """How a replay notes that a dead letter is finished. Both methods take the raw letter."""
-
-    def receipts_of(self, letter: ConsumerRecord) -> list[NewRecord[bytes, bytes]]:
-        """Return the records to write with the letter's outputs. Any thread may call this."""
-
-    def note_stored(self, letter: ConsumerRecord) -> None:
-        """Note that their transaction has committed."""
 
 
 class Preparation:
@@ -51,7 +41,7 @@ class OutputSteps:
         self._receipts = receipts
 
     def keep(self, work: Work, result: object) -> Iterator[Preparation]:
-        """Raises if the result cannot be used. The work then has no outputs."""
+        """Serialize a handler's result into the `outputs` of its jobs. If this raises, the jobs have no outputs."""
         if isinstance(work, Job):
             waiting: list[Preparation] = []
             taken = self._take_all(work, result, waiting, is_lazy=False)
@@ -62,7 +52,10 @@ class OutputSteps:
             yield from self._keep_entries(work, result)
 
     def _keep_entries(self, batch: Batch, result: object) -> Iterator[Preparation]:
-        """The error of one entry becomes the refusal of its record, so that the other records need no further call."""
+        """Give each record of a batch the outputs of its entry in `result`.
+
+        The error of one entry becomes the `refusal` of its record, so that the other records need no further call.
+        """
         jobs = batch.handled
         if isinstance(result, NewRecord) or not _is_listing(result):
             raise_if_retry(result)
@@ -130,7 +123,7 @@ class OutputSteps:
         return taken
 
     def _postpone(self, job: Job, output: NewRecord, *, is_lazy: bool) -> Preparation:
-        """Keep an output as it is now. With `is_lazy`, the handler is still running and may change it."""
+        """Return the preparation of an output. With `is_lazy` it holds a copy, since the generator may change it."""
         if self._serializer.has_serializers(output):
             return Preparation(job, output, self._serialize(output))
         bare = self._serialize(output._replace(value=None, key=None))  # the headers and the time need no schema
@@ -139,6 +132,7 @@ class OutputSteps:
         return Preparation(job, kept, None)
 
     def _complete(self, preparation: Preparation) -> Iterator[Preparation]:
+        """Yield a preparation if the caller must still look something up for it, and then serialize its output."""
         if not self._serializer.is_prepared(preparation.output):  # an earlier preparation may have sufficed
             yield preparation
             if preparation.error is not None:
@@ -157,7 +151,7 @@ class OutputSteps:
 
 
 def mark_as_of_output(error: Exception) -> Exception:
-    """Note that an output has caused this error, and no outage. A run with `until_end` does not retry it for ever."""
+    """Set the error's `is_of_output` to True if the output is at fault, and to False for a serializer's outage."""
     is_refusal = isinstance(error, KafkaError | RegistryError)
     vars(error)["is_of_output"] = is_refusal or not any(map(is_outside_failure, causes(error)))
     return error
@@ -176,11 +170,12 @@ def _copy_of(field: object) -> Any:
 
 
 def _is_lazy(result: object) -> bool:
+    """Return whether the handler's code may still run while its result is iterated."""
     return not isinstance(result, list) and not isinstance(result, tuple)
 
 
 def _is_listing(result: object) -> TypeGuard[Iterable[object]]:
-    """A future is iterable too."""
+    """Return whether a result is a collection of outputs. Text, dicts and futures are iterable, but are none."""
     return isinstance(result, Iterable) and not isinstance(result, str | bytes | dict | Awaitable)
 
 
@@ -202,7 +197,7 @@ def _outputs_of(result: object) -> Iterable[object]:
 
 
 def _wrong_output(result: object, output: object) -> TypeError:
-    """Only a list is blamed for its item. Any other result may be iterable by chance, as a model is."""
+    """Return the error for a wrong result. It names the item only for a list, since a model is iterable too."""
     if type(result) is list:
         return TypeError(f"the handler has returned a {type(output).__name__} as an output; expected NewRecord")
     return TypeError(f"the handler has returned a {type(result).__name__}; expected a list of NewRecord, or None")

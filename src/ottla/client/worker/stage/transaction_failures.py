@@ -54,7 +54,7 @@ class Remedy(Enum):
 
 
 def remedy_for(error: Exception, *, is_from_outputs: bool) -> Remedy:
-    """`is_from_outputs` is False for an error of the offsets, or of the producer's recovery."""
+    """Return what to do about an error. `is_from_outputs` is False for one of the offsets or of a recovery."""
     if isinstance(error, ClientClosed):
         return Remedy.STOP
     if not isinstance(error, errors.KafkaError):  # a serializer's or partitioner's, or an invalid topic name

@@ -101,16 +101,18 @@ class Stage:
         self._loop = asyncio.get_running_loop()
         self._task: asyncio.Task[None] | None = None
         self._shares: Sequence[Share] = ()
-        """Those of the transaction that is under way, until its outcome is known."""
+        """The shares of the transaction that is under way, until its outcome is known."""
         self._is_writing = False
         """Whether that transaction is sending outputs, so that an error may be one of theirs."""
         self._began_at: float | None = None
         """The loop time at which it began, or None while its topics are looked up."""
         self._limit = MOST_RECORDS
+        """The most records in the next transaction."""
         self._outage: Outage | None = None
         self._failures = 0
         self._throttle = throttle
         self._flushes = 0
+        """How many calls of `flush` are waiting."""
         self._woken = asyncio.Event()
         self._changed = asyncio.Event()
 
@@ -183,6 +185,10 @@ class Stage:
         return shares
 
     def _share_of(self, state: PartitionState, limit: int) -> Share | None:
+        """Return up to `limit` finished records of a partition with their offset, or None if nothing is to commit.
+
+        A share without records commits a starting position, moves past markers, or keeps an offset from expiring.
+        """
         window, commits = self._windows.get(state), self._commits
         if not state.has_position or state.is_in_doubt or (commits is not None and not commits.can_commit(state)):
             return None
@@ -202,6 +208,7 @@ class Stage:
     # ---- transactions
 
     async def _run(self) -> None:
+        """Commit the finished records in one transaction after another, until cancelled."""
         self._writer.reserve()
         await self._settle()  # an earlier call may have left a transaction
         if self._commits is not None:
@@ -226,7 +233,7 @@ class Stage:
                 await asyncio.sleep(0 if is_awaited else PAUSE_SECONDS)
 
     async def _leave_out_missing_topics(self) -> list[Output]:
-        """Cut the shares if necessary, and return their outputs."""
+        """Cut each share before its first output for a missing topic, and return the remaining outputs."""
         self._is_writing, self._began_at = True, None
         outputs = _outputs_of(self._shares)
         if missing := await self._writer.find_missing({output.topic for output in outputs}):
@@ -247,10 +254,7 @@ class Stage:
         return share
 
     async def _transact(self, shares: Sequence[Share], outputs: Sequence[Output]) -> None:
-        """The coordinator accepts offsets only from a current member, and a new owner waits for their transaction.
-
-        It does not check who owns a partition. A member that has lost one and joined again would pass that check.
-        """
+        """Write the outputs and the offsets in one transaction, and commit it."""
         self._is_writing = False
         await self._writer.begin()
         self._began_at = self._loop.time()
@@ -270,6 +274,10 @@ class Stage:
         await self._writer.commit()
 
     def _check_owned(self, shares: Sequence[Share]) -> None:
+        """Raise if a share's partition was taken away or deleted.
+
+        The coordinator checks only the membership, so it would accept a member that lost a partition and joined again.
+        """
         for share in shares:
             if not self._is_owned(share):
                 raise RebalanceInProgress(f"{share.state.partition} has been taken from this consumer")
@@ -277,6 +285,7 @@ class Stage:
                 raise UnknownTopicOrPartition(f"the topic of {share.state.partition} has been deleted")
 
     def _end_committed(self) -> None:
+        """Remove the committed records from their windows, and double the limit for the next transaction."""
         shares, self._shares = self._shares, ()
         self._outage, self._failures, self._limit = None, 0, min(2 * self._limit, MOST_RECORDS)
         for share in filter(self._is_owned, shares):
@@ -332,9 +341,9 @@ class Stage:
             self._throttle.remind(_log, "the consumer cannot commit its transaction, and keeps trying: %s", error)
 
     def _warn_of_timeout(self, error: Exception) -> None:
-        """No error code means a timeout, and any error may come first. So an aborted transaction's age decides.
+        """Log an aborted transaction that has outlasted its timeout, or that the coordinator has aborted.
 
-        The coordinator has its own clock, so an abort that it has made earlier is reported too.
+        Kafka has no error code for that timeout, so the transaction's age decides.
         """
         if self._began_at is None:
             return
