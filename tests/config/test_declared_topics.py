@@ -6,6 +6,7 @@ from ottla.config.broker_config import BrokerConfig, ConfigError
 from ottla.config.declared_topics import parse_declared_topics
 from ottla.config.environment import environment_topics
 
+GROUPS = {"ottla.required.groups": "g,h"}
 COMPACT, BOTH = {"cleanup.policy": "compact"}, {"cleanup.policy": "compact,delete"}
 TWO = [("a", 3, 1, {}), ("b", 1, 1, COMPACT)]
 
@@ -20,6 +21,9 @@ TWO = [("a", 3, 1, {}), ("b", 1, 1, COMPACT)]
         ("a:2:retention.ms=-1:cleanup.policy=compact,delete", [("a", 2, None, {"retention.ms": "-1"} | BOTH)]),
         ("a:1:1:compact,delete,b", [("a", 1, 1, BOTH), ("b", None, None, {})]),
         ("a:1:1:compact,delete:2:1", [("a", 1, 1, COMPACT), ("delete", 2, 1, {})]),
+        ("a:ottla.required.groups=g,h, b", [("a", None, None, GROUPS), ("b", None, None, {})]),
+        ("a:ottla.required.groups=g,h,bb:2", [("a", None, None, GROUPS), ("bb", 2, None, {})]),
+        ("a:ottla.required.groups=g,h:cleanup.policy=compact", [("a", None, None, GROUPS | COMPACT)]),
         ("a:1:1:compact,deleted", [("a", 1, 1, COMPACT), ("deleted", None, None, {})]),
         ("a:1:1:compact,a:2", [("a", 2, None, {})]),
     ],

@@ -356,7 +356,9 @@ SHAPES: Final[dict[str, Shape]] = {
         "expired_topics": ["text"],
     },
     "backup report-failure": {"file": "text"},
-    "backup keep-expired": [{"topic": "text", "retention_ms": "number", "is_own_setting": "yes/no"}],
+    "backup keep-expired": [
+        {"topic": "text", "retention_ms": "number", "is_own_setting": "yes/no", "required_groups": ["text"]}
+    ],
     "storage info": {
         "directory": "text",
         "cluster_id": "text?",

@@ -949,7 +949,8 @@ OTTLA_SETTINGS: Final = table(
                 "`SCRAM-SHA-512=[name=admin,password=secret]`."),
     Setting("ottla.topics", STRING, None, None, MEDIUM, READ_ONLY,
             doc="Topics to create at startup, each as `NAME[:PARTITIONS][:REPLICAS][:POLICY][:KEY=VALUE]...`, such as "
-                "`orders:3,prices:1:1:compact`. `--topic` and `KAFKA_CREATE_TOPICS` add to it."),
+                "`orders:3,prices:1:1:compact`. `--topic` and `KAFKA_CREATE_TOPICS` add to it. Write a list of "
+                "`ottla.required.groups` without spaces, and put a space before the next topic."),
 )  # fmt: skip
 """Ottla's settings. DescribeConfigs returns them only when they are requested by name."""
 

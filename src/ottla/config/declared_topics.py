@@ -19,7 +19,7 @@ FORM: Final = "NAME[:PARTITIONS][:REPLICAS][:POLICY][:KEY=VALUE]..."
 # Commas separate entries, except in the policy `compact,delete` and in a list of required groups. That list ends at a
 # space, or at a name with a partition count.
 _POLICIES: Final = r"[:=](?:compact|delete),(?:compact|delete)(?![\w.-]|:\d)"
-_GROUPS: Final = r":ottla\.required\.groups=[^,:\s]+(?:,[^,:\s]++(?!:\d))+"
+_GROUPS: Final = r":ottla\.required\.groups=[^,:\s]+(?:,[^,:\s]+(?![^,:\s]|:\d))+"
 _ENTRY: Final = rf"(?:{_POLICIES}|{_GROUPS}|[^,\s])+"
 _NAME: Final = r"(?!\.\.?$)[a-zA-Z0-9._-]{1,249}"
 

@@ -24,6 +24,8 @@ class ExpiredTopic(NamedTuple):
     retention_ms: int
     is_own_setting: bool
     """True if the topic has its own `retention.ms`, which no setting of the broker overrides."""
+    required_groups: tuple[str, ...] = ()
+    """If there are any, only the records that all of them have finished are deleted."""
 
 
 def find_expired_topics(
@@ -46,7 +48,12 @@ def find_expired_topics(
                 continue
             log_config = settings.log_config(topic.configs)
             if _has_expired(filesystem, directory.partition_path(partition), log_config, now_ms):
-                expired[topic.name] = ExpiredTopic(topic.name, log_config.retention_ms, "retention.ms" in topic.configs)
+                expired[topic.name] = ExpiredTopic(
+                    topic.name,
+                    log_config.retention_ms,
+                    "retention.ms" in topic.configs,
+                    log_config.ottla_required_groups,
+                )
     return sorted(expired.values())
 
 

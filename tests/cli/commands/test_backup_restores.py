@@ -96,6 +96,22 @@ def test_the_expired_records_of_an_old_backup_are_named_and_can_be_kept(ottla, r
         assert all(records(broker.address, topic) == {0: b"old"} for topic in topics)
 
 
+def test_a_restored_broker_keeps_the_backlog_of_a_required_group(ottla):
+    configs = {"retention.ms": str(HOUR_MS), "segment.ms": "1", "ottla.required.groups": "g"}
+    with started("data", *SMALL, NO_RETENTION_YET) as broker:
+        with sync.Admin(broker.address) as admin, sync.Producer(broker.address) as producer:
+            admin.create_topic("jobs", configs=configs)
+            for hours, value in ((3, b"finished"), (2, b"waiting")):
+                producer.send("jobs", value, timestamp_ms=int(time.time() * 1000) - hours * HOUR_MS)
+                producer.flush()
+            admin.groups.commit("g", {TopicPartition("jobs", 0): 1})
+        assert ottla("backup", "create", "nightly", "--data", "data").code == 0
+    assert "jobs keeps the backlog" in ottla("backup", "restore", "nightly", "--data", "restored").err
+    with started("restored", *SMALL, *EAGER) as broker:
+        wait_until(lambda: "jobs-0: deleting" in broker.output and "'g' keeps records of jobs" in broker.output)
+        assert records(broker.address, "jobs") == {1: b"waiting"}
+
+
 def test_a_restore_says_that_the_offsets_of_an_old_backup_will_expire(ottla, monkeypatch):
     with started("data"):
         pass

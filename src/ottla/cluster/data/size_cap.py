@@ -57,6 +57,8 @@ class _Choice(NamedTuple):
     """The logs in which retention frees space."""
     kept_bytes: int
     """What neither the cap nor retention may delete."""
+    known: Mapping[TopicPartition, KnownPartition]
+    """The settings under which the choice was made."""
 
 
 class ClusterCap:
@@ -131,7 +133,7 @@ class ClusterCap:
         known, readers = dict(self._resources.known), self._resources.context.readers()
         keys = {name: key for name, one in known.items() if (key := (one.topic_id, name.partition)) in usage.logs}
         to_roll = _choose_rolls(usage, keys, limit_bytes)
-        choice = _Choice({}, (), 0)
+        choice = _Choice({}, (), 0, known)
         if oldest:
             logs = {name: (usage.logs[key], oldest[key]) for name, key in keys.items()}
             required = {name: plan_below(0) for name in keys if known[name].config.ottla_required_groups}
@@ -149,9 +151,7 @@ class ClusterCap:
         for name, partition in led.items():
             if self._resources.settings.integer(CAP_SETTING) != limit_bytes:
                 break
-            is_allowed = partition.log.config == known[name].config or may_delete_early(name, partition.log.config)
-            chosen = choice.doomed.get(name, ()) if is_allowed else ()
-            await self._shorten(partition, chosen, usage.logs[partition.key], review, must_roll=name in to_roll)
+            await self._shorten(partition, choice, usage.logs[partition.key], review, name in to_roll)
         return readers.report()
 
     async def _find_snapshot_holder(self) -> str | None:
@@ -190,18 +190,14 @@ class ClusterCap:
             self._report(None)
 
     async def _shorten(
-        self,
-        partition: LedPartition,
-        chosen: Sequence[SegmentInfo],
-        stored: LogUsage,
-        review: Review,
-        *,
-        must_roll: bool,
+        self, partition: LedPartition, choice: _Choice, stored: LogUsage, review: Review, must_roll: bool
     ) -> None:
         """Delete the chosen segments. The active one is only rolled, which leaves consumers until the next check."""
         log = partition.log
         if not partition.is_serving:
             return
+        is_allowed = log.config == choice.known[log.partition].config or may_delete_early(log.partition, log.config)
+        chosen = choice.doomed.get(log.partition, ()) if is_allowed else ()
         active_base = log.active.base_offset
         was_rolled = bool(stored.tail) and stored.tail[-1].end_offset <= active_base
         if (must_roll and not was_rolled) or any(active_base < one.end_offset for one in chosen):
@@ -256,7 +252,7 @@ def _choose(
         log, oldest = logs[name]
         is_whole = not oldest or oldest[-1].end_offset == log.sealed_end
         doomed[name] = [one for one in ([*oldest, *log.tail] if is_whole else oldest) if one.end_offset <= end_offset]
-    return _Choice(doomed, expired, size_bytes - size_of(candidates))
+    return _Choice(doomed, expired, size_bytes - size_of(candidates), known)
 
 
 def _outline(log: LogUsage, oldest: Sequence[SegmentInfo]) -> list[SegmentInfo]:

@@ -169,51 +169,58 @@ class JafkaLogs:
             self._continue_retention(background)
 
     def _continue_retention(self, background: BackgroundTasks) -> None:
-        if self._context.hold.defers(partial(self._continue_retention, background)):
-            return
-        due: list[JafkaTopicLog] = []
+        due: list[JafkaLog] = []
         for _ in range(min(RETENTION_BATCH_SIZE, len(self._retention_queue))):
             partition = self._retention_queue.popleft()
             try:
                 log = self._find(partition)
-                if isinstance(log, JafkaTopicLog) and log.find_expired(ALL_FINISHED)[0]:
-                    due.append(log)
-                    continue
-                if isinstance(log, JafkaMirror):  # no group reads this copy
-                    log.apply_retention()
             except (OSError, KafkaError) as error:
                 self._report_retention_failure(partition, error)
+                continue
+            if log is not None and log.find_expired(ALL_FINISHED)[0]:
+                due.append(log)
             else:
                 self._context.health.resolve(ProblemKind.JAFKA_RETENTION, partition)
 
         def finish(review: Review) -> None:
             try:
-                for log in () if background.is_stopping else due:
-                    self._remove_expired(log, review)
-                if self._retention_queue:
-                    self._context.offload.call_soon(partial(self._continue_retention, background))
-                else:
-                    self._context.readers().report()
+                if not background.is_stopping:
+                    self._finish_retention_step(due, review, background)
             finally:
                 background.end()
 
+        plans = {log.partition: log.plan_retention for log in due if isinstance(log, JafkaTopicLog)}
         background.begin()
-        self._context.readers().review({log.partition: log.plan_retention for log in due}, finish)
+        self._context.readers().review(plans, finish)
 
-    def _remove_expired(self, log: JafkaTopicLog, review: Review) -> None:
-        """Shorten a log, unless it was deleted or a backup began during the review."""
-        partition, start_offset = log.partition, log.log_start_offset
-        if self._topic_logs.get(partition) is not log or self._context.hold.is_active:
+    def _finish_retention_step(self, due: Sequence[JafkaLog], review: Review, background: BackgroundTasks) -> None:
+        if self._context.hold.defers(partial(self._continue_retention, background)):
+            self._retention_queue.extend(log.partition for log in due)
             return
-        finished_offset = review.finished_offset(partition)
-        _, reason = log.find_expired(finished_offset)
-        try:
-            log.apply_retention(finished_offset)
-        except (OSError, KafkaError) as error:
-            self._report_retention_failure(partition, error)
+        for log in due:
+            try:
+                self._remove_expired(log, review)
+            except (OSError, KafkaError) as error:
+                self._report_retention_failure(log.partition, error)
+            else:
+                self._context.health.resolve(ProblemKind.JAFKA_RETENTION, log.partition)
+        if self._retention_queue:
+            self._context.offload.call_soon(partial(self._continue_retention, background))
         else:
-            self._context.health.resolve(ProblemKind.JAFKA_RETENTION, partition)
-        review.note_deleted(partition, range(start_offset, log.log_start_offset), reason)
+            self._context.readers().report()
+
+    def _remove_expired(self, log: JafkaLog, review: Review) -> None:
+        """Shorten a log, unless it was deleted during the review. Raises `OSError`, `KafkaError`."""
+        partition = log.partition
+        if self._mirrors.get(partition) is log:  # no group reads this copy
+            log.apply_retention()
+        elif isinstance(log, JafkaTopicLog) and self._topic_logs.get(partition) is log:
+            start_offset, finished_offset = log.log_start_offset, review.finished_offset(partition)
+            _, reason = log.find_expired(finished_offset)
+            try:
+                log.apply_retention(finished_offset)
+            finally:
+                review.note_deleted(partition, range(start_offset, log.log_start_offset), reason)
 
     def _report_retention_failure(self, partition: TopicPartition, error: Exception) -> None:
         message = f"retention cannot be applied to {partition}: {error}"
