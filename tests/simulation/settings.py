@@ -1,5 +1,7 @@
 """The broker and topic settings that a seed chooses from. A setting that is not chosen keeps its default."""
 
+from random import Random
+
 from tests.simulation.loop import DAY, HOUR, MINUTE
 
 REQUIRED = {
@@ -35,6 +37,15 @@ BROKER = {
     "share.coordinator.snapshot.update.records.per.snapshot": (3,),
     "share.coordinator.state.topic.prune.interval.ms": (10_000,),
 }
+COORDINATORS = {
+    "group.consumer.assignment.interval.ms": (0, 15_000, 15_000),
+    "group.share.assignment.interval.ms": (0, 15_000, 15_000),
+    "group.streams.assignment.interval.ms": (0, 15_000, 15_000),
+    "group.streams.initial.rebalance.delay.ms": (0, 15_000),
+    "group.consumer.migration.policy": ("upgrade",),  # classic members can then be alone in a consumer group
+    "transaction.abort.timed.out.transaction.cleanup.interval.ms": (2_000, MINUTE * 1000),
+}
+"""Only the broker's simulation varies these. Test brokers shorten the waits, which hides what happens during them."""
 TOPIC = {
     "cleanup.policy": ("compact", "compact", "compact,delete"),
     "retention.ms": (-1, -1, 20_000, DAY * 1000),
@@ -61,6 +72,14 @@ def broker_settings(random):
     if chosen.get("offsets.retention.minutes") == 1:  # so that offsets could expire while their group is running
         chosen["offsets.retention.check.interval.ms"] = 7_000
     return REQUIRED | dict.fromkeys(SHARD_COUNTS, random.choice((1, 2, 4))) | chosen
+
+
+def vary_coordinators(world):
+    """Add some of `COORDINATORS` to the settings, unless the seed keeps the defaults."""
+    if world.settings != REQUIRED:
+        chosen = choose(Random(f"coordinators {world.seed}"), COORDINATORS)  # the seed's other choices stay the same
+        world.settings |= chosen
+        world.trace("settings:", chosen)
 
 
 def topic_settings(random, name=None):
