@@ -18,18 +18,22 @@ async def test_each_series_is_reported_once_and_lag_covers_remote_partitions(tmp
         monitored(tmp_path / "2", {**settings, "node.id": "2"}) as second,
         Admin(second.address) as admin,
     ):
-        await admin.create_topic("orders", partitions=4)
+        await admin.create_topic("orders", partitions=4, configs={"ottla.required.groups": "late"})
         async with Producer(second.address) as producer:
             for number in range(4):
                 for hours in (2, 1):
                     timestamp_ms = int(time.time() - hours * 3600) * 1000
                     await producer.send("orders", os.urandom(300_000), partition=number, timestamp_ms=timestamp_ms)
+        before_any_group = Samples((await first.metrics.render() + await second.metrics.render()).decode())
         await admin.groups.commit("g", {TopicPartition("orders", number): OffsetAndMetadata(1) for number in range(4)})
         samples = Samples((await first.metrics.render() + await second.metrics.render()).decode())
     assert 0 not in samples("kafka_topic_partitions", topic="orders")
     assert samples("kafka_topic_partition_current_offset", topic="orders") == [2] * 4
-    assert samples("kafka_consumergroup_lag") == [1] * 4
-    assert [round(seconds / 3600) for seconds in samples("ottla_consumergroup_lag_seconds")] == [1] * 4
+    assert before_any_group("kafka_consumergroup_lag") == [2] * 4
+    assert samples("kafka_consumergroup_lag", consumergroup="late") == [2] * 4
+    assert samples("kafka_consumergroup_lag", consumergroup="g") == [1] * 4
+    hours = [round(seconds / 3600) for seconds in samples("ottla_consumergroup_lag_seconds")]
+    assert sorted(hours) == [1] * 4 + [2] * 4
     assert min(samples("ottla_cluster_commit_duration_seconds_count")) > 0
     assert min(samples("ottla_cluster_upload_duration_seconds_count")) > 0
 
