@@ -48,7 +48,7 @@ def _is_chosen(entry: ConfigEntry) -> bool:
 def _changes(original: Mapping[str, ConfigEntry], copy: Mapping[str, ConfigEntry]) -> dict[str, str | None]:
     """A chosen value is set even if the target inherits the same, since its brokers' settings may change."""
     overrides = {name: entry.value for name, entry in original.items() if entry.source is ConfigSource.TOPIC}
-    temporary = erasure_mark.NAMES if erasure_mark.is_temporary(overrides) else ()
+    temporary = erasure_mark.temporary_names(overrides)
     changes = {
         name: entry.value
         for name, entry in original.items()

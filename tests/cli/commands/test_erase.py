@@ -24,6 +24,7 @@ pytestmark = pytest.mark.slow
 QUICK = {"log.cleaner.backoff.ms": "20", "log.initial.task.delay.ms": "0", "log.segment.delete.delay.ms": "0"}
 COMPACT = {"cleanup.policy": "compact"}
 OWN = {
+    "segment.jitter.ms": "9",
     "cleanup.policy": "compact,delete",
     "min.compaction.lag.ms": "3600000",
     "max.compaction.lag.ms": "86400000",
