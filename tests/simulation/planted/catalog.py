@@ -65,12 +65,12 @@ PLANTED = {
     "trim_is_not_awaited": Planted("storage/manager.py", "raise Pending(stored)", "pass"),
     # Retention and compaction
     "age_ignores_required_groups": Planted(
-        "storage/cleanup/retention.py", "min(high_watermark, finished_offset)", "high_watermark"
+        "storage/cleanup/retention.py", "min(high_watermark, finished_offset)", "high_watermark", 6
     ),
     "pending_offset_finishes_records": Planted(
-        "broker/groups/offsets.py", "return min(one.offset for", "return max(one.offset for"
+        "broker/groups/offsets.py", "return min(one.offset for", "return max(one.offset for", 6
     ),
-    "required_offsets_expire": Planted("broker/groups/offset_commits.py", "partition.topic not in kept", "True"),
+    "required_offsets_expire": Planted("broker/groups/offset_commits.py", "partition.topic not in kept", "True", 6),
     "retention_deletes_early": Planted(
         "storage/cleanup/retention.py", "config.retention_ms, now_ms)", "config.retention_ms // 2, now_ms)", 4
     ),
