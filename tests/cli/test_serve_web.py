@@ -10,6 +10,7 @@ from ottla.cli.common.https import check_exposure
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import adopt_web_settings, read_config
 from ottla.security.development import create_setup
+from tests.support.polling import wait_until
 from tests.support.registry import basic, wait_for_api
 from tests.support.web import FREE, serve_with_http, standalone_console
 
@@ -83,3 +84,14 @@ def test_the_console_and_the_registry_serve_https(tmp_path):
         with standalone_console(broker.address, *flags) as console:
             assert console.url.startswith("https:")
             assert "password" in fetch(console.url, trust)
+
+
+@pytest.mark.slow
+def test_a_refused_key_store_of_the_http_port_is_a_problem(tmp_path):
+    create_setup(tmp_path, port=0, password="secret")
+    settings = {"ottla.http.tls": "true", "listener.name.http.ssl.keystore.location": tmp_path / "broker.pem"}
+    trust = ssl.create_default_context(cafile=tmp_path / "ca.pem")
+    with serve_with_http(tmp_path / "data", settings=settings) as broker:
+        assert 'kind="certificate"' not in fetch(f"{broker.url}/metrics", trust)
+        (tmp_path / "broker.pem").write_text("")
+        wait_until(lambda: 'kind="certificate"' in fetch(f"{broker.url}/metrics", trust))

@@ -225,7 +225,7 @@ async def _serve_until(stopped: asyncio.Event, server: Server, options: argparse
             asyncio.get_running_loop().set_default_executor(WatchedExecutor(server.waits))  # not for a long recovery
             installation.watch(server.broker.health)
             for port in ports:
-                server.broker.health.add_check(port.health.problems)
+                port.report_problems()
             if server.failure is not None:
                 server.failure.add_done_callback(lambda _: stopped.set())
             await _report_ready_until(stopped, server, options, ports, systemd)

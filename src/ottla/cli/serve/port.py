@@ -73,6 +73,17 @@ class ChildPort(ABC):
     def url(self) -> str:
         return url_of(self._socket, uses_tls=self._tls is not None)
 
+    def report_problems(self) -> None:
+        """Make the failures of the process and of its key store problems of the broker, which must have started."""
+        broker = self._server.broker
+        broker.health.add_check(self.health.problems)
+        if self._tls is not None:
+            from ottla.dialects.certificate_watch import CertificateWatch
+            from ottla.dialects.work_queue import WorkQueue
+
+            watch = CertificateWatch(self.url, self._tls.loaded, None, broker.health, WorkQueue(broker.offload))
+            broker.health.add_refresh(watch.refresh)
+
     @abstractmethod
     def _calls(self) -> Calls:
         """Return what the process may call, besides `target` and `certificate`."""
