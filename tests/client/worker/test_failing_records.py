@@ -13,6 +13,7 @@ from ottla.client import (
     Admin,
     Batched,
     ClusterSettings,
+    Consumer,
     DeadLetters,
     NewRecord,
     Producer,
@@ -246,6 +247,21 @@ async def test_a_handler_that_exits_is_logged(script):
     assert script.warnings == [
         "the worker stops and leaves offset 0 of t-0 unfinished, because its handler has raised SystemExit(0)"
     ]
+
+
+def test_an_exit_in_a_task_of_the_handler_is_logged(ottla_broker, caplog):
+    async def leave():
+        raise SystemExit(0)
+
+    async def main():
+        async with Consumer(ottla_broker.address, auto_offset_reset="earliest") as consumer:
+            await consumer.assign_topics("t")
+            await consumer.process(lambda _: asyncio.gather(leave()), until_end=True)
+
+    ottla_broker.produce("t", b"job")
+    with pytest.raises(SystemExit):
+        asyncio.run(main())
+    assert "leaves the running records unfinished, such as offset 0 of t-0" in caplog.text
 
 
 @staged

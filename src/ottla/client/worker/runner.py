@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import math
+import sys
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection
@@ -18,11 +19,14 @@ from types import CoroutineType
 from typing import Any, Final
 
 from ottla.client.consumer import poller
+from ottla.client.runtime.logs import client_logger
 from ottla.client.worker.attempts import CURRENT, Attempt, Attempts, is_undone
-from ottla.client.worker.jobs import Job, Work
+from ottla.client.worker.jobs import Job, Work, describe
 from ottla.client.worker.retries import raise_if_retry
 from ottla.client.worker.schedule import Schedule
 from ottla.clock import real_monotonic
+
+_log = client_logger("ottla.client.consumer.workers")
 
 CLEANUP_SECONDS: Final = 5.0
 """How long the end of `process` waits for handlers that it has cancelled."""
@@ -123,6 +127,7 @@ class TaskRunner(Runner):
         """Each task and its latest record or batch."""
         self._yield_at = 0.0
         """When the current time slice ends, or 0 if none has begun in this iteration of the loop."""
+        self._has_reported_exit = False
         self._variables = [(variable, value) for variable, value in self._context.items() if variable is not CURRENT]
 
     def _wake_one(self) -> None:
@@ -142,10 +147,24 @@ class TaskRunner(Runner):
         while (work := self._schedule.take()) is not None:
             self._tasks[task] = work
             await self._run(work, task)
-            if task.cancelling() or self._is_changed(context):
+            if task.cancelling():
+                self._report_exit(work)
+                return
+            if self._is_changed(context):
                 return
             if real_monotonic() >= self._yield_at:  # also if no slice has begun
                 await self._pace()
+
+    def _report_exit(self, work: Work) -> None:
+        """Log once if a handler was cancelled because a `SystemExit` has ended the loop.
+
+        When a task under `asyncio.gather` exits, its handler never gets that error. `asyncio.run` is handling it.
+        """
+        error = sys.exception()
+        if isinstance(error, SystemExit) and not self._has_reported_exit:
+            self._has_reported_exit = True
+            message = "%r has ended the event loop, and leaves the running records unfinished, such as %s"
+            _log.warning(message, error, describe(work), exc_info=error)
 
     def _is_changed(self, context: Context) -> bool:
         """Return whether a handler has left a context variable set. The next record then gets a new task."""
