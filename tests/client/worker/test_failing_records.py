@@ -231,6 +231,7 @@ async def test_a_topic_that_keeps_refusing_a_letter_ends_a_run_with_until_end(sc
     with pytest.raises(MessageTooLarge, match=r"dead has refused bad record t-0@0 for 5 s.*no such endpoint"):
         async with asyncio.timeout(30):
             await run(kind, fail, DeadLetters("dead", bad=Gone), cluster=ClusterSettings(api_timeout_ms=5000))
+    assert not any("is stored" in warning for warning in script.warnings)
     again = []
     await run(kind, again.append, None)
     assert len(again) == 1

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import operator
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, cast
 
 from ottla.client.consumer.deserializing import Deserializers
@@ -57,10 +57,10 @@ class Job:
         "intake",
         "is_blameless",
         "is_blocked",
-        "is_dead_letter",
         "is_finished",
         "lane",
         "last_failure",
+        "log_letter",
         "next",
         "number",
         "outage",
@@ -99,7 +99,8 @@ class Job:
         self.outputs: tuple[Output, ...] = ()
         """For `transform`, what its transaction writes."""
         self.output_size = 0
-        self.is_dead_letter = False
+        self.log_letter: Callable[[], None] | None = None
+        """Set if the output is a dead letter. It logs the letter, once its transaction has committed."""
         self.refusal: Exception | None = None
         """Why an output could not be written. The next attempt fails with this instead of running the handler."""
         self.is_blameless = False

@@ -213,7 +213,7 @@ class Schedule:
         if earlier.fields != job.fields:
             kept.clear()
             return False
-        job.outputs, job.is_dead_letter, job.is_finished = earlier.outputs, earlier.is_dead_letter, True
+        job.outputs, job.log_letter, job.is_finished = earlier.outputs, earlier.log_letter, True
         self._keep(job)
         return True
 
@@ -399,7 +399,7 @@ class Schedule:
         """Make a window's first record unfinished again, without its outputs, so that `retry` can run it."""
         with self._lock:
             self._count_outputs(job.window, -job.output_size)
-            job.outputs, job.output_size, job.is_dead_letter = (), 0, False
+            job.outputs, job.output_size, job.log_letter = (), 0, None
             job.is_finished, job.lane = False, None  # its lane has gone on without it
             self._unfinished += 1
             job.window.unfinished += 1

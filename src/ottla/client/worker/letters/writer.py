@@ -13,7 +13,8 @@ import asyncio
 import math
 import random
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import Final
 
 from ottla.client.consumer.decoding import is_undecoded
@@ -96,7 +97,11 @@ class DeadLetterWriter:
                 raise
             return retry
         self._tally.add(failed.error, self._loop.time(), is_stored=self.keep is None)
-        self._warn(failed, "bad record %s is stored in %s: %r", origin, self._policy.topic)
+        log_letter = self._prepare_warning(failed, "bad record %s is stored in %s: %r", origin, self._policy.topic)
+        if self.keep is None:
+            log_letter()
+        else:  # the transaction may yet fail
+            job.log_letter = log_letter
         return Skip()
 
     def decide_on_thread(self, failed: FailedRecord, job: Job) -> Retry | Skip | None:
@@ -154,10 +159,14 @@ class DeadLetterWriter:
         return Retry(math.ceil(1000 * seconds))
 
     def _warn(self, failed: FailedRecord, message: str, *arguments: object) -> None:
-        """Log a failure, with its reason as the last argument. An error that nobody has expected gets a traceback."""
+        self._prepare_warning(failed, message, *arguments)()
+
+    def _prepare_warning(self, failed: FailedRecord, message: str, *arguments: object) -> Callable[[], None]:
+        """Return a function that logs a failure. Its reason is the last argument; an unexpected one has a traceback."""
         reason = reason_of(failed.error, self._earlier_errors)
         is_expected = isinstance(failed.error, RetryRequested) or self._is_bad_by_type(failed)
-        self._throttle.warn(
+        return partial(
+            self._throttle.warn,
             _log,
             message,
             *arguments,
@@ -211,13 +220,17 @@ class DeadLetterWriter:
         """Store a queue's job that the broker would give up, unless it is a receipt or stays as a letter anyway."""
         if letter_format.is_no_receipt(record) and not self._would_circulate(record):
             await self._store(record, reason)
-            self.count_stored(1)
+            self._tally.total += 1
             origin, subject = letter_format.place_of(record), subject_of(record, attempts)
             self._throttle.warn(_log, "job %s is stored in %s: %r", origin, self._policy.topic, reason, subject=subject)
 
-    def count_stored(self, count: int) -> None:
-        """Add letters to the total in the consumer's status."""
-        self._tally.total += count
+    def note_committed(self, jobs: Iterable[Job]) -> None:
+        """Count and log the letters among the records that a transaction has committed."""
+        for job in jobs:
+            if job.log_letter is not None:
+                self._tally.total += 1
+                job.log_letter()
+                job.log_letter = None  # through a traceback, it refers back to the job
 
     def _would_circulate(self, record: ConsumerRecord) -> bool:
         """Return whether a record is a letter already, and storing it again could send it round in a circle.

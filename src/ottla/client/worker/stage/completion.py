@@ -117,7 +117,7 @@ class TransactionCommits(Completion):
     def on_committed(self, jobs: Sequence[Job]) -> None:
         """Count the committed letters and receipts, and start the records that were waiting for memory."""
         if (dead_letters := self._worker.dead_letters) is not None:
-            dead_letters.count_stored(sum(job.is_dead_letter for job in jobs))
+            dead_letters.note_committed(jobs)
         if (receipts := self._keeper.receipts) is not None:
             for job in jobs:
                 if job.outputs:
@@ -127,7 +127,7 @@ class TransactionCommits(Completion):
 
     def on_refused(self, job: Job, error: Exception) -> None:
         """Make a record unfinished again. A refused letter is retried, and any other refusal goes to `on_error`."""
-        worker, was_letter = self._worker, job.is_dead_letter
+        worker, was_letter = self._worker, job.log_letter is not None
         worker.schedule.reopen(job)
         if worker.is_stopping or not job.window.is_open:
             _log.warning("%s is not committed, because an output is refused: %s", describe(job), error)

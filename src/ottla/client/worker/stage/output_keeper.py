@@ -78,7 +78,6 @@ class OutputKeeper:
         await self.writer.look_up(topic)
         (job,) = current_work().jobs
         job.outputs = (self.writer.serializer.raw(NewRecord(topic, record.value, record.key, headers=headers)),)
-        job.is_dead_letter = True
 
     async def _prepare(self, preparation: Preparation) -> None:
         """Look up an output's topic and schema, with retries in an outage. A failure is left in `preparation.error`."""
