@@ -35,7 +35,7 @@ from tests.simulation.mirror import mirror
 from tests.simulation.model import require
 from tests.simulation.power_cuts import power_cuts, unmounted_partition
 from tests.simulation.required_groups import required_groups
-from tests.simulation.settings import JAFKA_TOPIC, topic_settings
+from tests.simulation.settings import JAFKA_TOPIC, topic_settings, vary_coordinators
 from tests.simulation.size_cap import size_cap
 
 DRILLS = {
@@ -65,6 +65,7 @@ class Scenario:
         self.world = world
         self.random = world.random
         world.excluded = excluded
+        vary_coordinators(world)
         self.faults = Faults(world, excluded)
         self.drills = [drill for drill in DRILLS if drill.__name__ not in excluded]
         self.auditor = Auditor(world, "auditor")
