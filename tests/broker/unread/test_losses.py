@@ -1,5 +1,6 @@
 """The warnings and the counter for records that a group has missed."""
 
+import asyncio
 from unittest.mock import patch
 
 import pytest
@@ -102,3 +103,19 @@ async def test_an_unavailable_coordinator_does_not_stop_the_retention_of_other_t
     assert await scene.start_after() == 40
     (warning,) = scene.warnings
     assert "cannot tell whether a group has missed records of t" in warning
+
+
+@pytest.mark.parametrize("call", ["positions", "read_gaps"])
+@on_scene()
+async def test_a_call_that_is_never_answered_stops_neither_a_size_limit_nor_a_shutdown(scene, call):
+    await scene.create("g")
+    await scene.move("g", 3)
+    with patch.object(scene.broker.peers, call) as unanswered:
+        await scene.configure("retention.bytes", 1)
+        assert await scene.start_after(HOUR) == 30
+        await scene.client.append(scene.partition, 10)
+        unanswered.reset_mock()
+        scene.world.machine.process.call_soon(scene.world.machine.logs.run_maintenance)
+        await asyncio.sleep(2)
+        assert unanswered.called
+        await asyncio.wait_for(scene.world.machine.stop(), 20)

@@ -128,14 +128,17 @@ async def test_a_change_during_a_retention_check_keeps_the_records(scene, group,
 
 @each_type
 @on_scene()
-async def test_markers_and_aborted_records_keep_no_segment(scene, group):
+async def test_a_position_in_front_of_markers_stays_in_range_and_is_no_backlog(scene, group):
     await scene.create(group, {"segment.ms": HOUR * 1000}, segments=0)
     await scene.transact(True, True, False)
     await scene.move(group, 1)
     assert await scene.start_after() == 0
+    assert scene.backlogs()
     await scene.move(group, 3)
-    assert await scene.start_after() == 6
+    assert await scene.start_after() == 0
     assert scene.backlogs() == scene.warnings == []
+    await scene.move(group, 6)
+    assert await scene.start_after() == 6
 
 
 @each_type

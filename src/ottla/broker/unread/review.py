@@ -84,7 +84,7 @@ class GroupReview:
     def _find_backlog(
         self, group_id: str, partition: Partition, position: int, plan: DeletionPlan, expired: range
     ) -> Steps[None]:
-        """Find a required group's next record. A group that has read everything often stays in front of a marker."""
+        """Note whether a required group keeps expired records. Markers that follow its position are no backlog."""
         unread = range(max(position, expired.start), expired.stop)
         known = self._backlogs.find(group_id, partition)
         if known is not None and known.begins_with_record and known.offsets.start == unread.start:
@@ -105,10 +105,14 @@ class GroupReview:
         return {**dict.fromkeys(required, 0), **self._positions.of(partition)}
 
     def _finished_by(self, group_id: str, partition: Partition) -> int:
+        """Return the group's position, even if only markers follow it.
+
+        A paused consumer fetches there next. If that offset were deleted, its reset policy could skip newer records.
+        """
         position = self._positions.of(partition).get(group_id, 0)
         if group_id in self._local_positions.of(partition):  # it may have been reset or deleted since
             position = min(position, self._local.current(group_id, partition) or 0)
-        return self._gaps_from(partition, position).first_record
+        return position
 
     def _gaps_from(self, partition: Partition, position: int) -> RecordGaps:
         return self._gaps.get((partition, position)) or RecordGaps(range(position, position))
