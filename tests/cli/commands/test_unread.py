@@ -85,6 +85,14 @@ def test_deleted_records_after_the_committed_offset_are_missed(ottla, page, admi
     assert "has missed 5 records" in text_of(page("/groups/offsets?id=g").text)
 
 
+def test_one_deleted_offset_in_each_partition_may_be_a_marker_and_draws_no_warning(ottla, page, admin):
+    admin.groups.commit("g", {JOBS: 9, TopicPartition("jobs", 1): 1})
+    admin.delete_records({JOBS: 10, TopicPartition("jobs", 1): 2})
+    for shown in ottla("groups describe g").err, page("/groups/offsets?id=g").text:
+        assert "has not passed 2 deleted offsets" in shown
+        assert "missed" not in shown.lower()
+
+
 def test_a_share_groups_finished_jobs_are_neither_unread_nor_missed(ottla_broker, ottla, admin):
     finish_jobs(ottla_broker, admin, range(1, 8))
     assert "required group g: 3 unread records\n" in ottla("topics describe jobs").out

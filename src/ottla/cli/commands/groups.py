@@ -24,7 +24,7 @@ from ottla.cli.common.output import (
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, STATES, STREAMS, TYPES, GroupDescription, MemberDescription, PartitionLag
 from ottla.client.admin.lag import count_uncommitted, total_lag
-from ottla.client.admin.unread import count_missed
+from ottla.client.admin.unread import count_missed, may_be_markers
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.health.lag import sum_lags
 from ottla.model import TopicPartition
@@ -140,15 +140,22 @@ def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
                 _print_described(group, rows[group.group_id])
         for name, partitions in rows.items():
             _warn_of_unavailable(name, partitions)
-            _warn_of_missed(name, missed[name])
+            _report_missed(name, missed[name])
         return failed_rows(found.items())
 
     run(work())
 
 
-def _warn_of_missed(name: str, missed: Mapping[TopicPartition, int]) -> None:
-    if total := sum(missed.values()):
-        topics = ", ".join(sorted({partition.topic for partition, count in missed.items() if count}))
+def _report_missed(name: str, missed: Mapping[TopicPartition, int]) -> None:
+    if not (total := sum(missed.values())):
+        return
+    topics = ", ".join(sorted({partition.topic for partition, count in missed.items() if count}))
+    if may_be_markers(missed):
+        say(
+            f"group {name!r} has not passed {count_text(total, 'deleted offset')} of {topics}; "
+            "each held a transaction marker or an unread record"
+        )
+    else:
         warn(
             f"group {name!r} has missed {count_text(total, 'record')} of {topics}, deleted before it read them; "
             "the count includes any transaction markers"

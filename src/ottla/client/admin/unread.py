@@ -68,6 +68,14 @@ async def count_missed(
     return missed
 
 
+def may_be_markers(missed: Mapping[TopicPartition, int]) -> bool:
+    """Return whether a group that has read everything could have these counts.
+
+    Many consumers commit the offset after their last record, which in a transactional topic is that of a marker.
+    """
+    return all(count <= 1 for count in missed.values())
+
+
 async def share_offsets(admin: Admin, group: GroupDescription | None) -> Mapping[TopicPartition, ShareOffset]:
     """Return a share group's progress. It is empty for any other group, or if it cannot be read."""
     if group is not None and group.group_type == SHARE:

@@ -10,7 +10,7 @@ from ottla.client.admin.controller import only
 from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.lag import count_uncommitted, total_lag
 from ottla.client.admin.offset_reset import PlannedOffset, ResetRefused, apply_reset, plan_reset
-from ottla.client.admin.unread import count_missed
+from ottla.client.admin.unread import count_missed, may_be_markers
 from ottla.client.requests.positions import RESET, parse_position
 from ottla.client.requests.results import all_or_raise
 from ottla.console.forms import Form, FormField, run_form
@@ -47,13 +47,15 @@ async def offsets(visit: Visit) -> Response:
             owners[partition].append(member.client_id or member.member_id)
     rows = await visit.admin.groups.lag(group.group_id, owners)
     table = paginate(visit, rows, "partition", "lag")
+    missed = await count_missed(visit.admin, group, rows)
     return visit.render(
         "offsets.html",
         group=group,
         table=table,
         owners=owners,
         lag=total_lag(rows),
-        missed=await count_missed(visit.admin, group, rows),
+        missed=missed,
+        may_be_markers=may_be_markers(missed),
         uncommitted=count_uncommitted(visit.admin.cluster, rows),
         unavailable=sum(not row.is_available for row in rows),
         ages=await time_lags(visit.admin, table.rows, visit.now_ms),
