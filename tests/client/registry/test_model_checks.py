@@ -8,7 +8,16 @@ from typing import Annotated, Any, Literal
 
 import pytest
 from jsonschema import Draft202012Validator
-from pydantic import AliasPath, BaseModel, Field, WithJsonSchema, create_model, model_serializer
+from pydantic import (
+    AliasPath,
+    BaseModel,
+    Field,
+    PlainSerializer,
+    RootModel,
+    WithJsonSchema,
+    create_model,
+    model_serializer,
+)
 
 from ottla.client.registry import InvalidValue, SchemaType
 from ottla.client.registry.pydantic_models import ModelReader, ModelWriter
@@ -68,9 +77,23 @@ def encoder(request):
     return lambda model: partial(ModelWriter(model).with_schema, kind, parse(Source(kind, SCHEMAS[kind])), None)
 
 
-def test_a_record_that_has_lost_all_its_fields_is_refused(encoder):
-    with pytest.raises(InvalidValue, match=r"this Row has lost all its fields.*session\.refresh"):
-        encoder(Row)(without(Row(id=1), "id", "name"))
+class SelfWrittenRow(Row):
+    @model_serializer
+    def only_id(self):
+        return {"id": self.id}
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        without(Row(), "id", "name"),
+        without(SelfWrittenRow(), "id", "name"),
+        RootModel[Row](without(Row(), "id", "name")),
+    ],
+)
+def test_a_record_that_has_lost_all_its_fields_is_refused(encoder, value):
+    with pytest.raises(InvalidValue, match=r"Row has lost all its fields.*session\.refresh"):
+        encoder(type(value))(value)
 
 
 @pytest.mark.parametrize("value", [without(Row(), "id"), holder(Row)(row=without(Row(), "id", "name"))])
@@ -78,6 +101,33 @@ def test_a_record_that_has_lost_some_fields_is_sent_with_one_warning(encoder, va
     encode = encoder(type(value))
     assert encode(value) == encode(value)
     assert_one_warning(caplog, "which it has lost: id")
+
+
+class HiddenLink(Row):
+    row: "HiddenLink | None" = Field(None, exclude=True)
+
+
+class ReplacedLink(Row):
+    row: Annotated["ReplacedLink", PlainSerializer(lambda _: None)] | None = None
+
+
+class OmittedLink(SelfWrittenRow):
+    row: "OmittedLink | None" = None
+
+
+@pytest.mark.parametrize("model", [HiddenLink, ReplacedLink, OmittedLink])
+def test_a_cycle_that_is_not_written_is_not_followed(encoder, model, caplog):
+    value = create_model("Child", __base__=model)(name="{}")
+    encode = encoder(model)
+    expected = encode(value)
+    value.row = value
+    assert encode(value) == expected
+    assert not caplog.messages
+
+
+def test_an_excluded_row_may_have_lost_its_fields(encoder, caplog):
+    assert encoder(HiddenLink)(HiddenLink(name="{}", row=without(HiddenLink(), "id", "name")))
+    assert not caplog.messages
 
 
 def test_a_record_may_be_empty_on_purpose(caplog):
@@ -107,8 +157,9 @@ TYPES = [int, float, str, bool, Any, Decimal, Row, Line, Row | Line, Sum, int | 
 TYPES += [list[int], tuple[int, ...], dict[str, int], list[Line] | dict[str, Line], Annotated[float, Field(le=1.5)]]
 TYPES += [Annotated[int, Field(multiple_of=2, lt=2**63)], Annotated[str, Field(max_length=1, pattern="^[aé]")]]
 TYPES += [Annotated[list, Field(min_length=1)], Annotated[dict, Field(max_length=1)], IntEnum("Size", {"L": 2})]
+TYPES += [Annotated[int, Field(lt=1e18)]]
 VALUES = [None, True, 0, 2, 3, 4.0, 1.5, 2**63 - 2, 10**30, "", "a", "é", "b", "ab", "2", [], [1], ["a"], {}]
-VALUES += [{"id": 1}, {"id": None}, {"id": 1, "other": 2}, {"count": 1}, {"count": 0}, [{"count": 0}]]
+VALUES += [10**18 - 2, {"id": 1}, {"id": None}, {"id": 1, "other": 2}, {"count": 1}, {"count": 0}, [{"count": 0}]]
 VALUES += [{"term": {"kind": "product", "term": {"kind": kind}}} for kind in ("sum", "other")] + [{"term": {}}]
 
 
@@ -120,7 +171,9 @@ def test_the_check_agrees_with_jsonschema(annotation):
         assert (check.fault_in(json.dumps(record).encode()) is None) == oracle.is_valid(record), record
 
 
-@pytest.mark.parametrize("schema", [{"type": "string", "pattern": "^(?!b)"}, {"anyOf": [True]}, {"type": ["string"]}])
+@pytest.mark.parametrize(
+    "schema", [{"type": "string", "pattern": "^(?!b)"}, {"anyOf": [True]}, {"anyOf": []}, {"type": ["string"]}]
+)
 def test_a_handwritten_schema_draws_no_false_warning(schema, caplog):
     model = holder(Annotated[str, WithJsonSchema(schema)])
     assert ModelWriter(model).as_json(model(row="a")) == b'{"row":"a"}'

@@ -36,13 +36,14 @@ class ModelField(NamedTuple):
     """A field of a model, dataclass or typed dict.
 
     `keys` are the names under which a record may have the field, and it is written under the first. `needs_key` says
-    whether a record is invalid without one of them.
+    whether a record is invalid without one of them, and `is_excluded` whether a record may be written without it.
     """
 
     attribute: str
     keys: tuple[str, ...]
     schema: Part
     needs_key: bool
+    is_excluded: bool
 
 
 class Place:
@@ -52,6 +53,7 @@ class Place:
         models: The models and dataclasses that may stand here.
         has_discriminator: Whether a declared discriminator chooses among them.
         is_guarded: Whether one of the program's validators runs first, and so may choose among them.
+        has_serializer: Whether one of the program's serializers may decide what is written here.
         has_inner_discriminator: Whether a discriminator chooses among only some of the types, as in `Tagged | dict`.
         allows_dict: Whether an object may also become something other than one of the models.
         is_ordered: Whether the program has asked for the first type that fits, with `union_mode="left_to_right"`.
@@ -63,7 +65,7 @@ class Place:
     def __init__(self, outline: Outline, schemas: Iterable[tuple[Part, bool]]) -> None:
         self._outline = outline
         self._union_parts: list[Part] = []
-        self.is_guarded = False
+        self.is_guarded = self.has_serializer = False
         self._options: list[_Option] = []
         for schema, is_guarded in schemas:
             self.is_guarded |= is_guarded
@@ -80,11 +82,13 @@ class Place:
     def _flattened(self, part: Part, choice: Part, is_guarded: bool, above: tuple[int, ...]) -> Iterator[_Option]:
         """Yield the types that a part allows, looking through unions, references and validators.
 
-        Also note each union, and whether a validator runs before it. `above` has the ids of the enclosing parts.
+        Also note each union, whether a validator runs before it, and any serializer. `above` has the ids of the
+        enclosing parts.
         """
         if id(part) in above:  # an alias that contains itself
             return
         kind, above = part["type"], (*above, id(part))
+        self.has_serializer |= is_custom(part.get("serialization", {}).get("function"))
         if kind in ("union", "tagged-union"):
             self._union_parts.append(part)
             self.is_guarded |= is_guarded
@@ -184,19 +188,36 @@ class Place:
             self._trials[order, is_json] = SchemaValidator(core_schema.definitions_schema(union, definitions))
         return self._trials[order, is_json]
 
-    def instances(self, value: Any) -> Iterator[tuple[Model, Any]]:
-        """Yield the instances of models in a validated value, each with the model that is declared for it."""
+    def instances(self, value: Any, *, only_written: bool = False) -> Iterator[tuple[Model, Any]]:
+        """Yield the instances of models in a validated value, each with the model that is declared for it.
+
+        `only_written` skips excluded fields, and the contents of a value with a custom serializer. Either may hold a
+        cycle, such as a link to the parent, that the record does not have.
+        """
+        if not self._has_models:
+            return
         value = without_root(value)
         if (model := self.model_of(value)) is not None:
             yield model, value
-            for attribute, key in {field.attribute: key for key, field in model.fields.items()}.items():
-                yield from model.places[key].instances(field_value(value, attribute))
+        if not (only_written and self.has_serializer):
+            for place, item in self._contents(value, model, only_written):
+                yield from place.instances(item, only_written=only_written)
+
+    def _contents(self, value: Any, model: Model | None, only_written: bool) -> Iterator[tuple[Place, Any]]:
+        """Yield the fields of a model's instance or the items of a collection, each with its place."""
+        if model is not None:
+            for key, field in {field.attribute: (key, field) for key, field in model.fields.items()}.values():
+                if model.places[key]._has_models and not (only_written and field.is_excluded):
+                    yield model.places[key], field_value(value, field.attribute)
         elif isinstance(value, dict):
-            for key, item in value.items():
-                yield from self.entry(key).instances(item)
+            yield from ((self.entry(key), item) for key, item in value.items())
         elif isinstance(value, list | tuple | set | frozenset | deque):
-            for index, item in enumerate(value):
-                yield from self.item(index).instances(item)
+            yield from ((self.item(index), item) for index, item in enumerate(value))
+
+    @cached_property
+    def _has_models(self) -> bool:
+        """Whether a model may stand here, or at any depth inside."""
+        return any(place.models for place in self.with_inner_places())
 
     def item(self, index: int) -> Place:
         """Return the place of a collection's item."""
@@ -458,7 +479,9 @@ def fields_of(part: Part) -> Iterator[ModelField]:
         needs_key = (
             field["schema"]["type"] != "default" and not isinstance(alias, list) and field.get("init") is not False
         )
-        yield ModelField(name, (field.get("serialization_alias") or name, name, *aliases), field["schema"], needs_key)
+        keys = (field.get("serialization_alias") or name, name, *aliases)
+        is_excluded = bool(field.get("serialization_exclude") or field.get("serialization_exclude_if"))
+        yield ModelField(name, keys, field["schema"], needs_key, is_excluded)
 
 
 def _stored(value: object) -> object:

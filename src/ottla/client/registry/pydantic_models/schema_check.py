@@ -66,7 +66,7 @@ class _Translation:
         match node:
             case {"$ref": name} if name in self._targets:
                 return self._reference(name)
-            case {"anyOf": _} | {"oneOf": _}:
+            case {"anyOf": [_, *_]} | {"oneOf": [_, *_]}:
                 return self._union(self._alternatives(node))
             case dict() if constants := _constants(node):
                 return core_schema.literal_schema(constants)
@@ -153,6 +153,7 @@ def _string(node: dict[str, Any]) -> Any:
 def _number(node: dict[str, Any]) -> Any:
     """Translate a number or an integer. As in JSON Schema, 5.0 is an integer."""
     bounds = {name: node[keyword] for keyword, name in _BOUNDS.items() if keyword in node}
+    bounds |= {name: int(bound) for name, bound in bounds.items() if bound % 1 == 0}  # as in `lt=1e18`
     is_integer = node["type"] == "integer"
     step = node.get("multipleOf", 1) if is_integer else None
     as_float = core_schema.float_schema(multiple_of=step, **bounds)
