@@ -41,3 +41,8 @@ def test_bytes_among_text_draw_the_warning(caplog):
 def test_a_record_that_no_sample_would_help_draws_no_warning(value, options, caplog):
     assert hidden([value], '{"a": 1}').table(keeps_errors=True, **options).to_arrow()["_error"].null_count == 20
     assert not caplog.messages
+
+
+def test_the_search_for_types_ends_on_runs_of_numbers_and_objects():
+    objects = [f'{{"name{number}": 1}}' for number in range(30)]
+    assert hidden(objects, "1").table(keeps_errors=True).to_arrow().num_rows == 50

@@ -25,6 +25,8 @@ from ottla.tables.formats.json_types import EXACT_INTEGERS, MAX_LEAVES, NOT_FINI
 from ottla.tables.formats.readers import FormatReader
 from ottla.tables.strings import BOOLEANS, MISSING
 
+_MAX_REVISIONS: Final = 5
+"""After this many passes no payload is skipped. Skipped ones are not counted, so the majority could change for ever."""
 _LONG_NUMERAL: Final = r"[0-9.]{17}|[0-9][eE]-[0-9]{3}"
 """Occurs in every number that a double may not hold, except for some integers."""
 _FRACTION: Final = re.compile(rb"(?<![\d.])\d++(?:\.\d++(?:[eE][+-]?\d{1,5})?|[eE][+-]?\d{1,5})")
@@ -70,10 +72,11 @@ class JsonReader(FormatReader):
         self._inference = Inference(maps=maps)
         self._type = pa.null()
         self._skipped_for: list[pa.DataType] = []
-        self._payloads = self._bytes = self._objects = 0
+        self._payloads = self._bytes = self._objects = self._revisions = 0
 
     def learn(self, payloads: list[bytes]) -> pa.DataType:
-        if self._payloads and _read_in_bulk(payloads, ReadAs(self._type)) is not None:
+        may_skip = self._payloads and self._revisions < _MAX_REVISIONS
+        if may_skip and _read_in_bulk(payloads, ReadAs(self._type)) is not None:
             self._skipped_for = self._skipped_for or [self._type]  # inference takes ten times as long
             return self._type
         values = []
@@ -94,7 +97,9 @@ class JsonReader(FormatReader):
     def take_revision(self) -> bool:
         """Integers may not fit a column that has since become a double, nor doubles one that has become a decimal."""
         earlier, self._skipped_for = self._skipped_for, []
-        return any(kind != self._type for kind in earlier)
+        is_revised = any(kind != self._type for kind in earlier)
+        self._revisions += is_revised
+        return is_revised
 
     def read(self, payloads: list[bytes], target: ReadAs) -> pa.Array:
         array = _read_in_bulk(payloads, target)
