@@ -180,7 +180,7 @@ class Attempts:
 
     def finish(self, work: Work) -> None:
         """End an attempt that has succeeded."""
-        self._letters.run = 0
+        self._letters.run = 0  # a success ends the run of consecutive dead letters
         self._end(work, is_finished=True)
 
     def end_interrupted(self, work: Work) -> None:

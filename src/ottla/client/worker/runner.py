@@ -123,6 +123,7 @@ class TaskRunner(Runner):
         super().__init__(*arguments)
         self._owner = asyncio.current_task()
         self._cancellations = self._owner.cancelling() if self._owner else 0
+        """The task that has called `process`, and how often it had been cancelled before that call."""
         self._tasks: dict[asyncio.Task[Any], Work | None] = {}
         """Each task and its latest record or batch."""
         self._yield_at = 0.0

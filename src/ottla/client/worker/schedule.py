@@ -8,6 +8,9 @@ A batch takes ready records together with those that follow them in their lanes.
 in that batch are finished, so no two running batches share one. A batch that is split or retried waits among the
 retries. When its turn comes, it gives up the records that may not start then, which join later batches.
 
+A partition can be revoked and assigned again while a thread still runs one of its records. Its new window then shares
+the old one's `lanes`, so that the next record of that key waits for the thread.
+
 Each pending record is a `Job` in its partition's window, and is in one of these states:
 
 | State | Shown by | Lasts until |
@@ -117,13 +120,14 @@ class Schedule:
 
     @property
     def active(self) -> int:
-        """The number of records or batches that are running or could start."""
+        """The number of records or batches that are running or could start. For batches, this is an estimate."""
         running = self._running_batches if self.is_batched else len(self.running)
         if self._is_halted or not self._is_owner():
             return running
         if not self.is_batched:
             return running + len(self._retries) + len(self._ready)
         with self._lock:
+            # Each new batch begins with a ready record, and only the last one is not full.
             most_batches = min(len(self._ready), self._unfinished // self.batch_size + 1)
             return running + len(self._retries) + (most_batches if self._is_batch_due() else 0)
 
@@ -146,7 +150,7 @@ class Schedule:
 
     def _needs_records(self) -> bool:
         """Return whether a handler has no new work to start, or fewer than two rounds of work are pending."""
-        if self._retries and not self._ready:
+        if self._retries and not self._ready:  # without new records, the retries would get every turn
             return True
         if not self.is_batched:
             return self._unfinished < 2 * self.concurrency or len(self.running) + len(self._ready) < self.concurrency
@@ -214,7 +218,7 @@ class Schedule:
             kept.clear()
             return False
         job.outputs, job.log_letter, job.is_finished = earlier.outputs, earlier.log_letter, True
-        self._keep(job)
+        self._hold_for_commit(job)
         return True
 
     def finished_jobs(self, window: JobWindow) -> dict[int, Job]:
@@ -323,7 +327,7 @@ class Schedule:
     def close(self, windows: Iterable[JobWindow]) -> None:
         """Start no further record of these windows.
 
-        Each lane is cut after its last running record. If the partition returns, new records wait behind that one.
+        The lanes lose their waiting records but keep the running ones, for a later window of the same partition.
         """
         with self._lock:
             closed = [window for window in windows if window.is_open]
@@ -333,7 +337,8 @@ class Schedule:
                 window.deferred.clear()
             partitions = {window.partition for window in closed}
             for job in self.running:
-                if job.window.partition in partitions and job.lane is not None and job.next not in self.running:
+                is_last_running_of_lane = job.lane is not None and job.next not in self.running
+                if is_last_running_of_lane and job.window.partition in partitions:
                     job.window.lanes[job.lane], job.next = job, None
             self._ready = [entry for entry in self._ready if entry[1].window.is_open]
             heapify(self._ready)
@@ -411,7 +416,7 @@ class Schedule:
         self._output_size += size
         self._size += size
 
-    def _keep(self, job: Job) -> None:
+    def _hold_for_commit(self, job: Job) -> None:
         """Count the outputs of a record that has just finished, and wake the stage if it can now commit."""
         window, size = job.window, 0
         for record in job.outputs:
@@ -450,14 +455,22 @@ class Schedule:
             return self._take_batch()
         with self._lock:
             while (self._ready or self._retries) and not self._is_halted and self._is_owner():
-                self._was_retry = bool(self._retries) and not (self._was_retry and self._ready)
-                job = self._retries.popleft().jobs[0] if self._was_retry else heappop(self._ready)[1]
+                is_retry = self._choose_retry(has_new_work=bool(self._ready))
+                job = self._retries.popleft().jobs[0] if is_retry else heappop(self._ready)[1]
                 if not self._set_aside(job):
                     job.attempts += 1
                     self.running.add(job)
                     return job
             self._wake_reader_if_needed()
             return None
+
+    def _choose_retry(self, *, has_new_work: bool) -> bool:
+        """Return whether a retry starts next. While both retries and new work are waiting, they alternate."""
+        if self._retries and has_new_work:
+            self._was_retry = not self._was_retry
+        else:
+            self._was_retry = bool(self._retries)
+        return self._was_retry
 
     def _set_aside(self, job: Job) -> bool:
         """Park a record if its partition is paused, or defer it if memory is full. Return whether it must wait."""
@@ -482,7 +495,7 @@ class Schedule:
         """End one running job: unblock the next of its lane, finish it, and notify whoever waits for that."""
         window = job.window
         self.running.remove(job)
-        if is_finished or not window.is_open:  # the lane may go on in a later window of the partition
+        if is_finished or not window.is_open:  # a closed window retries nothing, so a failure frees the lane too
             if (follower := job.next) is not None:
                 job.next, follower.is_blocked = None, False
                 if follower.batch is None:
@@ -494,7 +507,7 @@ class Schedule:
             self._unfinished -= 1
             window.unfinished -= 1
             if self._is_stage:
-                self._keep(job)
+                self._hold_for_commit(job)
             else:
                 self._trim(window)
             if self._is_queue:
@@ -551,8 +564,7 @@ class Schedule:
         """Choose a batch that waits among the retries or a new one, in turns. Return None if neither may start."""
         while not self._is_halted and self._is_owner():
             is_due = self._is_batch_due()
-            self._was_retry = bool(self._retries) and not (self._was_retry and is_due)
-            if self._was_retry:
+            if self._choose_retry(has_new_work=is_due):
                 waiting = self._retries.popleft()
                 assert isinstance(waiting, Batch)
                 batch = Batch(self._keep_startable(waiting.jobs), waiting.rest)
@@ -587,9 +599,12 @@ class Schedule:
         return jobs
 
     def _keep_startable(self, jobs: list[Job]) -> list[Job]:
-        """Return the records of a waiting batch that may start now. The others leave it."""
+        """Return the records of a waiting batch that may start now. The others leave it.
+
+        A blocked record may start only if the record before it in its lane starts in this batch too.
+        """
         startable: list[Job] = []
-        followers: set[Job | None] = set()
+        followers: set[Job | None] = set()  # the next record in the lane of each startable one
         for job in jobs:
             if job.window.is_open and job.window.parked is None and (not job.is_blocked or job in followers):
                 startable.append(job)
@@ -610,7 +625,7 @@ class Schedule:
         A record with a refused output stays unfinished, together with the later records of its lane.
         """
         unfinished: list[Job] = []
-        followers: set[Job | None] = set()
+        followers: set[Job | None] = set()  # the next record in the lane of each unfinished one
         for job in batch.jobs:
             if is_finished and (job.refusal is not None or job in followers):
                 unfinished.append(job)

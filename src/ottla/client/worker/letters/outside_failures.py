@@ -75,6 +75,23 @@ def is_bug(error: BaseException) -> bool:
     return isinstance(error, BUGS) and type(error).__module__ == "builtins"
 
 
+def mark_as_of_output(error: Exception) -> Exception:
+    """Mark the error of a stage's output, so that either `is_bad_output` or `is_serializer_outage` holds for it."""
+    is_refusal = isinstance(error, KafkaError | RegistryError)
+    vars(error)["is_of_output"] = is_refusal or not any(map(is_outside_failure, causes(error)))
+    return error
+
+
+def is_bad_output(error: BaseException) -> bool:
+    """Return whether a serializer, the registry or a broker has refused a stage's output with this error."""
+    return getattr(error, "is_of_output", None) is True
+
+
+def is_serializer_outage(error: BaseException) -> bool:
+    """Return whether a stage's serializer has raised this error because a service, file or module is unavailable."""
+    return getattr(error, "is_of_output", None) is False
+
+
 def _http_status(error: BaseException) -> int | None:
     for holder in (error, getattr(error, "response", None)):
         status = _number(holder, "status_code") or _number(holder, "status")

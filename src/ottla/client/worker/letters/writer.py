@@ -24,7 +24,14 @@ from ottla.client.runtime.logs import client_logger
 from ottla.client.worker.failures import FailedRecord, Retry, Skip
 from ottla.client.worker.jobs import Job
 from ottla.client.worker.letters import letter_format
-from ottla.client.worker.letters.outside_failures import causes, is_bug, is_cluster_outage, is_outside_failure
+from ottla.client.worker.letters.outside_failures import (
+    causes,
+    is_bad_output,
+    is_bug,
+    is_cluster_outage,
+    is_outside_failure,
+    is_serializer_outage,
+)
 from ottla.client.worker.letters.policy import DeadLetters, ErrorTypes
 from ottla.client.worker.letters.sender import LetterSender, ProducerFactory
 from ottla.client.worker.letters.tally import LetterTally
@@ -150,7 +157,10 @@ class DeadLetterWriter:
         return retry
 
     def _next_retry(self, job: Job, *, is_incurable: bool) -> Retry | None:
-        """Return a retry with a growing delay, or None once all failures for `patience_seconds` were incurable."""
+        """Return a retry with a growing delay, or None if the job's deadline has passed.
+
+        The first failure that waiting cannot cure sets a deadline of `patience_seconds`. Any other failure clears it.
+        """
         now = self._loop.time()
         job.give_up_at = min(job.give_up_at, now + self._patience_seconds) if is_incurable else math.inf
         if now >= job.give_up_at:
@@ -202,14 +212,13 @@ class DeadLetterWriter:
             return False
         if is_undecoded(failed.record, failed.error):
             return not any(map(is_outside_failure, self._causes(failed.error)))
-        is_serializer_cut_off = getattr(failed.error, "is_of_output", None) is False
-        return not is_serializer_cut_off and not any(map(is_cluster_outage, self._causes(failed.error)))
+        return not is_serializer_outage(failed.error) and not any(map(is_cluster_outage, self._causes(failed.error)))
 
     def _shows_bug(self, error: BaseException) -> bool:
         """Return whether the program is at fault. A `KeyError` that follows from a refused connection shows no bug."""
         if isinstance(error, BaseExceptionGroup):
             return any(map(self._shows_bug, error.exceptions))
-        return getattr(error, "is_of_output", False) or all(map(is_bug, self._causes(error)))
+        return is_bad_output(error) or all(map(is_bug, self._causes(error)))
 
     def _causes(self, error: BaseException) -> list[BaseException]:
         return [one for one in causes(error) if id(one) not in self._earlier_errors]
@@ -217,7 +226,10 @@ class DeadLetterWriter:
     # ---- storing letters
 
     async def store_at_stop(self, record: ConsumerRecord, attempts: int, reason: str) -> None:
-        """Store a queue's job that the broker would give up, unless it is a receipt or stays as a letter anyway."""
+        """Store a queue's job that is in its last delivery when the worker stops.
+
+        The queue may itself read a dead-letter topic. Its receipts, and letters that would circulate, are not copied.
+        """
         if letter_format.is_no_receipt(record) and not self._would_circulate(record):
             await self._store(record, reason)
             self._tally.total += 1
@@ -235,8 +247,9 @@ class DeadLetterWriter:
     def _would_circulate(self, record: ConsumerRecord) -> bool:
         """Return whether a record is a letter already, and storing it again could send it round in a circle.
 
-        A letter may pass down a chain of topics, but never returns to one. Services that read all dead-letter topics
-        would still copy it along every route, so a consumer of its own topic stores no letter that was forwarded.
+        A letter's path lists the dead-letter topics that it has been in, and it never enters one of them again.
+        That is not enough if several services subscribe to all such topics, as with a pattern: each would forward what
+        the others have forwarded. So a consumer that reads its own dead-letter topic forwards no letter a second time.
         """
         path, topic = letter_format.path_of(record), self._policy.topic
         return topic in path or (len(path) > 1 and self.is_subscribed_to(topic))

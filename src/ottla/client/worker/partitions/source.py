@@ -102,6 +102,7 @@ class PartitionSource:
         """Wait for the handlers of these windows, and then for the transaction of their finished records, if any."""
         await self.worker.drain(windows, max_seconds)
         states, by_state = self._subscription.states.values(), self.windows.by_state
+        # A stop also commits the positions of partitions that have no window.
         await self._completion.flush({one for one in states if self.worker.is_stopping or by_state.get(one) in windows})
 
     def abandon(self) -> None:

@@ -161,7 +161,7 @@ def finished_offset(state: PartitionState, lowest_unfinished: int | None) -> int
     """Return the offset below which all of a partition's records are finished."""
     if lowest_unfinished is None:
         return state.position
-    if lowest_unfinished == state.committed_record:  # by its own handler, which `process` never takes back
+    if lowest_unfinished == state.committed_record:  # its running handler has committed it, and that commit stays
         lowest_unfinished += 1
     if not state.has_position:  # an offset reset is under way
         return lowest_unfinished

@@ -5,6 +5,9 @@ is retried here, and so an outage uses up none of its delivery attempts. Those c
 
 Each job has a window of its own, since none waits for another. If its lock is lost and the job is delivered here again,
 the new delivery joins that window's lane, and so starts only after the old one has ended.
+
+A job with many deliveries is a *suspect*: it may have crashed its earlier workers. Another crash would cost each job in
+this worker a delivery. So the worker acquires no more jobs until the suspect's handler has returned or raised.
 """
 
 from __future__ import annotations
@@ -32,16 +35,11 @@ from ottla.model import NO_LEADER_EPOCH, AcknowledgeType, TopicPartition
 WAITING_JOBS: Final = 100
 """How many jobs may wait for a retry while all handlers are busy, unless the handlers take more than this at once."""
 SUSPECT_DELIVERIES: Final = 4
-"""From this delivery on, a job may be what has ended its workers. By default, the fifth is its last.
-
-The broker hands out such jobs in ever smaller lots, and for their last delivery alone, so that one job cannot use up
-the attempts of others. A worker would defeat that by fetching more. So it acquires nothing until it has tried them.
-"""
+"""From this delivery on, a job is a suspect. By default, the fifth delivery is the last."""
 SUSPECT_SECONDS: Final = 10.0
-"""In its fourth delivery, a job keeps the worker from acquiring others only this long, since it may just be a long one.
+"""After this time, a job in its fourth delivery is taken for a long job, and is no suspect any more.
 
-A later delivery may be the last, for the job and for its neighbours. So the job stays alone until its first attempt
-ends. It is logged after this time.
+In a later delivery it remains one until its first attempt ends, and is logged after this time.
 """
 
 
@@ -72,7 +70,7 @@ class QueueSource:
         self._unprepared: deque[RecordLock] = deque()
         """The jobs that wait for their deserializers."""
         self._windows: dict[tuple[str, int, int], JobWindow] = {}
-        """For the topic, partition and offset of each unfinished job, its deliveries."""
+        """The window of each unfinished job. The key is `record[:3]`: the topic, partition and offset."""
         self._lock_of: dict[Job, RecordLock] = {}
         """The lock of each unfinished delivery, until its loss is reported."""
         self._suspects: list[Job] = []
@@ -119,7 +117,7 @@ class QueueSource:
     async def complete(self) -> None:
         """Release the jobs that a fetch in flight still acquires, and wait for all letters and acknowledgements."""
         await self._member.wait_for_fetches()
-        self._release([])
+        self._release_unscheduled()
         deadline = self._loop.time() + STOP_SECONDS
         await self._releases.wait()
         await self._acknowledgements.wait(deadline)
@@ -145,7 +143,7 @@ class QueueSource:
         while True:
             self._locks.changed.clear()
             if self.worker.is_stopping:
-                self._release([])  # a fetch may have been in flight
+                self._release_unscheduled()  # a fetch may have been in flight
             else:
                 self._read_acquired()
             await self._locks.changed.wait()
@@ -236,6 +234,10 @@ class QueueSource:
             if self._windows.get(place) is job.window and self._schedule.oldest(job.window) is None:
                 del self._windows[place]
 
+    def _release_unscheduled(self) -> None:
+        """Release the acquired jobs that have not reached the schedule."""
+        self._release([])
+
     def _release(self, jobs: list[Job]) -> None:
         """Release these jobs, and all that have not reached the schedule."""
         self._take_acquired()
@@ -250,7 +252,9 @@ class QueueSource:
         lost: list[RecordLock] = []
         for job in jobs:
             lock = self._lock_of.pop(job, None)
-            if lock is None or lock.block is not self:  # the loss is reported, or the handler has acknowledged it
+            if lock is None:  # an earlier call has taken it
+                continue
+            if lock.block is not self:  # the handler has acknowledged the job itself, which undoes `start_processing`
                 continue
             (held if self._locks.is_held(lock) else lost).append(lock)
         if lost:

@@ -16,10 +16,10 @@ from collections.abc import Collection, Sequence
 from ottla.client.consumer.subscription import PartitionState
 from ottla.client.runtime.logs import client_logger
 from ottla.client.worker.jobs import Job, JobWindow, describe
+from ottla.client.worker.letters.outside_failures import mark_as_of_output
 from ottla.client.worker.partitions.completion import Completion
 from ottla.client.worker.partitions.windows import ConsumerParts, Windows
 from ottla.client.worker.stage.output_keeper import OutputKeeper
-from ottla.client.worker.stage.outputs import mark_as_of_output
 from ottla.client.worker.stage.transactions import Stage
 from ottla.client.worker.worker import CHECK_SECONDS, Worker
 from ottla.errors import KafkaError

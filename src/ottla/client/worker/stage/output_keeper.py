@@ -18,9 +18,10 @@ from ottla.client.registry.errors import RegistryUnavailable
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage
 from ottla.client.worker.attempts import current_work
+from ottla.client.worker.letters.outside_failures import mark_as_of_output
 from ottla.client.worker.options import Receipts
 from ottla.client.worker.stage.late_changes import LateChanges
-from ottla.client.worker.stage.outputs import OutputSteps, Preparation, mark_as_of_output
+from ottla.client.worker.stage.outputs import OutputSteps, Preparation
 from ottla.client.worker.stage.transaction_failures import Remedy, remedy_for
 from ottla.client.worker.throttle import Throttle
 from ottla.records.record import Headers

@@ -1,10 +1,12 @@
 """Serializes what the handler of a stage has returned, and leaves the outputs with their records. No I/O.
 
-A generator may yield one object again with other content, so each output is serialized or copied before the next is
-taken. It may also hold a lock, so it runs to its end without a pause.
+The result for one record is a `NewRecord`, an iterable of them, or None. A batch's result has one such *entry* for each
+of its records. A result is handled in two passes:
 
-An output may need its topic or its schema. So this is written as steps, which then yield each such `Preparation` to a
-caller that can wait for it.
+1. All outputs are collected without waiting, because a handler that is a generator may yield while it holds a lock.
+   It may also reuse one object for all its outputs, so each is serialized or copied before the generator goes on.
+2. For each output whose topic or schema is not known yet, `OutputSteps.keep` yields a `Preparation`. Its caller looks
+   them up, on the loop or from a thread, and then resumes it.
 """
 
 from __future__ import annotations
@@ -16,13 +18,11 @@ from typing import Any, TypeGuard, cast
 
 from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.output_serializer import Output, OutputSerializer
-from ottla.client.registry.errors import RegistryError
 from ottla.client.runtime.logs import records_text
 from ottla.client.worker.jobs import Batch, Job, Work
-from ottla.client.worker.letters.outside_failures import causes, is_outside_failure
+from ottla.client.worker.letters.outside_failures import mark_as_of_output
 from ottla.client.worker.options import Receipts
 from ottla.client.worker.retries import RetryRequested, checking_return, raise_if_retry
-from ottla.errors import KafkaError
 
 
 class Preparation:
@@ -36,6 +36,8 @@ class Preparation:
 
 
 class OutputSteps:
+    """Serializes the results of one handler. In a replay, `receipts` adds a letter's receipts to its outputs."""
+
     def __init__(self, serializer: OutputSerializer, receipts: Receipts | None) -> None:
         self._serializer = serializer
         self._receipts = receipts
@@ -96,9 +98,12 @@ class OutputSteps:
     def _take_all(
         self, job: Job, result: object, waiting: list[Preparation], *, is_lazy: bool
     ) -> list[Output | Preparation]:
-        """Return what the transaction of one record writes, and add the preparations among that to `waiting`.
+        """Run the first pass for one record, and return its outputs in order.
 
-        An output's error is raised only at the end, because a generator's own error says more about the record.
+        A `Preparation` stands in for each output that needs a lookup, and is also appended to `waiting`. `is_lazy` says
+        that a generator has yielded `result`, and may still change it.
+
+        After a bad output, a generator still runs to its end. If it raises, that error says more about the record.
         """
         taken: list[Output | Preparation] = []
         failure: Exception | None = None
@@ -123,7 +128,11 @@ class OutputSteps:
         return taken
 
     def _postpone(self, job: Job, output: NewRecord, *, is_lazy: bool) -> Preparation:
-        """Return the preparation of an output. With `is_lazy` it holds a copy, since the generator may change it."""
+        """Return the preparation of an output that needs a lookup.
+
+        If only its topic is unknown, it is serialized now. Otherwise its key and value wait for the schema, and are
+        copied if `is_lazy` says that a generator may still change them.
+        """
         if self._serializer.has_serializers(output):
             return Preparation(job, output, self._serialize(output))
         bare = self._serialize(output._replace(value=None, key=None))  # the headers and the time need no schema
@@ -148,13 +157,6 @@ class OutputSteps:
         except Exception as error:
             mark_as_of_output(error)
             raise
-
-
-def mark_as_of_output(error: Exception) -> Exception:
-    """Set the error's `is_of_output` to True if the output is at fault, and to False for a serializer's outage."""
-    is_refusal = isinstance(error, KafkaError | RegistryError)
-    vars(error)["is_of_output"] = is_refusal or not any(map(is_outside_failure, causes(error)))
-    return error
 
 
 def _serialized(taken: list[Output | Preparation]) -> tuple[Output, ...]:

@@ -46,14 +46,18 @@ PAUSE_SECONDS: Final = 0.01
 IDLE_SECONDS: Final = 1.0
 """How often an idle stage looks for positions that only markers or aborted records have moved."""
 GIVE_WAY_SECONDS: Final = 1.5
-"""A newer producer first aborts the open transaction, and gets the id only if no other begins before its retry."""
+"""The pause after an abort that a newer producer with the same transactional id may have caused.
+
+The coordinator aborts our transaction and tells that producer to retry. If we began the next transaction at once, the
+retry would find one open again, and the newer producer might never take over.
+"""
 ABORT_SECONDS: Final = 2.0
 """How long the end of the call waits for the abort of a transaction that has not committed in time."""
 MOST_RECORDS: Final = 1 << 20
 BACKOFF: Final = Backoff(initial_ms=100, maximum_ms=2000)
 
 
-class Share(NamedTuple):
+class Part(NamedTuple):
     """A partition's part of a transaction: its finished records, and the offset after them."""
 
     state: PartitionState
@@ -100,8 +104,8 @@ class Stage:
         self._fail = fail
         self._loop = asyncio.get_running_loop()
         self._task: asyncio.Task[None] | None = None
-        self._shares: Sequence[Share] = ()
-        """The shares of the transaction that is under way, until its outcome is known."""
+        self._parts: Sequence[Part] = ()
+        """The parts of the transaction that is under way, until its outcome is known."""
         self._is_writing = False
         """Whether that transaction is sending outputs, so that an error may be one of theirs."""
         self._began_at: float | None = None
@@ -126,7 +130,7 @@ class Stage:
         self._changed.set()
         if not task.cancelled():
             self._fail(task.exception() or AssertionError("the transactions have ended"))
-        elif task is self._task:
+        elif task is self._task:  # `stop` clears `_task`, so something else has cancelled it
             self._fail(RuntimeError("the task that commits the transactions of `transform` was cancelled"))
 
     def wake(self) -> None:
@@ -149,8 +153,8 @@ class Stage:
             self._flushes -= 1
 
     def _has_work(self, states: Collection[PartitionState]) -> bool:
-        is_under_way = any(share.state in states for share in self._shares)
-        return is_under_way or any(self._share_of(state, 1) for state in states)
+        is_under_way = any(part.state in states for part in self._parts)
+        return is_under_way or any(self._part_of(state, 1) for state in states)
 
     def stop(self) -> None:
         """End the transactions at once. No window changes after this."""
@@ -158,52 +162,53 @@ class Stage:
         if task is not None:
             task.cancel()
             self._writer.abandon()
-            for share in self._shares if self._writer.is_in_doubt else ():
-                share.state.is_in_doubt = True
+            for part in self._parts if self._writer.is_in_doubt else ():
+                part.state.is_in_doubt = True
 
     async def abort(self) -> None:
         """After `stop`, abort an open transaction if that is quick. Readers of its partitions wait for its end."""
-        if self._shares and not self._writer.is_in_doubt:
+        if self._parts and not self._writer.is_in_doubt:
             with suppress(KafkaError, TimeoutError):
                 async with timeout_after(ABORT_SECONDS):
                     await self._writer.settle()
 
     # ---- choosing the records
 
-    def _collect(self) -> list[Share]:
-        """Return the next transaction's shares. If it cannot take everything, the oldest records come first."""
+    def _collect(self) -> list[Part]:
+        """Return the next transaction's parts. If it cannot take everything, the oldest records come first."""
 
         def age(state: PartitionState) -> int:
             window = self._windows.get(state)
             return window.jobs[0].number if window is not None and window.jobs else 0
 
-        shares, room = [], self._limit
+        parts, room = [], self._limit
         for state in sorted(self._subscription.states.values(), key=age):
-            if room and (share := self._share_of(state, room)) is not None:
-                shares.append(share)
-                room -= len(share.jobs)
-        return shares
+            if room and (part := self._part_of(state, room)) is not None:
+                parts.append(part)
+                room -= len(part.jobs)
+        return parts
 
-    def _share_of(self, state: PartitionState, limit: int) -> Share | None:
+    def _part_of(self, state: PartitionState, limit: int) -> Part | None:
         """Return up to `limit` finished records of a partition with their offset, or None if nothing is to commit.
 
-        A share without records commits a starting position, moves past markers, or keeps an offset from expiring.
+        An offset is committed without any records in three cases: the position has moved past transaction markers or
+        aborted records, the stored offset would expire, or the group has not stored where it starts.
         """
         window, commits = self._windows.get(state), self._commits
         if not state.has_position or state.is_in_doubt or (commits is not None and not commits.can_commit(state)):
             return None
         jobs, next_offset = ([], None) if window is None else self._schedule.finished_run(window, limit)
         offset = state.position if next_offset is None else min(next_offset, state.position)
-        is_due = False
+        is_offset_due = False
         if commits is not None:
             stored = commits.stored_offset(state)
             has_moved = next_offset is None and stored not in (offset, NO_OFFSET)
             is_renewal = stored == offset and commits.needs_renewal(state.partition)
-            is_due = has_moved or is_renewal or commits.lacks_start(state)
-        return Share(state, jobs, offset) if jobs or is_due else None
+            is_offset_due = has_moved or is_renewal or commits.lacks_start(state)
+        return Part(state, jobs, offset) if jobs or is_offset_due else None
 
-    def _is_owned(self, share: Share) -> bool:
-        return self._subscription.states.get(share.state.partition) is share.state
+    def _is_owned(self, part: Part) -> bool:
+        return self._subscription.states.get(part.state.partition) is part.state
 
     # ---- transactions
 
@@ -216,15 +221,15 @@ class Stage:
         while True:
             self._woken.clear()
             self._schedule.notify_when_finished()
-            self._shares = self._collect()
+            self._parts = self._collect()
             self._changed.set()
-            if not self._shares:
+            if not self._parts:
                 self._outage, self._failures = None, 0
                 await wait_for_event(self._woken, IDLE_SECONDS)
                 continue
             try:
                 outputs = await self._leave_out_missing_topics()
-                await self._transact(self._shares, outputs)
+                await self._transact(self._parts, outputs)
             except Exception as error:
                 await self._recover(error)
             else:
@@ -233,27 +238,27 @@ class Stage:
                 await asyncio.sleep(0 if is_awaited else PAUSE_SECONDS)
 
     async def _leave_out_missing_topics(self) -> list[Output]:
-        """Cut each share before its first output for a missing topic, and return the remaining outputs."""
+        """Cut each part before its first output for a missing topic, and return the remaining outputs."""
         self._is_writing, self._began_at = True, None
-        outputs = _outputs_of(self._shares)
+        outputs = _outputs_of(self._parts)
         if missing := await self._writer.find_missing({output.topic for output in outputs}):
-            shares = [self._cut(share, missing) for share in self._shares if self._is_owned(share)]
-            self._shares = [share for share in shares if share is not None]
-            outputs = _outputs_of(self._shares)
+            parts = [self._cut(part, missing) for part in self._parts if self._is_owned(part)]
+            self._parts = [part for part in parts if part is not None]
+            outputs = _outputs_of(self._parts)
         return outputs
 
-    def _cut(self, share: Share, missing: Mapping[str, KafkaError]) -> Share | None:
-        """Return the part of a share before its first output for a missing topic."""
-        for count, job in enumerate(share.jobs):
+    def _cut(self, part: Part, missing: Mapping[str, KafkaError]) -> Part | None:
+        """Shorten a part to the records before its first output for a missing topic, or refuse its first record."""
+        for count, job in enumerate(part.jobs):
             for record in job.outputs:
                 if record.topic in missing:
                     if count:
-                        return self._share_of(share.state, count)
+                        return self._part_of(part.state, count)
                     self._owner.on_refused(job, missing[record.topic])
                     return None
-        return share
+        return part
 
-    async def _transact(self, shares: Sequence[Share], outputs: Sequence[Output]) -> None:
+    async def _transact(self, parts: Sequence[Part], outputs: Sequence[Output]) -> None:
         """Write the outputs and the offsets in one transaction, and commit it."""
         self._is_writing = False
         await self._writer.begin()
@@ -263,58 +268,62 @@ class Stage:
             await self._writer.write(outputs)
             self._is_writing = False
         if (commits := self._commits) is not None:
-            self._check_owned(shares)
-            offsets = {one.state.partition: commits.offset_in_transaction(one.state, one.offset) for one in shares}
+            self._check_owned(parts)
+            offsets = {one.state.partition: commits.offset_in_transaction(one.state, one.offset) for one in parts}
             try:
                 await self._writer.add_offsets(offsets, commits.identity_in_transaction())
             except UnknownTopicOrPartition:
                 await commits.look_for_deletions()
                 raise
-        self._check_owned(shares)
+        self._check_owned(parts)
         await self._writer.commit()
 
-    def _check_owned(self, shares: Sequence[Share]) -> None:
-        """Raise if a share's partition was taken away or deleted.
+    def _check_owned(self, parts: Sequence[Part]) -> None:
+        """Raise if a part's partition was taken away or deleted.
 
         The coordinator checks only the membership, so it would accept a member that lost a partition and joined again.
         """
-        for share in shares:
-            if not self._is_owned(share):
-                raise RebalanceInProgress(f"{share.state.partition} has been taken from this consumer")
-            if self._commits is not None and self._commits.is_deleted(share.state):
-                raise UnknownTopicOrPartition(f"the topic of {share.state.partition} has been deleted")
+        for part in parts:
+            if not self._is_owned(part):
+                raise RebalanceInProgress(f"{part.state.partition} has been taken from this consumer")
+            if self._commits is not None and self._commits.is_deleted(part.state):
+                raise UnknownTopicOrPartition(f"the topic of {part.state.partition} has been deleted")
 
     def _end_committed(self) -> None:
         """Remove the committed records from their windows, and double the limit for the next transaction."""
-        shares, self._shares = self._shares, ()
+        parts, self._parts = self._parts, ()
         self._outage, self._failures, self._limit = None, 0, min(2 * self._limit, MOST_RECORDS)
-        for share in filter(self._is_owned, shares):
+        for part in filter(self._is_owned, parts):
             if self._commits is not None:
-                self._commits.note_transaction(share.state, share.offset)
-            if share.jobs:
-                self._schedule.release(share.jobs[0].window, len(share.jobs))
-                self._owner.on_committed(share.jobs)
+                self._commits.note_transaction(part.state, part.offset)
+            if part.jobs:
+                self._schedule.release(part.jobs[0].window, len(part.jobs))
+                self._owner.on_committed(part.jobs)
         self._changed.set()
 
     async def _recover(self, error: Exception) -> None:
-        """End the transaction that has failed, and wait until the next may begin. Raises if none can succeed."""
-        jobs = [job for share in self._shares for job in share.jobs]
+        """End the transaction that has failed, and prepare the next one. Raises if none can succeed.
+
+        If an output may be at fault, a smaller transaction follows at once, and a record that has failed alone is
+        refused. After any other error, the next transaction waits for a backoff.
+        """
+        jobs = [job for part in self._parts for job in part.jobs]
         remedy = remedy_for(error, is_from_outputs=self._is_writing)
         if remedy is Remedy.STOP:
             raise error
         if remedy is not Remedy.FIND_RECORD:
             self._note_failure(error)
-        if await self._settle():
+        if await self._settle():  # it has committed, and only the response was lost
             self._end_committed()
             return
         self._warn_of_timeout(error)
-        shares, self._shares = self._shares, ()
+        parts, self._parts = self._parts, ()
         self._limit = max(1, len(jobs) // 2)
         self._changed.set()
         if remedy is not Remedy.FIND_RECORD:
             least_seconds = GIVE_WAY_SECONDS if remedy is Remedy.GIVE_WAY else 0
             await asyncio.sleep(max(least_seconds, BACKOFF.delay_seconds(self._failures, random.random)))
-        elif len(jobs) == 1 and any(share.jobs and self._is_owned(share) for share in shares):
+        elif len(jobs) == 1 and any(part.jobs and self._is_owned(part) for part in parts):
             self._owner.on_refused(jobs[0], error)
 
     async def _settle(self) -> bool:
@@ -333,8 +342,8 @@ class Stage:
         assert isinstance(error, KafkaError)
         self._failures += 1
         outage = self._outage = outage_from(error)._replace(is_permanent=False).after(self._outage)
-        for share in self._shares:
-            share.state.commit_outage = outage
+        for part in self._parts:
+            part.state.commit_outage = outage
         if outage.failed_at - outage.began_at >= self._patience_seconds:
             raise error
         if outage.is_lasting:
@@ -362,5 +371,5 @@ class Stage:
             self._throttle.warn(_log, message, seconds, timeout_ms, str(error))
 
 
-def _outputs_of(shares: Sequence[Share]) -> list[Output]:
-    return [output for share in shares for job in share.jobs for output in job.outputs]
+def _outputs_of(parts: Sequence[Part]) -> list[Output]:
+    return [output for part in parts for job in part.jobs for output in job.outputs]
