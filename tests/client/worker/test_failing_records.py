@@ -119,14 +119,18 @@ async def test_a_record_is_bad_after_its_last_attempt(script, kind, is_batched, 
         assert (letter.value, letter.headers[-1][1].endswith(reason)) == (b"1", True)
 
 
+@pytest.mark.parametrize("is_batched", [False, True])
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_blocking_handlers_retry_counts_as_an_attempt(ottla_broker, kind):
-    def handle(record):
-        calls.append(record.value)
+def test_a_blocking_handlers_retry_counts_as_an_attempt(ottla_broker, kind, is_batched):
+    def retry(given):
+        calls[tuple(record.offset for record in (given if is_batched else [given]))] += 1
         return Retry(0)
 
-    address, calls = ottla_broker.address, []
-    ottla_broker.produce("t", b"job")
+    handle = Batched(retry, max_records=2, max_wait_ms=10_000) if is_batched else retry
+    expected = Counter({(0, 1): 3, (0,): 1, (1,): 1} if is_batched else {(0,): 3, (1,): 3})
+    address, calls = ottla_broker.address, Counter()
+    ottla_broker.produce("t", b"first")
+    ottla_broker.produce("t", b"second")
     with sync.Admin(address) as admin:
         admin.alter_configs(EARLIEST)
     if kind == "queue":
@@ -140,9 +144,9 @@ def test_a_blocking_handlers_retry_counts_as_an_attempt(ottla_broker, kind):
                 consumer.transform(handle, producer, on_error=THRICE, until_end=True)
         else:
             consumer.process(handle, on_error=THRICE, until_end=True)
-        assert (len(calls), consumer.status().dead_letters) == (3, 1)
+        assert (calls, consumer.status().dead_letters) == (expected, 2)
         if kind == "replay":
-            assert (consumer.replay(handle, THRICE), len(calls)) == ((0, 1), 6)
+            assert (consumer.replay(handle, THRICE), calls) == ((0, 2), expected + expected)
 
 
 @pytest.mark.parametrize(
