@@ -521,6 +521,18 @@ async def test_a_silent_broker_does_not_hold_up_the_stop_of_a_last_delivery(scri
     assert (len(await dead_letters()), warning in script.warnings[0]) == (stored, True)
 
 
+@pytest.mark.parametrize("has_failed", [False, True])
+@staged
+async def test_a_stop_warns_of_an_unknown_delivery_limit_only_if_a_job_has_failed(script, has_failed):
+    await prepare(script, 1)
+    await use_up(1)
+    handler = Batched(lambda _: Retry(FOREVER), max_wait_ms=0 if has_failed else 20_000)
+    async with working(handler, on_error=POLICY) as consumer:
+        assert consumer.status().partitions[T0].pending_records == 1
+        script.stage.network.is_silent = lambda _, key: key == ApiKey.DESCRIBE_CONFIGS
+    assert (["the stop assumes 5" in one for one in script.warnings], await lag()) == ([True] * has_failed, 1)
+
+
 @staged
 async def test_a_job_that_hangs_is_logged_although_an_older_one_keeps_failing(script):
     await prepare(script, 3)
