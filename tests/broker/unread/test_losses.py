@@ -75,6 +75,20 @@ async def test_a_loss_is_reported_if_retention_overtakes_the_count_for_expired_o
 
 
 @on_scene()
+async def test_a_marker_is_no_loss_if_it_is_deleted_during_the_count_for_expired_offsets(scene):
+    await scene.create(settings={"retention.ms": -1}, segments=0)
+    await scene.transact(True)
+    await scene.move("g", 1)
+    with patch.object(scene.broker.peers, "read_gaps") as read:
+        await scene.world.loop.leap(8 * DAY)
+        await asyncio.sleep(1)
+        assert read.called
+        await scene.client.trim(scene.partition, 2)
+        await scene.start_after(0)
+    assert scene.warnings == []
+
+
+@on_scene()
 async def test_an_abandoned_group_is_logged_ever_more_rarely_and_no_record_is_left_out(scene):
     await scene.create(settings={"retention.ms": 1}, segments=0)
     await scene.move("g", 0)
