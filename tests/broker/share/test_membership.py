@@ -80,4 +80,5 @@ async def test_the_feature_can_be_disabled(broker):
     queue = await Queue.create(broker)
     await queue.call("UPDATE_FEATURES", feature_updates=[{"feature": "share.version", "upgrade_type": 2}])
     assert error_name((await queue.heartbeat("a")).error_code) == "UNSUPPORTED_VERSION"
+    assert error_name((await queue.heartbeat("")).error_code) == "UNSUPPORTED_VERSION"
     assert await (await queue.worker()).fetch() == "UNSUPPORTED_VERSION"
