@@ -220,11 +220,11 @@ def test_a_hung_transfer_completes_soon_after_the_store_recovers(direction, hang
     simulated(scenario)
 
 
-@pytest.mark.parametrize(("bytes_per_second", "size_bytes", "cost"), [(20_000, MIB, 1.15), (400_000, 16 * MIB, 1.35)])
-def test_hedges_neither_end_a_slow_upload_nor_delay_it_much(bytes_per_second, size_bytes, cost):
+@pytest.mark.parametrize(("bytes_per_second", "size_bytes"), [(20_000, MIB), (400_000, 16 * MIB)])
+def test_hedges_neither_end_a_slow_upload_nor_delay_it_much(bytes_per_second, size_bytes):
     async def scenario():
         ended_at = await Link(bytes_per_second).transfer("put", size_bytes)
-        assert ended_at < REQUEST_SECONDS + cost * size_bytes / bytes_per_second
+        assert ended_at < REQUEST_SECONDS + 1.1 * size_bytes / bytes_per_second
 
     simulated(scenario)
 

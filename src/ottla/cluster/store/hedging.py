@@ -26,8 +26,11 @@ MAX_SAMPLE_BYTES: Final = 256 << 10
 
 
 def sample_size(size_bytes: int) -> int:
-    """Return the size of a transfer's sample: an eighth of it, and at least one byte."""
-    return min(size_bytes // 8 + 1, MAX_SAMPLE_BYTES)
+    """Return the size of a transfer's sample: 1/32 of it, and at least one byte.
+
+    It must be small, because a proxy goes on forwarding a sample that has timed out.
+    """
+    return min(size_bytes // 32 + 1, MAX_SAMPLE_BYTES)
 
 
 async def hedged(transfer: Callable[[], Awaitable[T]], sample: Callable[[], Awaitable[object]], limits: Limits) -> T:
