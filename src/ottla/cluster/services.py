@@ -26,7 +26,7 @@ from ottla.system.random_ids import random_uuid
 
 MARKER_KEY: Final = "ottla-cluster.json"
 CLAIM_KEY: Final = "ottla-owner.json"
-"""See `store/owner.py`."""
+"""See `store_owner.py`."""
 
 _log = logging.getLogger(__name__)
 

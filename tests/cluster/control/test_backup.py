@@ -16,7 +16,7 @@ from ottla.broker.metadata.lost_ids import EPOCH_MARGIN
 from ottla.cli.common.cluster_services import existing_cluster
 from ottla.cluster.control import startup
 from ottla.cluster.errors import NotOwner
-from ottla.cluster.store.owner import Claimant
+from ottla.cluster.store_owner import Claimant
 from ottla.cluster.tools.check import check_cluster
 from ottla.errors import ProducerFenced, UnknownMemberId
 from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC

@@ -12,7 +12,7 @@ from ottla.cli.common.cluster_services import DATABASE, STORE
 from ottla.cluster.control.startup import rule_out_store_copy
 from ottla.cluster.errors import ClusterError, DatabaseError, MissingObject, NotOwner
 from ottla.cluster.services import MARKER_KEY, open_services
-from ottla.cluster.store.owner import CLAIM_KEY, Claimant, verify_owner
+from ottla.cluster.store_owner import CLAIM_KEY, Claimant, verify_owner
 from ottla.cluster.tools.health import read_health
 from ottla.server import StartError
 from tests.cluster.control.harness import LARGE, clustered

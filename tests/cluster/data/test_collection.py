@@ -8,7 +8,7 @@ import pytest
 from ottla.cluster.data import collector, orphans, wal
 from ottla.cluster.errors import NotOwner
 from ottla.cluster.ownership import delete_topics
-from ottla.cluster.store.owner import Claimant
+from ottla.cluster.store_owner import Claimant
 from ottla.model import TopicPartition
 from tests.cluster.data.harness import LARGE, OTHER, TP, durable, on_loop, topic_id
 

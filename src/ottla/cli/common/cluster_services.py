@@ -68,7 +68,7 @@ async def existing_cluster(settings: Mapping[str, str]) -> AsyncIterator[Service
     from ottla.cluster.database.failover import naming_missing_standby
     from ottla.cluster.database.stalled_sessions import ending_stalled_sessions
     from ottla.cluster.services import open_services
-    from ottla.cluster.store.owner import rule_out_former_primary, rule_out_stale_promotion
+    from ottla.cluster.store_owner import rule_out_former_primary, rule_out_stale_promotion
 
     services = await open_services(settings[DATABASE], settings[STORE], create_as=None)
     with closing(services.database):

@@ -26,8 +26,8 @@ from ottla.broker.runtime.lease import Lease
 from ottla.broker.runtime.shards import ShardSet
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise, wait_for
+from ottla.cluster.leased_log import LeasedLog
 from ottla.cluster.limits import Limits
-from ottla.cluster.ownership import LeasedLog
 from ottla.engine import Offload, Ticket
 from ottla.errors import KafkaError, NotLeaderOrFollower, RequestTimedOut
 from ottla.health.health import Problem, ProblemKind

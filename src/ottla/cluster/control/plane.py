@@ -42,9 +42,9 @@ from ottla.cluster.data.usage import CAP_SETTING
 from ottla.cluster.database.neighbours import describe_publications
 from ottla.cluster.database.stalled_sessions import ending_stalled_sessions
 from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, ServiceError, StoreError
-from ottla.cluster.ownership import LeasedLog
+from ottla.cluster.leased_log import LeasedLog
 from ottla.cluster.services import Services
-from ottla.cluster.store.owner import rule_out_stale_promotion
+from ottla.cluster.store_owner import rule_out_stale_promotion
 from ottla.config.broker_config import BrokerConfig
 from ottla.engine import Offload
 from ottla.errors import DuplicateBrokerRegistration

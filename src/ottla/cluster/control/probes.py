@@ -15,7 +15,7 @@ from ottla.cluster.control.fitness import Failure
 from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import DatabaseError, DatabaseFull, ServiceError, StoreError, StoreFull, StoreRefused
 from ottla.cluster.services import Services, restore_marker
-from ottla.cluster.store.owner import Claimant, StoreClaim, verify_owner
+from ottla.cluster.store_owner import Claimant, StoreClaim, verify_owner
 from ottla.system.timeouts import timeout_after
 
 PACKETS_PROBE_BYTES: Final = 16 << 10

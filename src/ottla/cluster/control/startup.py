@@ -16,7 +16,7 @@ from ottla.cluster.data.orphans import HOLD, has_uncommitted_objects, hold_inher
 from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.services import Services
-from ottla.cluster.store.owner import Claimant, not_owner, read_claim, read_origin, verify_owner
+from ottla.cluster.store_owner import Claimant, not_owner, read_claim, read_origin, verify_owner
 
 _POLL_SECONDS: Final = 0.25
 _RUNNING: Final = "select true from lease where not fenced and id <> all($1::uuid[])"

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from ottla.cluster.data.tasks import new_ticket
+from ottla.cluster.leased_log import LateCommit
 from ottla.cluster.limits import Limits
-from ottla.cluster.ownership import LateCommit
 from ottla.engine import Offload, Ticket
 
 

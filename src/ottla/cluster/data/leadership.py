@@ -18,7 +18,7 @@ from ottla.cluster.data.sealer import Sealer
 from ottla.cluster.data.tasks import Tasks, new_ticket
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.errors import ClusterError, CommitsLost, LeaseLost, StoreError
-from ottla.cluster.ownership import LeaseListener
+from ottla.cluster.leased_log import LeaseListener
 from ottla.engine import Ticket
 from ottla.errors import KafkaError, NotLeaderOrFollower
 from ottla.model import ProducerIdentity, TopicPartition

@@ -41,7 +41,7 @@ MIGRATIONS: Final[dict[str, str]] = {
         end $$;
         create trigger catch_up_seq before update on lease for each row execute function catch_up_seq()
     """,
-    # See `store/owner.py` and `control/reports.py`.
+    # See `store_owner.py` and `control/reports.py`.
     "claims-and-reports": """
         create table claim (writer text primary key, number bigint not null);
         create table report (node_id integer primary key, content text not null, expires_at timestamptz not null)

@@ -23,7 +23,7 @@ from ottla.cluster.database.sessions import Connection, DatabaseSession
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.limits import COMMAND_LIMITS
 from ottla.cluster.services import Services
-from ottla.cluster.store.owner import is_known, not_owner, read_claim
+from ottla.cluster.store_owner import is_known, not_owner, read_claim
 from ottla.cluster.tools.catalog import SCAN_SECONDS
 from ottla.cluster.tools.missing_reports import Finding, watch_reports
 

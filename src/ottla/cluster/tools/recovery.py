@@ -18,7 +18,7 @@ from ottla.cluster.database.schema import HALTED
 from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.services import Services
-from ottla.cluster.store.owner import Claimant, StoreClaim, is_known, read_claim, read_origin
+from ottla.cluster.store_owner import Claimant, StoreClaim, is_known, read_claim, read_origin
 from ottla.cluster.tools.check import inspect_cluster
 from ottla.cluster.tools.salvage import Loss, salvage_cluster
 from ottla.storage.byte_progress import StartProgress
