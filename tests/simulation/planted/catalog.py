@@ -29,16 +29,16 @@ PLANTED = {
     # The journal
     "frame_is_not_synced": Planted(WRITER, "self._context.offload.sync([(file.frames, done)])", "done(None)"),
     "frame_acknowledges_later_appends": Planted(
-        WRITER, "mark_durable(end_offset)", "mark_durable(link.log.log_end_offset)", 3
+        WRITER, "mark_durable(end_offset)", "mark_durable(link.log.log_end_offset)", 1
     ),
     "earlier_flush_ends_checkpoint": Planted(
-        WRITER, "if offset is not None and link.is_synced_to(offset):", "if offset is not None:", 24
+        WRITER, "if offset is not None and link.is_synced_to(offset):", "if offset is not None:", 23
     ),
     "release_awaits_no_flush": Planted(WRITER, " and not self._unsynced and", " and"),
     "entry_before_roll_is_durable": Planted(WRITER, "if active is not self.segment or", "if self.segment is None or"),
     "replay_does_not_sync": Planted(REPLAY, "        self._sync(targets)\n", "", 5),
     "replay_forgets_missing_partitions": Planted(
-        REPLAY, "if self._problems or self._missing:", "if self._problems:", 12
+        REPLAY, "if self._problems or self._missing:", "if self._problems:", 13
     ),
     "volume_sync_ignores_links": Planted("storage/fs/volumes.py", "filesystem.volume_id(path)", "0", 22),
     "interrupted_request_is_appended_again": Planted("dialects/kafka/session.py", "appended = run.tickets", "pass", 7),
@@ -65,14 +65,14 @@ PLANTED = {
     "trim_is_not_awaited": Planted("storage/manager.py", "raise Pending(stored)", "pass"),
     # Retention and compaction
     "age_ignores_required_groups": Planted(
-        "storage/cleanup/retention.py", "min(high_watermark, finished_offset)", "high_watermark", 6
+        "storage/cleanup/retention.py", "min(high_watermark, finished_offset)", "high_watermark", 9
     ),
     "pending_offset_finishes_records": Planted(
-        "broker/groups/offsets.py", "return min(one.offset for", "return max(one.offset for", 6
+        "broker/groups/offsets.py", "return min(one.offset for", "return max(one.offset for", 9
     ),
-    "required_offsets_expire": Planted("broker/groups/offset_commits.py", "partition.topic not in kept", "True", 6),
+    "required_offsets_expire": Planted("broker/groups/offset_commits.py", "partition.topic not in kept", "True", 9),
     "retention_deletes_early": Planted(
-        "storage/cleanup/retention.py", "config.retention_ms, now_ms)", "config.retention_ms // 2, now_ms)", 4
+        "storage/cleanup/retention.py", "config.retention_ms, now_ms)", "config.retention_ms // 2, now_ms)", 3
     ),
     "compaction_drops_latest_value": Planted(
         "storage/cleanup/compaction_filter.py",
@@ -83,7 +83,7 @@ PLANTED = {
         "storage/cleanup/compaction_filter.py",
         "self._observed.add(batch.producer_id)\n            return True",
         "return False",
-        2,
+        4,
     ),
     # Crashes within one or two file operations
     "swap_is_not_synced": Planted(
@@ -110,22 +110,22 @@ PLANTED = {
     ),
     # Groups
     "offsets_of_live_group_expire": Planted(
-        "broker/groups/offset_commits.py", "if not group.is_subscribed_to(partition.topic)", "if True", 3
+        "broker/groups/offset_commits.py", "if not group.is_subscribed_to(partition.topic)", "if True", 6
     ),
     "classic_retention_counts_from_commit": Planted(
-        "broker/groups/classic/group.py", "NO_TIMESTAMP_MS else self.state_timestamp_ms", "NO_TIMESTAMP_MS else 0"
+        "broker/groups/classic/group.py", "NO_TIMESTAMP_MS else self.state_timestamp_ms", "NO_TIMESTAMP_MS else 0", 29
     ),
     "held_partition_is_granted": Planted(
-        "broker/groups/modern/reconciliation.py", "frozenset(filter(is_held, missing))", "frozenset()", 11
+        "broker/groups/modern/reconciliation.py", "frozenset(filter(is_held, missing))", "frozenset()", 4
     ),
     "revocation_is_not_awaited": Planted(
-        "broker/groups/modern/reconciliation.py", "if self.must_revoke(owned):", "if False:", 11
+        "broker/groups/modern/reconciliation.py", "if self.must_revoke(owned):", "if False:", 22
     ),
     "session_ends_early": Planted(
         "broker/groups/modern/service.py", '"session", milliseconds)', '"session", milliseconds // 2)', 2
     ),
     "classic_session_ends_early": Planted(
-        "broker/groups/classic/group.py", ".set(member.session_timeout_ms)", ".set(member.session_timeout_ms // 2)"
+        "broker/groups/classic/group.py", ".set(member.session_timeout_ms)", ".set(member.session_timeout_ms // 2)", 4
     ),
     "old_generation_may_commit": Planted(
         "broker/groups/classic/group.py",
