@@ -20,7 +20,7 @@ class Backlog(NamedTuple):
     offsets: range
     retention_ms: int
     begins_with_record: bool
-    """True if a read has shown this, so that it need not be repeated while the group stays where it is."""
+    """Whether a read has found a record at the first offset. If so, reviews skip that read until the group moves."""
 
 
 class Backlogs:
@@ -42,7 +42,7 @@ class Backlogs:
             del self._backlogs[group_id, partition.topic_partition.topic][partition]
 
     def report(self) -> None:
-        """Bring the problems up to date."""
+        """Report a health problem for each group and topic with a backlog, and resolve those whose backlog is gone."""
         for (group_id, topic), backlogs in list(self._backlogs.items()):
             subject = f"{topic}:{group_id}"
             if any(self._still_exists(group_id, *entry) for entry in backlogs.items()):

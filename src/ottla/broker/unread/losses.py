@@ -13,9 +13,12 @@ from ottla.config.topic_settings import REQUIRED_GROUPS
 
 OFFSET_EXPIRY: Final = "offsets.retention.minutes"
 PAUSES_SECONDS: Final = (60, 3_600, 86_400)
-"""The least time after the first, the second and each later warning. An abandoned group has a loss at every check."""
+"""The least time until a loss is logged again, after its first, its second and each later warning.
+
+The pauses grow because an abandoned group misses more records at every retention check.
+"""
 KEPT_SECONDS: Final = 86_400
-"""How long a tally outlasts its last record."""
+"""How long a tally is kept after a missed record was last added to it."""
 UNKNOWN_PAUSE_SECONDS: Final = 3_600
 
 _log = logging.getLogger(__name__)

@@ -19,7 +19,10 @@ POSITION_TOPICS: Final = (OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC)
 
 
 class LocalPositions:
-    """`coordinators` returns the shards of the coordinators that have started, by internal topic."""
+    """Looks up the groups' positions in this broker's coordinators.
+
+    `coordinators` returns the shards of the coordinators that have started, by internal topic.
+    """
 
     def __init__(self, broker: ShareHost, coordinators: Callable[[], Mapping[str, ShardSet[Any]]]) -> None:
         self._broker = broker
@@ -27,8 +30,8 @@ class LocalPositions:
         self.expired: deque[tuple[str, Mapping[PartitionRef, int]]] = deque()
         """Groups with their expired offsets, until their unread records are counted.
 
-        Records and offsets both expire after a week by default. If these positions were hidden, retention could find no
-        group, and the count no records.
+        `durable` still returns these positions, because records and offsets both expire after a week by default.
+        Otherwise retention could delete the records before they are counted, and their loss would go unreported.
         """
 
     def durable(self, partitions: Collection[PartitionRef]) -> Steps[Positions]:

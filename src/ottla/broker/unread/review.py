@@ -34,7 +34,7 @@ class GroupReview:
         self._local_positions = Positions()
         """The part of `_positions` that this broker's coordinators store."""
         self._gaps: dict[tuple[Partition, int], RecordGaps] = {}
-        """What follows each position that was inspected."""
+        """For a partition and a group's position in it, the offsets from there on that are known to hold no record."""
 
     def prepare(self, plans: Mapping[Partition, DeletionPlan], node_id: int) -> Steps[None]:
         """Ask the coordinators for the positions, and inspect the records that are about to be kept or missed."""
@@ -100,14 +100,15 @@ class GroupReview:
             self._backlogs.note_finished(group_id, partition, first)
 
     def _groups_of(self, partition: Partition) -> dict[str, int]:
-        """Return the known positions. A required group that certainly has none stands at the beginning."""
+        """Return each group's position. A required group without one gets 0, if all coordinators have answered."""
         required = partition.config.ottla_required_groups if self._positions.is_complete else ()
         return {**dict.fromkeys(required, 0), **self._positions.of(partition)}
 
     def _finished_by(self, group_id: str, partition: Partition) -> int:
-        """Return the group's position, even if only markers follow it.
+        """Return the offset below which a required group allows deletion: its position, or 0 if that is unknown.
 
-        A paused consumer fetches there next. If that offset were deleted, its reset policy could skip newer records.
+        Transaction markers at the position are kept too, because a paused consumer fetches there next. If that offset
+        were deleted, its reset policy could skip newer records.
         """
         position = self._positions.of(partition).get(group_id, 0)
         if group_id in self._local_positions.of(partition):  # it may have been reset or deleted since

@@ -117,7 +117,7 @@ class Attempts:
         return self._handler(self._record_of(work)) if self._is_admitted(work) else None
 
     def _is_admitted(self, job: Job) -> bool:
-        """Return whether the handler gets a record. The usual check needs headers, so it is skipped without any."""
+        """Return whether the handler gets a record. Unless `options.admits` is set, any without headers passes."""
         return (self._admits_without_headers and not job.fields[HEADERS]) or self._admits(job.record)
 
     def _record_of(self, job: Job) -> Any:
@@ -248,7 +248,7 @@ class Attempts:
         self._start_retry_timer(job, error, decision)
 
     def _note_failure(self, work: Work, error: BaseException) -> None:
-        """Record a failure for the status. That gets only the error's type, since its text may quote the record."""
+        """Set each job's `outage` for the status. It names only the error's type, as the text may quote the record."""
         now = self._loop.time()
         outage = Outage(now, now, type(error).__name__).after(work.jobs[0].outage)
         for job in work.jobs:

@@ -70,9 +70,10 @@ class Runner(ABC):
             self._wake_one()
 
     def dispatch_gradually(self) -> None:
-        """Wake one task now, and others in the next iteration of the loop if records are still ready then.
+        """Like `dispatch`, but if all tasks or threads are idle, wake one now and the rest in the loop's next turn.
 
-        For a source that fills all handlers with each response. If they never wait, one task does all that work.
+        A queue's fetch brings a record for every free handler. If the handlers never wait, the first task finishes all
+        those records, and no other task has to be created.
         """
         if self._awake or not self._schedule.active:
             self.dispatch()
@@ -139,10 +140,10 @@ class TaskRunner(Runner):
         task.add_done_callback(self._rest)
 
     async def _work(self, context: Context) -> None:
-        """Run one record or batch after another, until none is ready or a handler has left the task unfit for reuse."""
+        """Run records or batches until none is ready, the task is cancelled, or a handler has changed its context."""
         task = asyncio.current_task()
         assert task is not None
-        if task not in self._tasks:  # an eager task must not run handlers in the middle of its creator's work
+        if task not in self._tasks:  # started by an eager task factory; let `_wake_one` and its caller finish first
             await asyncio.sleep(0)
         await self._pace()
         while (work := self._schedule.take()) is not None:
@@ -159,7 +160,8 @@ class TaskRunner(Runner):
     def _report_exit(self, work: Work) -> None:
         """Log once if a handler was cancelled because a `SystemExit` has ended the loop.
 
-        When a task under `asyncio.gather` exits, its handler never gets that error. `asyncio.run` is handling it.
+        If a handler's child task calls `sys.exit`, as under `asyncio.gather`, the handler sees only a cancellation.
+        `asyncio.run` cancels it while handling the `SystemExit`, so `sys.exception` returns that error here.
         """
         error = sys.exception()
         if isinstance(error, SystemExit) and not self._has_reported_exit:

@@ -2,7 +2,7 @@
 
 Records that must run in order form a *lane*: those with one key, or all of a partition. Only the first record of a lane
 is ready, and the ready record that was read first starts first. So one handler gets records in the order of the log.
-Retries and ready records take turns. By age alone, a few records that keep failing could occupy every handler.
+Retries and ready records take turns. If the oldest always went first, a few failing records could occupy every handler.
 
 A batch takes ready records together with those that follow them in their lanes. A lane stays blocked until its records
 in that batch are finished, so no two running batches share one. A batch that is split or retried waits among the
@@ -255,7 +255,8 @@ class Schedule:
     def progress(self, window: JobWindow, position: int) -> tuple[int | None, list[FinishedRun]]:
         """Return the lowest unfinished offset, and the finished records after it, both as of the same moment.
 
-        While the window spans a jump, that offset need not be the oldest record's, and no records are listed.
+        A truncation or an offset reset makes the position jump, so that a window's offsets may be out of order. While
+        the window still has a record from before the jump, the list of finished records is empty.
         """
         with self._lock:
             jobs = window.jobs
@@ -327,7 +328,8 @@ class Schedule:
     def close(self, windows: Iterable[JobWindow]) -> None:
         """Start no further record of these windows.
 
-        The lanes lose their waiting records but keep the running ones, for a later window of the same partition.
+        Each lane is cut after its last running record, or removed if none runs. If the partition is assigned again, its
+        new window takes over these lanes, so that new records wait for the handlers that still run.
         """
         with self._lock:
             closed = [window for window in windows if window.is_open]
@@ -555,7 +557,7 @@ class Schedule:
                 self._running_batches += 1
                 for job in batch.jobs:
                     job.attempts += 1
-                    job.outputs = ()  # of an earlier call that has not counted
+                    job.outputs = ()  # drop what an earlier call of the handler has left
                     self.running.add(job)
             self._wake_reader_if_needed()
             return batch
@@ -648,5 +650,8 @@ class Schedule:
 
 
 def _may_retry(work: Work) -> bool:
-    """Return whether work may wait among the retries. A batch spans windows, so it is checked only at its turn."""
+    """Return whether work may wait among the retries: a record of an open window, or any batch.
+
+    A batch can span several windows. `_keep_startable` removes the records of closed ones when its turn comes.
+    """
     return isinstance(work, Batch) or work.window.is_open

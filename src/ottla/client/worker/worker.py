@@ -113,7 +113,7 @@ class Worker:
             try:
                 await self._stopping.wait()
             except asyncio.CancelledError:
-                if not self.options.uses_threads:  # a thread cannot be cancelled, so its work may as well count
+                if not self.options.uses_threads:  # a thread cannot be cancelled, so it gets time to finish
                     source.abandon()
                 raise
             finally:

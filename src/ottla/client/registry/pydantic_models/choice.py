@@ -5,9 +5,11 @@ a `Refunded` as a `Paid` with the same fields. So the model is chosen by these r
 
 1. A discriminator decides, or any field that is a `Literal` in each model.
 2. Otherwise the name of the record's schema, branch or message decides. If the writer had no choice of type, the name
-   rules out no model that says more about the record: a field's only type `Address` may hold a `FullAddress`.
+   also allows a model that declares a field of the record that the named model lacks, or another `Literal` for one.
+   So a field whose only type is `Address` may hold a `FullAddress`.
 3. Otherwise the model that fits best is taken. A `Literal` fits better than a `str`. A tie is refused for a whole
-   record. In a field it goes to the first model with a warning, but a writer refuses it if the models ask the same.
+   record. In a field it goes to the first model with a warning, but a writer refuses it if the models give the
+   record's fields the same types and constraints.
 
 To rank the models, Pydantic tries them on copies of the object. No result of a trial reaches the program.
 """
@@ -40,6 +42,7 @@ class Chooser:
     def choose(self, place: Place, data: dict[str, Any], *, follows_fit: bool) -> list[Model]:
         """Return an object's model, several that tie, or none to leave the choice to Pydantic.
 
+        Without `follows_fit`, rule 3 only reports ties and chooses no model.
         A tie that is refused raises `PydanticCustomError`.
         """
         if place.has_discriminator and place.discriminates(data):
@@ -94,7 +97,7 @@ class Chooser:
         return best
 
     def _report_tie(self, place: Place, tied: list[Model], data: dict[str, Any]) -> None:
-        """Refuse a tie for a whole record, or when writing models that ask the same. Warn of any other tie."""
+        """Refuse a tie for a whole record, or when writing models that validate it alike. Warn of any other tie."""
         remedy = f'{_REMEDY}, or set union_mode="left_to_right"'
         if place.has_own_schemas or (self._is_writing and all(each.asks_the_same(tied[0], data) for each in tied[1:])):
             raise PydanticCustomError("union_tie", f"the value fits {_listed(tied)} equally; {remedy}")
@@ -118,7 +121,10 @@ class Chooser:
         return tied if len(tied) < 2 else [model for model in tied if self._writes_back(place, model, data)] or tied
 
     def _writes_back(self, place: Place, model: Model, data: dict[str, Any]) -> bool:
-        """Return whether a model leaves the values as they are. A `float` takes a 5 too, but would have written 5.0."""
+        """Return whether validating an object as this model and dumping it gives the same JSON again.
+
+        For the value 5, that is true of an `int` field but not of a `float` field, which writes 5.0.
+        """
         _, instance = self._trial(place, [model], data)
         with suppress(PydanticSerializationError, ValueError):
             written, given = (to_jsonable_python(each, by_alias=True) for each in (instance, data))

@@ -3,8 +3,9 @@
 Such a validator may change its input, so each model that is tried gets a copy. It may also replace a `BranchRecord`
 with a plain dict, as in `{**event, "cents": 0}`. The new dict is then given the name of the record that it came from.
 
-That record is known if the dict has its key objects, as a copy does. Otherwise it is the record with the same values,
-or else the one at the same position. Unless values and position agree, `Chooser` warns wherever the name matters.
+To find that record, each record gets new string objects as keys before the validator runs. A copy of the dict shares
+those objects, so their `id` leads back to the record. A dict without them is matched with the record that has the same
+values, or else the same position. Unless values and position agree, `Chooser` warns wherever the name matters.
 """
 
 from __future__ import annotations

@@ -25,7 +25,11 @@ _INNER_KEYS: Final = {"json-or-python": "json_schema", "lax-or-strict": "lax_sch
 
 
 class _Option(NamedTuple):
-    """A type that is allowed at a place. `choice` is `part` with its validators."""
+    """A type that is allowed at a place.
+
+    `part` is its bare schema, and `choice` is that schema with the validators around it. `is_guarded` says whether one
+    of the program's validators gets the input first.
+    """
 
     part: Part
     choice: Part
@@ -398,7 +402,7 @@ class Outline:
 
 
 def class_part_of(schema: Part) -> Part:
-    """Return the part of a class's own schema that makes the instance. For any other schema, it is empty."""
+    """Given a class's `__pydantic_core_schema__`, return the part that makes the instance. Otherwise return `{}`."""
     definitions = {each["ref"]: each for each in schema.get("definitions", ())}
     part = schema
     while part and "cls" not in part:

@@ -1,7 +1,7 @@
 """Makes Pydantic build the models that `Chooser` names.
 
 The model's core schema is copied, and each union of models in the copy gets a callable discriminator. A result is
-never corrected afterwards, because a second validation would run a validator again, and turn -350 into +350.
+never corrected afterwards, because that would run validators twice: one that negates an amount would undo its work.
 
 Pydantic builds a validator for each class, and gives the enums, aliases and typed dicts in it that class's
 configuration. So there is also a copy for each class.
@@ -74,11 +74,12 @@ class SchemaCopy:
         self._chooser = chooser
         self._is_for_init = is_for_init
         self._is_fallback = False
+        """Whether this copy is the second try at `list[A] | list[B]`, in which no item is chosen by its best fit."""
         self._definitions: dict[str, Any] = dict(outline.definitions)
         self._classes: dict[Any, Part] = {}
         """The classes that have been copied, each with its original part."""
         self._owners = {outline.class_part.get("cls")}
-        """The classes whose validators are being built. One that contains itself cannot wait for its own."""
+        """The classes whose validators are being built. Where one contains itself, it is copied in place."""
         self._own_copies: dict[object, Part] = {}
 
     def validator(self) -> SchemaValidator:
@@ -128,7 +129,11 @@ class SchemaCopy:
         return part["cls"] not in self._owners and _is_reused(part)
 
     def _own_copy(self, cls: Any, *, is_guarded: bool) -> Part:
-        """Copy a class's own schema. In an outer schema, a typed dict may have another class's configuration."""
+        """Return a schema that validates a class with a copy of its `__pydantic_core_schema__`, built only once.
+
+        The class's part of the outer schema is not used, since a typed dict there may have another class's
+        configuration.
+        """
         key = cls, is_guarded, self._is_fallback
         if key not in self._own_copies:
             own = Outline(cls.__pydantic_core_schema__, is_guarded=is_guarded)
@@ -183,7 +188,7 @@ class SchemaCopy:
             try:
                 tags = [_tag(model) for model in choose(data)] if isinstance(data, dict) else []
             except PydanticCustomError:
-                return _TIE  # raised again by a validator, the error gets its path
+                return _TIE  # this choice raises the error again, in a validator, where Pydantic adds its path
             return next((tag for tag in tags if tag in own_tags), tags[0]) if tags else _UNDECIDED
 
         choices = {tag: self._part(part, place, tag) for tag in (_UNDECIDED, *own_tags)}

@@ -147,7 +147,10 @@ def _lacks_only_python_types(error: ValidationError) -> bool:
 
 
 def _mismatch(error: ValidationError) -> Mismatch:
-    """Describe the first fault. Pydantic's own message quotes the input, which may be large or secret."""
+    """Describe one fault without quoting the input, which may be large or secret.
+
+    It is the first of the faults whose paths pass through the most decisions of `Chooser`.
+    """
     faults = error.errors(include_url=False, include_context=False, include_input=False)
     first = max(faults, key=lambda fault: sum(map(is_decision, fault["loc"])))
     others = f" (and {len(faults) - 1} more)" if len(faults) > 1 else ""

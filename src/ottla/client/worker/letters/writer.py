@@ -172,7 +172,10 @@ class DeadLetterWriter:
         self._prepare_warning(failed, message, *arguments)()
 
     def _prepare_warning(self, failed: FailedRecord, message: str, *arguments: object) -> Callable[[], None]:
-        """Return a function that logs a failure. Its reason is the last argument; an unexpected one has a traceback."""
+        """Return a function that logs `message` with `arguments`, followed by the failure's reason.
+
+        It adds a traceback unless the handler has asked for a retry, or the error's type makes the record bad.
+        """
         reason = reason_of(failed.error, self._earlier_errors)
         is_expected = isinstance(failed.error, RetryRequested) or self._is_bad_by_type(failed)
         return partial(
@@ -215,7 +218,10 @@ class DeadLetterWriter:
         return not is_serializer_outage(failed.error) and not any(map(is_cluster_outage, self._causes(failed.error)))
 
     def _shows_bug(self, error: BaseException) -> bool:
-        """Return whether the program is at fault. A `KeyError` that follows from a refused connection shows no bug."""
+        """Return whether the program is at fault: an output is bad, or the error and all its causes are bugs.
+
+        So a `KeyError` that follows from a refused connection does not count. In a group, one such error is enough.
+        """
         if isinstance(error, BaseExceptionGroup):
             return any(map(self._shows_bug, error.exceptions))
         return is_bad_output(error) or all(map(is_bug, self._causes(error)))

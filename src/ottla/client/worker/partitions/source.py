@@ -53,6 +53,11 @@ class PartitionSource:
     # ---- called by the worker
 
     def start(self) -> asyncio.Task[None]:
+        """Start and return the task that reads records. Until `close`, no other task may poll.
+
+        A group now commits the finished offsets instead of the positions. Each renewal of the member's lease wakes the
+        runner, because no record starts while that lease has expired.
+        """
         poller, group, options = self._poller, self._poller.group, self.worker.options
         if options.until_end:
             self._backlog = poller.open_backlog(self._consumer, is_busy=self.windows.is_busy)
@@ -92,6 +97,7 @@ class PartitionSource:
         self.windows.look_for_room()
 
     async def drain(self) -> None:
+        """Wait for all running handlers. The wait counts as a poll, so that the member stays in its group."""
         if self._end_lookups is not None:
             self._end_lookups.cancel()
         group = self._poller.group
@@ -109,7 +115,11 @@ class PartitionSource:
         self.worker.abandon(self.windows.by_state.values())
 
     def give_back(self) -> None:
-        """Make the first unfinished record of each partition the next one to read."""
+        """Make the first unfinished record of each partition the next one to read, and drop the windows.
+
+        Each partition's state keeps what later commits need: the list of finished records beyond its new position, and
+        the position at which this call has ended.
+        """
         self._completion.stop()
         if self._backlog is not None:
             self._backlog.close()

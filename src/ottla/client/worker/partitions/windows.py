@@ -69,18 +69,20 @@ class Windows:
     def first_running(self, state: PartitionState, *, only_own: bool) -> int:
         """Return the offset of the first unfinished record if it is running, and otherwise `NO_OFFSET`.
 
+        The record does not count if a truncation has moved the position back to its offset or below.
         With `only_own`, the record counts only if the caller is its handler, and that handler takes no batches.
         """
         window = self.by_state.get(state)
         job = None if window is None or window.is_abandoned else self._schedule.first_running(window)
         if job is None or (only_own and job is not self._worker.work_of_caller):
             return NO_OFFSET
-        return job.record.offset if job.record.offset < state.position else NO_OFFSET  # not after a truncation
+        return job.record.offset if job.record.offset < state.position else NO_OFFSET
 
     def position(self, state: PartitionState) -> int:
-        """Return the position for the application, which may store it to resume from it.
+        """Return `finished_offset` as the application's position, since it is safe to resume from there.
 
-        In a loop over records, the position lies beyond the record in hand. A handler that expects that gets a warning.
+        Warn once if the caller is a handler whose own record is not below that offset. It may expect the offset after
+        its record, which is what a loop over the consumer would get.
         """
         position, work = self.finished_offset(state), self._worker.work_of_caller
         own_jobs = () if work is None else work.jobs
@@ -145,7 +147,10 @@ class Windows:
                 )
 
     def pause(self, state: PartitionState, *, is_at_end: bool) -> None:
-        """Start no record of a paused partition, unless `until_end` has paused it just to end the reading."""
+        """Keep a paused partition's pending records from starting, and do not resume it when its window has room.
+
+        `is_at_end` means that `until_end` has paused it after reading its last record. Its pending records still run.
+        """
         self.held.discard(state)
         if not is_at_end and (window := self.by_state.get(state)) is not None:
             self._schedule.pause(window)
@@ -161,7 +166,7 @@ def finished_offset(state: PartitionState, lowest_unfinished: int | None) -> int
     """Return the offset below which all of a partition's records are finished."""
     if lowest_unfinished is None:
         return state.position
-    if lowest_unfinished == state.committed_record:  # its running handler has committed it, and that commit stays
+    if lowest_unfinished == state.committed_record:  # its handler has committed past it; do not undo that commit
         lowest_unfinished += 1
     if not state.has_position:  # an offset reset is under way
         return lowest_unfinished

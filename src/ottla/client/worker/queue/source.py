@@ -1,6 +1,8 @@
 """A share group as the source of a worker.
 
-It acquires a job only for a handler that is free, and keeps the job's lock until the job is finished. A job that fails
+A *job* here is a record of the queue. The broker may deliver it several times, and each delivery gets its own `Job`.
+
+The source acquires a job only for a free handler, and keeps the job's lock until the job is finished. A job that fails
 is retried here, and so an outage uses up none of its delivery attempts. Those count only crashes, stops and lost locks.
 
 Each job has a window of its own, since none waits for another. If its lock is lost and the job is delivered here again,
@@ -37,9 +39,9 @@ WAITING_JOBS: Final = 100
 SUSPECT_DELIVERIES: Final = 4
 """From this delivery on, a job is a suspect. By default, the fifth delivery is the last."""
 SUSPECT_SECONDS: Final = 10.0
-"""After this time, a job in its fourth delivery is taken for a long job, and is no suspect any more.
+"""How long a job in its fourth delivery keeps the worker from acquiring others. After that, it counts as merely slow.
 
-In a later delivery it remains one until its first attempt ends, and is logged after this time.
+In a later delivery, a job remains a suspect until its first attempt ends, and is logged after this time.
 """
 
 
@@ -213,7 +215,7 @@ class QueueSource:
 
     def _is_still_suspect(self, job: Job) -> bool:
         """Return whether a job with many deliveries must still run alone, and log it if that takes long."""
-        if job.is_finished or job.outage is not None:  # it has been tried, and has not ended the worker
+        if job.is_finished or job.outage is not None:  # an attempt has ended without crashing the worker
             return False
         if self._loop.time() - job.intake.read_at < SUSPECT_SECONDS:
             return True

@@ -177,7 +177,7 @@ def _is_lazy(result: object) -> bool:
 
 
 def _is_listing(result: object) -> TypeGuard[Iterable[object]]:
-    """Return whether a result is a collection of outputs. Text, dicts and futures are iterable, but are none."""
+    """Return whether a result is a collection of outputs. That is any iterable but text, a dict or an awaitable."""
     return isinstance(result, Iterable) and not isinstance(result, str | bytes | dict | Awaitable)
 
 
@@ -199,7 +199,10 @@ def _outputs_of(result: object) -> Iterable[object]:
 
 
 def _wrong_output(result: object, output: object) -> TypeError:
-    """Return the error for a wrong result. It names the item only for a list, since a model is iterable too."""
+    """Return the error for a wrong result. It names the bad item's type for a list, and otherwise the result's type.
+
+    A Pydantic model is iterable too, and the type of its items would not help the user.
+    """
     if type(result) is list:
         return TypeError(f"the handler has returned a {type(output).__name__} as an output; expected NewRecord")
     return TypeError(f"the handler has returned a {type(result).__name__}; expected a list of NewRecord, or None")

@@ -7,9 +7,9 @@ its outputs exactly once, and nothing beyond it has any.
 After a failure, the producer first finds out how its transaction has ended. If that was an abort, the same outputs go
 into the next one, unless their partition has been taken away. Its next owner starts at the committed offset.
 
-A broker refuses a whole batch, and one error fails all batches of a transaction. Each failure therefore halves the next
-transaction, and each success doubles it, until the record at fault is alone in one. That also shrinks a transaction
-that is too large to end within its timeout.
+An error does not say which output caused it, since all outputs of a transaction fail together. Each failure therefore
+halves the next transaction, and each success doubles it, until the record at fault is alone in one. That also shrinks a
+transaction that is too large to end within its timeout.
 
 A missing topic needs no such search. Before a transaction begins, each run is cut at its first record with an output
 for that topic. The record is refused once it is the first of its window, and those behind it keep their outputs.
@@ -166,7 +166,7 @@ class Stage:
                 part.state.is_in_doubt = True
 
     async def abort(self) -> None:
-        """After `stop`, abort an open transaction if that is quick. Readers of its partitions wait for its end."""
+        """After `stop`, try for `ABORT_SECONDS` to abort an open transaction, which blocks `read_committed` readers."""
         if self._parts and not self._writer.is_in_doubt:
             with suppress(KafkaError, TimeoutError):
                 async with timeout_after(ABORT_SECONDS):
