@@ -245,6 +245,10 @@ def test_a_key_with_a_schema_id_needs_its_stored_bytes(broker, erase):
         (b"ann", b"ann\r\n", True),
         (b"ann", b"\x0a\x03ann\x10\x01", True),
         (frame(1, b"\x06ann"), b"ann", True),
+        (b'{"area":"eu","id":7}', b'{"id":7}', True),
+        (b'{"id":7}', b"7", True),
+        (b'{"area":7,"id":8}', b"7", False),
+        (b"2026-05-04T03:00:00.000000", b'"2026-05-04T03:00:00.000000"', True),  # "2" is also Avro's length 25
         (b"ann", b"anne", False),
         (b"ann", b"\x08anne", False),
         (frame(1, b"\x06ann"), frame(1, b"\x08anne"), False),
@@ -270,6 +274,15 @@ def test_the_closest_keys_are_kept_wherever_they_are_in_the_topic():
     for key in [*others, *reversed(closest)] * 2:
         keys.note_other(key)
     assert [one.key for one in keys.similar[b"customer-1"]] == closest + others[:4]
+
+
+def test_a_value_that_all_keys_share_causes_no_comparisons(monkeypatch):
+    compared = []
+    monkeypatch.setattr("ottla.cli.commands.erase.keys.likeness", lambda wanted, _: compared.append(wanted.payload))
+    keys = Keys(b'{"area":"eu","id":%d}' % number for number in range(100))
+    keys.note_other(b'{"area":"eu","id":100}')
+    keys.note_other(b'{"area": "eu", "id": 7}')
+    assert compared == [b'{"area":"eu","id":7}']
 
 
 def test_a_key_with_other_spacing_is_named_and_kept_and_fails_only_a_strict_command(broker, erase):

@@ -6,7 +6,7 @@ bytes than its user knows. Such a key is reported and never erased on a guess, b
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from ottla.cli.commands.erase.likeness import KeyContent, Likeness, is_under_another_schema, key_text, likeness
@@ -34,6 +34,33 @@ class SimilarKey(NamedTuple):
         return f"{text}{schema} ({_LIKENESS_TEXTS[self.likeness]}): --key-hex {self.key.hex()}"
 
 
+class _ValueIndex:
+    """Narrows the wanted keys to those worth comparing with a stored one.
+
+    All of a topic's keys may share some values, such as a tenant or an embedded schema. So only rare values select.
+    """
+
+    def __init__(self, wanted: Mapping[bytes, KeyContent]) -> None:
+        self._by_value: dict[bytes, set[bytes]] = {}
+        self._by_rarest_value: dict[bytes, set[bytes]] = {}
+        for key, content in wanted.items():
+            for value in content.fields.values():
+                self._by_value.setdefault(value, set()).add(key)
+        for key, content in wanted.items():
+            if content.fields:
+                self._by_rarest_value.setdefault(self._rarest_value(content), set()).add(key)
+
+    def candidates(self, stored: KeyContent) -> set[bytes]:
+        """Return at least the wanted keys whose values are all in the stored key, or which have all of its values."""
+        found = {key for value in stored.values for key in self._by_rarest_value.get(value, ())}
+        if stored.fields:
+            found.update(self._by_value.get(self._rarest_value(stored), ()))
+        return found
+
+    def _rarest_value(self, content: KeyContent) -> bytes:
+        return min(content.fields.values(), key=lambda value: len(self._by_value.get(value, ())))
+
+
 class Keys:
     """The wanted keys, and what the scans have seen of them."""
 
@@ -46,15 +73,12 @@ class Keys:
         self.has_match_under_another_schema = False
         self._has_plain_keys = False
         self._has_schema_ids = False
-        self._wanted_by_value: dict[bytes, set[bytes]] = {}
-        for key, content in self.wanted.items():
-            for value in content.fields.values():
-                self._wanted_by_value.setdefault(value, set()).add(key)
+        self._index = _ValueIndex(self.wanted)
 
     def note_other(self, stored: bytes) -> None:
         """Examine the key of a value that is not to be erased."""
         other = KeyContent(stored)
-        candidates = {key for value in other.values for key in self._wanted_by_value.get(value, ())}
+        candidates = self._index.candidates(other)
         if other.schema is None:
             self._has_plain_keys = True
         else:

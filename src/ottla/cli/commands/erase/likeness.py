@@ -32,7 +32,7 @@ class KeyContent:
         # Schema ids start at 1. A key that begins with five zero bytes is rather a binary number.
         self.schema = None if framed is None else framed.id or framed.guid
         self.payload = key if framed is None or self.schema is None else framed.payload
-        self.fields = _fields(self.payload)
+        self.fields = _fields(self.payload, has_schema=self.schema is not None)
         """Each value with its path in the JSON document. Any other key is one value with an empty path."""
         self.values = set(self.fields.values())
         if () in self.fields and key_text(self.payload) is None:
@@ -44,7 +44,7 @@ def likeness(wanted: KeyContent, stored: KeyContent) -> Likeness | None:
     if wanted.fields and stored.fields:
         if wanted.fields == stored.fields:
             return Likeness.SAME_CONTENT
-        is_one_field = wanted.fields.get(()) in stored.values
+        is_one_field = wanted.fields.get(()) in stored.values or [stored.fields.get(())] == [*wanted.fields.values()]
         fewer, more = sorted((wanted.fields, stored.fields), key=len)
         if is_one_field or fewer.items() < more.items():
             return Likeness.SHARED_FIELDS
@@ -66,7 +66,7 @@ def key_text(key: bytes) -> str | None:
     return text if text.isprintable() else None
 
 
-def _fields(payload: bytes) -> dict[_Path, bytes]:
+def _fields(payload: bytes, *, has_schema: bool) -> dict[_Path, bytes]:
     stripped = payload.strip()
     if stripped.startswith((b"{", b"[", b'"')):
         with suppress(ValueError, RecursionError):
@@ -74,7 +74,7 @@ def _fields(payload: bytes) -> dict[_Path, bytes]:
     if not payload:
         return {}
     is_avro_string = payload[0] == 2 * len(payload[1:]) and bool(key_text(payload[1:]))
-    if is_avro_string:
+    if is_avro_string and (has_schema or not key_text(payload)):  # plain text can begin like a length by chance
         return {(): payload[1:]}
     return {(): stripped if key_text(stripped) else payload}
 
