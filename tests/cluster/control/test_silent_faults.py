@@ -328,3 +328,15 @@ async def test_health_warns_of_a_wrong_clock(nodes, database_store, frequent_che
         (warning,) = await until(warnings)
     assert warning.startswith("broker 1: the clock is ") and f"s {words} the database's" in warning
     await until(is_corrected)
+
+
+@clustered
+async def test_health_only_warns_of_a_certificate_that_is_no_outage(nodes, database_store, frequent_checks):
+    node = await nodes.start(1)
+    node.broker.health.add_check(lambda: [Problem(ProblemKind.CERTIFICATE, "listener SSL", "another name")])
+
+    async def mention():
+        health = await nodes.tool(read_health)
+        return "another name" in str(health) and (health.problems, health.warnings)
+
+    assert await until(mention) == ([], ["broker 1: another name"])

@@ -279,9 +279,11 @@ class Monitor:
 
     def _new_report(self) -> Report:
         problems, settings = self._problems_to_report(), self._access_settings
+        certificate_warning = self._find_certificate_warning()
         if self.fitness.is_failing(Check.DATABASE_PROBE):
             # Only a broker that can still report gives way, and its link may now lose all that exceeds a packet.
             problems, settings = _shortened(problems), {AUTHORIZER: settings[AUTHORIZER]}
+            certificate_warning = None
         has_fault = self.fitness.has_fault or self._health.is_reported(*_NO_UPLOAD)
         return Report(
             can_lead=not self._member.problems() and not has_fault,
@@ -291,7 +293,12 @@ class Monitor:
             store_address=self._services.store.address,
             cap_bytes=self._member.cap_bytes,
             clock_warning=self._clock_warning,
+            certificate_warning=certificate_warning,
         )
+
+    def _find_certificate_warning(self) -> str | None:
+        warnings = (one for one in self._health.problems() if not one.is_outage)
+        return next((one.message for one in warnings if one.kind == ProblemKind.CERTIFICATE), None)
 
     def _problems_to_report(self) -> list[str]:
         """A failed probe of the database comes first, because it is the likely cause of the others."""
@@ -299,7 +306,8 @@ class Monitor:
         problems = [one for one in self._health.problems() if (one.kind, one.subject) != _NO_REPORT]
         causes = [one.message for one in problems if (one.kind, one.subject) == _PROBLEMS[Check.DATABASE_PROBE]]
         outages = [message for message in self._health.outages() if message not in causes]
-        warnings = [one.message for one in problems if not one.is_outage and one.kind != ProblemKind.CLOCK]
+        reported_separately = (ProblemKind.CLOCK, ProblemKind.CERTIFICATE)
+        warnings = [one.message for one in problems if not one.is_outage and one.kind not in reported_separately]
         return causes + outages + warnings[:MAX_LISTED]
 
     def compare_access_settings(self, peers: dict[int, Report]) -> None:
