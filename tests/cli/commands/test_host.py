@@ -493,10 +493,11 @@ def test_the_backup_of_a_replaced_host_is_not_restored_by_default(host, tmp_path
     assert host("restore restic.env").code == 0
 
 
-def test_an_unreadable_old_backup_does_not_prevent_a_restore(host):
-    del host.cluster_ids["aaaaaaaa"]
+@pytest.mark.parametrize("snapshot", ["aaaaaaaa", "bbbbbbbb"])
+def test_metadata_that_cannot_be_fetched_does_not_prevent_a_restore(host, snapshot):
+    del host.cluster_ids[snapshot]
     done = host("restore restic.env")
-    assert (done.code, "cannot read the metadata of snapshot aaaaaaaa" in done.err) == (0, True)
+    assert (done.code, f"cannot read the metadata of snapshot {snapshot}" in done.err) == (0, True)
 
 
 def test_a_restore_waits_for_the_nightly_job_and_turns_it_off(host, monkeypatch):

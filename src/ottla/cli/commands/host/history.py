@@ -61,7 +61,7 @@ def find_candidates(origins: Mapping[Snapshot, Origin]) -> list[Snapshot]:
 
 def _check_latest(latest: Snapshot, origins: Mapping[Snapshot, Origin]) -> None:
     """Name the backups to choose from. Raise `Refused` unless the latest is that of the broker in service."""
-    candidates = find_candidates(origins) if origins else [latest]
+    candidates = find_candidates(origins) if latest in origins else [latest]
     if candidates == [latest]:
         return
     for one in candidates:
