@@ -65,6 +65,8 @@ async def test_a_bad_renewal_is_a_problem_but_no_outage(store, tmp_path, monkeyp
         store(RENEWALS[reason])
         await until(lambda: reason in problems(running))
         assert not running.server.readiness_problems()
+        may_be_intended = reason in ("lacks the intermediate", "local issuer")
+        assert ("restart the broker to end" in problems(running)) == may_be_intended
         store(BROKER.pem)
         await until(lambda: not problems(running))
 

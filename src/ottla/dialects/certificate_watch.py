@@ -58,8 +58,9 @@ class CertificateWatch:
 
     def _try(self, key_store: KeyStore) -> None:
         rejection = find_defect(key_store, self._host_name)
-        if rejection is None and key_store is not self._last_accepted:
-            rejection = find_lost_trust(self._last_accepted, key_store)
+        is_renewed = key_store is not self._last_accepted
+        if rejection is None and is_renewed and (lost := find_lost_trust(self._last_accepted, key_store)):
+            rejection = f"{lost}; if they do trust its issuer, restart the broker to end this warning"
         if rejection is None:
             self._last_accepted = key_store
         self._tried, self._tried_at, self._rejection = key_store, time.monotonic(), rejection
