@@ -220,6 +220,19 @@ def test_a_hung_transfer_completes_soon_after_the_store_recovers(direction, hang
     simulated(scenario)
 
 
+@pytest.mark.parametrize("latency_seconds", [1.2, 5])
+def test_latency_does_not_keep_a_hung_upload_from_being_hedged(latency_seconds):
+    async def scenario():
+        link = Link(10**8, latency_seconds)
+        link.hangs_above_bytes = 300_000
+        upload = asyncio.create_task(link.transfer("put", MIB))
+        await asyncio.sleep(130)
+        link.hangs_above_bytes = math.inf
+        assert await upload < 130 + 30
+
+    simulated(scenario)
+
+
 @pytest.mark.parametrize(("bytes_per_second", "size_bytes"), [(20_000, MIB), (400_000, 16 * MIB)])
 def test_hedges_neither_end_a_slow_upload_nor_delay_it_much(bytes_per_second, size_bytes):
     async def scenario():

@@ -119,7 +119,7 @@ class Limits(Pace):
     """For a second attempt beside a transfer that has exceeded its shortest limit. The next one begins after
     twice this time."""
     sample_seconds: float
-    """Before such an attempt, 1/32 of the bytes (at most 256 KiB) must pass within this time."""
+    """Before such an attempt, 1/32 of the bytes (at most 256 KiB) must pass within this time plus the latency."""
     upload_seconds: float
     """If records have waited this long for a store that fails or does not respond, they are discarded, and their
     producers get a retriable error."""

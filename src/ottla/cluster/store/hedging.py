@@ -25,12 +25,19 @@ T = TypeVar("T")
 MAX_SAMPLE_BYTES: Final = 256 << 10
 
 
-def sample_size(size_bytes: int) -> int:
-    """Return the size of a transfer's sample: 1/32 of it, and at least one byte.
+async def sample_link(carry: Callable[[int], Awaitable[object]], size_bytes: int, limits: Limits) -> None:
+    """Raise `TimeoutError` if the link is too slow to hedge a transfer of this size. `carry` moves a number of bytes.
 
-    It must be small, because a proxy goes on forwarding a sample that has timed out.
+    A single byte goes first, to tell the store's latency from the link's speed. The sample must be small, because a
+    proxy goes on forwarding it after its timeout.
     """
-    return min(size_bytes // 32 + 1, MAX_SAMPLE_BYTES)
+    loop = asyncio.get_running_loop()
+    started_at = loop.time()
+    async with timeout_after(limits.hedge_seconds):
+        await carry(1)
+    latency_seconds = loop.time() - started_at
+    async with timeout_after(latency_seconds + limits.sample_seconds):
+        await carry(min(size_bytes // 32 + 1, MAX_SAMPLE_BYTES))
 
 
 async def hedged(transfer: Callable[[], Awaitable[T]], sample: Callable[[], Awaitable[object]], limits: Limits) -> T:
@@ -53,7 +60,6 @@ async def _hedge_repeatedly(
         await asyncio.sleep(due_at - loop.time())
         due_at = loop.time() + 2 * limits.hedge_seconds
         with suppress(BaseError, OSError, StoreError):  # a timeout is an `OSError`
-            async with timeout_after(limits.sample_seconds):
-                await sample()
+            await sample()
             async with timeout_after(limits.hedge_seconds):
                 return await transfer()

@@ -25,7 +25,7 @@ from obstore.store import LocalStore, S3Store
 from ottla.client.runtime.threads import THREAD_PER_CALL
 from ottla.cluster.errors import ClusterError, CorruptData, MissingObject, StoreError, StoreRefused, StoreSilent
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
-from ottla.cluster.store.hedging import hedged, sample_size
+from ottla.cluster.store.hedging import hedged, sample_link
 from ottla.cluster.store.transfers import Lane, Patience
 from ottla.health.waits import OutsideWait, Waits
 from ottla.storage.fs.files import LocalFileSystem
@@ -268,7 +268,7 @@ class ObjectStore(Store):
                     key, parts, use_multipart=True, chunk_size=PART_BYTES, max_concurrency=CONCURRENT_PARTS
                 )
             elif self._folder is None:
-                sample = partial(self._put_sample, sample_size(size_bytes))
+                sample = partial(sample_link, self._put_sample, size_bytes, self._limits)
                 await hedged(partial(self._put_confirmed, key, data), sample, self._limits)
             else:
                 await self._store.put_async(key, data, use_multipart=False)
@@ -387,7 +387,8 @@ class ObjectStore(Store):
                 read = partial(self._read_range, key, position)
                 if self._folder is not None:  # each attempt that hangs would keep a thread
                     return await read(size_bytes)
-                return await hedged(partial(read, size_bytes), partial(read, sample_size(size_bytes)), self._limits)
+                sample = partial(sample_link, read, size_bytes, self._limits)
+                return await hedged(partial(read, size_bytes), sample, self._limits)
         except TimeoutError:
             self._timed_out_keys.add(key)
             raise
