@@ -458,3 +458,25 @@ def test_a_store_that_cannot_return_records_is_named_before_it_has_any(monkeypat
     with bucket_at(monkeypatch, MarkerOnly, range_status=range_status, content=b"", etag="1") as (_, server):
         asyncio.run(open_services(database_url, f"s3://bucket?endpoint=http://127.0.0.1:{server.server_port}"))
     assert ("its records cannot be read back" in caplog.text) == (range_status == 200)
+
+
+def test_a_hedge_passes_a_store_that_allows_one_write_a_second_to_a_key():
+    written_at = {}
+
+    class LimitingLink(Link):
+        async def put_async(self, key, data, **options):
+            now = asyncio.get_running_loop().time()
+            if now < written_at.get(key, -math.inf) + 1:
+                raise OSError("429 Too Many Requests")
+            written_at[key] = now
+            return await super().put_async(key, data, **options)
+
+    async def scenario():
+        link = LimitingLink(10**8)
+        link.hangs_above_bytes = 300_000
+        upload = asyncio.create_task(link.transfer("put", MIB))
+        await asyncio.sleep(130)
+        link.hangs_above_bytes = math.inf
+        assert await upload < 160
+
+    simulated(scenario)

@@ -40,6 +40,8 @@ FOLDER_THREADS: Final = 16
 CONFIRMING_BYTES: Final = 64
 SAMPLE_KEY: Final = "probe-sample"
 """All brokers overwrite this object with their samples, and none reads it. See `hedging.py`."""
+LATENCY_KEY: Final = "probe-latency"
+"""For the single byte before a sample. Cloudflare R2 would refuse two writes to one key within a second."""
 KEY_WRITE_ATTEMPTS: Final = 20
 """Each starting broker writes a claim, so about this many can start at once."""
 
@@ -348,7 +350,7 @@ class ObjectStore(Store):
 
     async def _put_sample(self, size_bytes: int) -> None:
         self.requests["put"] += 1
-        await self._write(SAMPLE_KEY, bytes(size_bytes))
+        await self._write(LATENCY_KEY if size_bytes == 1 else SAMPLE_KEY, bytes(size_bytes))
 
     async def _write(self, key: str, data: bytes, mode: Literal["create", "overwrite"] = "overwrite") -> None:
         await self._store.put_async(key, data, mode=mode)
