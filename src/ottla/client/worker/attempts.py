@@ -4,6 +4,15 @@ A runner calls these methods on its tasks or threads, and awaits what they retur
 
 `on_error` decides only about single records. A batch that fails is split until the record at fault is alone, except
 where `DeadLetters` takes the error for an outage: splitting would then only multiply the calls.
+
+Four cases leave the usual path:
+
+* A record that is not *admitted*, such as a receipt in a dead-letter topic, is finished without the handler.
+* A job has a *refusal* if a stage could not write its output. Its next attempt raises that error instead of calling the
+  handler, so that `on_error` can decide about it.
+* A job is *blameless* if the lookup of its output's topic or schema has failed through no fault of the record, as in a
+  long outage. The worker stops without asking `on_error`.
+* A result is *undone* if it is work that nobody will carry out, such as a generator under `process`. The worker stops.
 """
 
 from __future__ import annotations
@@ -117,7 +126,7 @@ class Attempts:
         return self._handler(self._record_of(work)) if self._is_admitted(work) else None
 
     def _is_admitted(self, job: Job) -> bool:
-        """Return whether the handler gets a record. Unless `options.admits` is set, any without headers passes."""
+        """Return whether the handler gets a record. The default check is skipped for a record without headers."""
         return (self._admits_without_headers and not job.fields[HEADERS]) or self._admits(job.record)
 
     def _record_of(self, job: Job) -> Any:
@@ -260,7 +269,7 @@ class Attempts:
 
     def _retry(self, work: Work, was_undecoded: bool) -> None:
         """Hand work back to the schedule when its delay is over."""
-        if was_undecoded:  # it has not failed in the handler, so it need not stay in a batch of its own
+        if was_undecoded:  # only its deserializer has failed, so it may share a batch with others again
             (work,) = work.jobs
             self._renew_deserializers(work)
         self._schedule.retry(work)

@@ -4,13 +4,6 @@ Records that must run in order form a *lane*: those with one key, or all of a pa
 is ready, and the ready record that was read first starts first. So one handler gets records in the order of the log.
 Retries and ready records take turns. If the oldest always went first, a few failing records could occupy every handler.
 
-A batch takes ready records together with those that follow them in their lanes. A lane stays blocked until its records
-in that batch are finished, so no two running batches share one. A batch that is split or retried waits among the
-retries. When its turn comes, it gives up the records that may not start then, which join later batches.
-
-A partition can be revoked and assigned again while a thread still runs one of its records. Its new window then shares
-the old one's `lanes`, so that the next record of that key waits for the thread.
-
 Each pending record is a `Job` in its partition's window, and is in one of these states:
 
 | State | Shown by | Lasts until |
@@ -23,6 +16,13 @@ Each pending record is a `Job` in its partition's window, and is in one of these
 | Delayed | A timer of `Attempts` | `retry` makes it due |
 | Due | `_retries` | `take` starts it again |
 | Finished | `job.is_finished` | It leaves the window, as the schedule's `Purpose` says |
+
+A batch takes ready records together with those that follow them in their lanes. A lane stays blocked until its records
+in that batch are finished, so no two running batches share a lane. A batch that is split or retried waits in
+`_retries`. Some of its records may be paused or blocked when its turn comes. They leave it, and join later batches.
+
+A partition can be revoked and assigned again while a thread still runs one of its records. Its new window then shares
+the old one's `lanes`, so that the next record of that key waits for the thread.
 
 The runner's threads call `take` and `end` themselves, since a trip to the loop would cost more than a short handler.
 A lock therefore guards the state. Signals never interrupt those threads, so the loop may wait for it.
@@ -64,8 +64,11 @@ class Purpose(Enum):
 class Schedule:
     """The pending records of one call of `process`.
 
-    `notify` is called, on any thread, when the reader has something to do: read on, or stop waiting for handlers.
-    No record starts while `is_owner` returns False. With a `batch_size`, records start in batches.
+    The *reader* is the source's task that adds records. `notify` is called, on any thread, when the source can go on:
+    to read more records, to complete finished ones, or to stop waiting for handlers.
+
+    `is_owner` returns False while the group may have given the partitions to another member. No record starts then.
+    With a `batch_size`, records start in batches.
     """
 
     def __init__(
@@ -149,7 +152,7 @@ class Schedule:
             return not self._is_reader_waiting
 
     def _needs_records(self) -> bool:
-        """Return whether a handler has no new work to start, or fewer than two rounds of work are pending."""
+        """Return whether a handler has no new work to start, or fewer than twice `capacity` records are pending."""
         if self._retries and not self._ready:  # without new records, the retries would get every turn
             return True
         if not self.is_batched:
@@ -173,6 +176,8 @@ class Schedule:
 
         A job starts out ready, or blocked behind its lane. It is finished at once if the partition's previous owner has
         finished the record, or if this worker has kept its outputs through a rebalance.
+
+        A queue's suspect job must not share a batch. It waits in `_retries`, because no record joins a batch there.
         """
         added = []
         lanes, by_key = window.lanes, self._order == "key"
@@ -624,7 +629,8 @@ class Schedule:
     def _end_batch(self, batch: Batch, is_finished: bool) -> None:
         """End each job of a batch, and queue the part that runs next.
 
-        A record with a refused output stays unfinished, together with the later records of its lane.
+        In a stage, the handler may succeed although one record's output cannot be written (`job.refusal`). That record
+        stays unfinished, together with the later records of its lane, and they form the next batch.
         """
         unfinished: list[Job] = []
         followers: set[Job | None] = set()  # the next record in the lane of each unfinished one

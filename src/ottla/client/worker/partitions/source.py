@@ -1,7 +1,12 @@
-"""A consumer's partitions as the source of a worker. It joins the reader, the windows and the completion.
+"""A consumer's partitions as the source of a worker. It mostly passes calls on to four parts.
 
-The worker drives it from start to stop. The consumer's group asks it what to commit, and has it drain the partitions
-that are revoked.
+* `PartitionReader` moves fetched records to the schedule.
+* `Windows` knows how far each partition is finished.
+* `Completion` makes finished records permanent, by commits or by transactions.
+* `Watch` logs what is stuck.
+
+The worker drives the source from start to stop. The consumer's group asks it what to commit, and has it wait for the
+handlers of revoked partitions.
 """
 
 from __future__ import annotations
@@ -55,8 +60,11 @@ class PartitionSource:
     def start(self) -> asyncio.Task[None]:
         """Start and return the task that reads records. Until `close`, no other task may poll.
 
-        A group now commits the finished offsets instead of the positions. Each renewal of the member's lease wakes the
-        runner, because no record starts while that lease has expired.
+        With `until_end`, a `Backlog` tells when the waiting records have all been read. If the group subscribes to its
+        own dead-letter topic, `replayed_topic` keeps it from starting there at "latest" and skipping every letter.
+
+        From now on, the group commits the finished offsets instead of the positions. Records start only during the
+        member's *lease*, the time for which it is sure to own its partitions. So each renewal wakes the runner.
         """
         poller, group, options = self._poller, self._poller.group, self.worker.options
         if options.until_end:
@@ -117,8 +125,8 @@ class PartitionSource:
     def give_back(self) -> None:
         """Make the first unfinished record of each partition the next one to read, and drop the windows.
 
-        Each partition's state keeps what later commits need: the list of finished records beyond its new position, and
-        the position at which this call has ended.
+        The consumer may commit again after the worker has ended. So each partition's state keeps `finished_list`, the
+        finished records beyond its new position, and `processed_to`, the position at which this call has ended.
         """
         self._completion.stop()
         if self._backlog is not None:

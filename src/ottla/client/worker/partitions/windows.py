@@ -69,6 +69,8 @@ class Windows:
     def first_running(self, state: PartitionState, *, only_own: bool) -> int:
         """Return the offset of the first unfinished record if it is running, and otherwise `NO_OFFSET`.
 
+        A program may commit the offset after this one record, although it is unfinished, as for at-most-once delivery.
+
         The record does not count if a truncation has moved the position back to its offset or below.
         With `only_own`, the record counts only if the caller is its handler, and that handler takes no batches.
         """
