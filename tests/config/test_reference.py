@@ -38,6 +38,6 @@ def test_a_default_that_differs_from_kafkas_documents_its_reason() -> None:
 
 
 def test_pages_name_every_table() -> None:
-    page = settings_page()
-    assert all(f"\n### {name}\n" in page for _, _, _, table in SECTIONS for name in table)
+    page, ignored = settings_page().split("\n## Settings without effect\n")
+    assert all(f"\n### {name}\n" in page or f"`{name}`" in ignored for _, _, _, table in SECTIONS for name in table)
     assert "| 1 | `OFFSET_OUT_OF_RANGE` |" in errors_page()
