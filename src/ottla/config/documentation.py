@@ -37,7 +37,12 @@ SECTIONS: Final[tuple[tuple[str, str, Scope, Mapping[str, Setting]], ...]] = (
         Scope.TOPIC,
         KAFKA_TOPIC_SETTINGS,
     ),
-    ("Topic, Ottla only", "Set at creation only.", Scope.TOPIC, OTTLA_TOPIC_SETTINGS),
+    (
+        "Topic, Ottla only",
+        "Set like other topic settings, unless the description says otherwise.",
+        Scope.TOPIC,
+        OTTLA_TOPIC_SETTINGS,
+    ),
     ("Group", "Set with IncrementalAlterConfigs on a group.", Scope.GROUP, GROUP_SETTINGS),
     ("Client metrics", "Set on a subscription (KIP-714).", Scope.CLIENT_METRICS, CLIENT_METRICS_SETTINGS),
     ("User and client quotas", "Set with AlterClientQuotas.", Scope.QUOTA, USER_AND_CLIENT_QUOTAS),
