@@ -281,6 +281,23 @@ async def test_each_cause_of_a_wrapped_error_reaches_the_letter_and_the_log(scri
         assert cause in line
 
 
+@staged
+async def test_an_error_that_python_cannot_format_is_raised_or_stored(script):
+    class ApiError(Exception):
+        def __getattr__(self, name):
+            return {"status": 410}[name]
+
+    def handle(record):
+        raise Gone from ApiError()
+
+    await prepare(script, "process", 1)
+    with pytest.raises(Gone):
+        await run("process", handle, None)
+    await run("process", handle, DeadLetters("dead", bad=Gone))
+    (letter,) = await dead_letters()
+    assert b"ApiError" in letter.headers[-1][1]
+
+
 def test_long_wrappers_and_a_cycle_leave_room_for_the_first_cause():
     error = root = KeyError("url")
     for number in range(20):

@@ -26,9 +26,17 @@ def reason_of(error: BaseException, unrelated: Container[int] = ()) -> Reason:
     if isinstance(error, RetryRequested):
         return Reason(f"Retry: {error}", frozenset({"Retry"}))
     errors = _unwrap(error, unrelated)
-    texts = list(dict.fromkeys("".join(traceback.format_exception_only(one)).strip() for one in errors))
+    texts = list(dict.fromkeys(map(_describe, errors)))
     del texts[MAX_ERRORS // 2 : -MAX_ERRORS // 2]  # the outermost and the innermost errors say most
     return Reason(_join(texts), frozenset(type(one).__name__ for one in errors))
+
+
+def _describe(error: BaseException) -> str:
+    """Return an error's type and text, or only its type if Python cannot format it."""
+    try:
+        return "".join(traceback.format_exception_only(error)).strip()
+    except Exception:  # as when the error or a cause has a `__getattr__` that raises `KeyError` for `__notes__`
+        return type(error).__name__
 
 
 def _unwrap(error: BaseException, unrelated: Container[int]) -> list[BaseException]:
