@@ -44,6 +44,16 @@ def test_a_pickled_policy_of_0_8_0_is_complete():
     assert pickle.loads(pickle.dumps(policy)) == policy
 
 
+def test_the_field_of_a_policys_subclass_is_not_taken_for_max_attempts():
+    @dataclass(frozen=True)
+    class Paging(DeadLetters):
+        page_after: int = 9
+
+    unpickled = Paging.__new__(Paging)
+    unpickled.__setstate__(["orders.dead", (), False, 2])  # as 0.10.0 has stored it
+    assert unpickled == Paging("orders.dead", (), False, 2) == Paging("orders.dead", page_after=2)
+
+
 def test_the_models_in_a_pickled_serializer_of_0_10_0_are_found():
     pickled = b"cottla.client.registry.pydantic_models\n%b\n(cpydantic\nRootModel\ntR."  # a call with the model
     writer, reader = (pickle.loads(pickled % name) for name in (b"ModelWriter", b"ModelReader"))

@@ -6,7 +6,7 @@ the attempts of every record, and moves a whole topic.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from typing import Annotated, NamedTuple
 
 from ottla.client.arguments.forms import subscribed_topics
@@ -61,7 +61,7 @@ class DeadLetters:
     topic: str
     bad: Annotated[ErrorTypes, _error_types] = ()
     retry_undecodable: bool = False
-    max_attempts: int | None = None
+    max_attempts: int | None = field(default=None, kw_only=True)  # so the fields of a subclass keep their positions
 
     def __post_init__(self) -> None:
         check_settings(self, max_attempts=POSITIVE_INT32)
@@ -70,8 +70,11 @@ class DeadLetters:
 
 def _set_state(policy: DeadLetters, state: list[object]) -> None:
     """Restore a pickled policy. Fields that an earlier release did not have get their defaults."""
-    for index, field in enumerate(fields(policy)):
-        object.__setattr__(policy, field.name, state[index] if index < len(state) else field.default)
+    missing = len(fields(policy)) - len(state)
+    added = fields(DeadLetters)[-missing:] if missing > 0 else ()  # they precede the fields of a subclass
+    values = iter(state)
+    for one in fields(policy):
+        object.__setattr__(policy, one.name, one.default if one in added else next(values))
 
 
 # In Python 3.11.2, `dataclass` would replace a method of this name.
