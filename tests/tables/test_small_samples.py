@@ -1,5 +1,7 @@
 """With `on_error="column"`, a valid record that differs from the sample draws a warning."""
 
+from copy import deepcopy
+
 import pyarrow as pa
 import pytest
 
@@ -22,6 +24,11 @@ def test_a_fraction_outside_the_sample_draws_one_warning(shape, options, caplog)
 def test_a_strict_query_warns_and_still_answers(ask, warned, value):
     assert ask(hidden([value], '{"a": 1}'), "select sum(a) from t", keeps_errors=True) == [[20]]
     assert ["--sample all" in message for message in warned] == [True]
+
+
+def test_a_copy_of_a_table_reads_and_warns(caplog):
+    table = deepcopy(hidden(['{"a": 1.5}'], '{"a": 1}').table(keeps_errors=True))
+    assert table.to_arrow()["a"].null_count == len(caplog.messages) == 1
 
 
 def test_bytes_among_text_draw_the_warning(caplog):

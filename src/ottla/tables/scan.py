@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import closing
-from contextvars import copy_context
 from dataclasses import replace
 from itertools import compress
 from typing import Any, Final, Self, TypeVar
@@ -12,7 +11,7 @@ from typing import Any, Final, Self, TypeVar
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ottla.inputs.doubts import doubt, only_warning
+from ottla.inputs.doubts import warner_for_threads
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.records.record import Record
 from ottla.search.fetching import Ranges, count
@@ -61,8 +60,7 @@ class TopicScan:
         """The fields that have a type in the options, but are in no record."""
         self._watches_sample = options.keeps_errors
         """Whether to warn of the next record that only the sample's types keep from fitting."""
-        with only_warning():
-            self._context = copy_context()  # DuckDB reads on its own threads, which lack the command's `Doubts`
+        self._warn = warner_for_threads()  # DuckDB reads on its own threads
         self._arrange()
 
     @classmethod
@@ -292,8 +290,7 @@ class TopicScan:
         _, still_unfit = wider._decode(misfits)
         if valid := [at for index, at in enumerate(unfit) if index not in still_unfit]:
             first, self._watches_sample = valid[0], False
-            self._context.copy().run(
-                doubt,
+            self._warn(
                 f"{self.topic}-{chunk.partitions[first]} at offset {chunk.records[first].offset} is valid, but differs "
                 f"from the sample, so a part of it is null or left out ({errors[first]}); "
                 "--sample all (sample=None in Python) takes the columns from all records",
