@@ -5,6 +5,7 @@ import json
 import logging
 from contextlib import asynccontextmanager, suppress
 from functools import cached_property
+from types import SimpleNamespace
 
 import pytest
 from pydantic import BaseModel
@@ -713,6 +714,7 @@ def reused_beyond_the_sample(record):
 class Invoice:
     def __init__(self):
         self.line, self.itself, self.log = Line(), self, logging.Logger("invoice")
+        self.notes, self.order = [], SimpleNamespace(invoices=[])
 
     @cached_property
     def tax(self):
@@ -725,7 +727,7 @@ class Line:
 
 def using_late(use):
     def handler(record):
-        yield NewRecord("out", {"invoices": [invoice := Invoice()]})
+        yield NewRecord("out", {"invoices": [invoice := Invoice()], "line": invoice.line})
         use(invoice)
 
     return handler
@@ -742,6 +744,8 @@ def without_repr(record):
         (using_late(lambda invoice: setattr(invoice, "total", 350)), 1),
         (using_late(lambda invoice: setattr(invoice.line, "_cents", 350)), 1),
         (using_late(lambda invoice: invoice.log.isEnabledFor(invoice.tax)), 0),
+        (using_late(lambda invoice: invoice.notes.append("late")), 1),
+        (using_late(lambda invoice: invoice.order.invoices.append(invoice)), 0),
         (states_of_one_dict, 0),
         (reused_beyond_the_sample, 0),
         (without_repr, 0),

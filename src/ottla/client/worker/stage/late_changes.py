@@ -4,11 +4,13 @@ Such a change is not written, but 0.9.0 wrote it. No rule tells a generator that
 empties a buffer for reuse, so both get the warning.
 
 Objects are compared by their `repr` and their attributes. A serializer cannot be called again, because it may count or
-encrypt.
+encrypt. An object to which an attribute refers is compared only by identity, since it may be a parent that is not
+written.
 """
 
 from __future__ import annotations
 
+import json
 import sys
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -28,7 +30,7 @@ _log = client_logger(__name__)
 WATCHED_OUTPUTS: Final = 1000
 """Only a stage's first outputs are compared, because that costs more than serializing them."""
 WATCHED_OBJECTS: Final = 200
-"""The most objects within one output whose attributes are compared, since an output may refer to a whole program."""
+"""The most objects within one output whose attributes are compared."""
 
 
 class LateChanges:
@@ -74,17 +76,24 @@ def _state_of(part: object) -> int | None:
 
 
 def _attribute_texts(part: object) -> Iterator[str]:
-    """Yield the attributes of an object as text, and then those of the objects in its items and public attributes."""
+    """Yield the attributes of an object as text, and those of its items if it is a container."""
     waiting, seen = deque([part]), {id(part)}
     while waiting:
         one = waiting.popleft()
-        attributes = _attributes_of(one)
-        yield repr(attributes)
-        public = [value for name, value in attributes.items() if not name.startswith("_")]
-        for inner in (*public, *islice(_items_of(one), WATCHED_OBJECTS)):
+        yield json.dumps(_attributes_of(one), skipkeys=True, default=_value_or_identity)
+        for inner in islice(_items_of(one), WATCHED_OBJECTS):
             if id(inner) not in seen and not isinstance(inner, str | bytes | int | float):
                 seen.add(id(inner))
                 waiting.append(inner)
+
+
+def _value_or_identity(one: object) -> str | int:
+    return repr(one) if _is_standard(type(one)) else id(one)
+
+
+def _is_standard(kind: type) -> bool:
+    """Return whether a type is the standard library's, and has none of the program's attributes."""
+    return kind.__module__.partition(".")[0] in sys.stdlib_module_names and kind is not SimpleNamespace
 
 
 def _items_of(one: object) -> Iterable[object]:
@@ -99,7 +108,7 @@ def _attributes_of(one: object) -> dict[str, object]:
     These are cached properties, and the insides of the standard library's objects, such as a logger or a path.
     """
     kind = type(one)
-    if kind.__module__.partition(".")[0] in sys.stdlib_module_names and kind is not SimpleNamespace:
+    if _is_standard(kind):
         return {}
     attributes = dict(getattr(one, "__dict__", {}))
     for base in kind.__mro__:
