@@ -285,6 +285,13 @@ def test_a_value_that_all_keys_share_causes_no_comparisons(monkeypatch):
     assert compared == [b'{"area":"eu","id":7}']
 
 
+def test_a_key_that_only_shares_a_field_does_not_fail_a_strict_command(broker, erase):
+    broker.create_topic("orders", 1, configs=COMPACT)
+    broker.produce("orders", "the shop's", key='{"shop":1}')
+    result = erase("--key", '{"shop":1,"user":2}', "--strict")
+    assert (result.code, "more or fewer fields" in result.err) == (0, True)
+
+
 def test_a_key_with_other_spacing_is_named_and_kept_and_fails_only_a_strict_command(broker, erase):
     broker.create_topic("orders", 1, configs=COMPACT)
     broker.produce("orders", "tight", key='{"id":7}')

@@ -121,7 +121,7 @@ def _report(topic: str, keys: Keys, erasure: Erasure, *, as_json: bool) -> int:
         elif not as_json:
             verdict = "" if key in keys.similar else ", and none is left"
             print_line(f"{key_name(key)}: erased {count_text(erasure.erased[key], 'value')}{verdict}")
-    fails_for_similar = bool(keys.similar) and (keys.has_match_under_another_schema or is_strict())
+    fails_for_similar = keys.has_match_under_another_schema or (is_strict() and keys.has_same_content_elsewhere())
     _list_similar_keys(keys, say_error if fails_for_similar else warn)
     if doubtful := [key for key in keys.wanted if keys.lacks_schema_id(key)]:
         names = ", ".join(map(key_name, doubtful))

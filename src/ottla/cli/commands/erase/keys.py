@@ -92,6 +92,10 @@ class Keys:
                 similar = SimilarKey(found, abs(len(other.payload) - len(wanted.payload)), stored)
                 self.similar[key] = sorted({similar, *self.similar.get(key, ())})[: MAX_SIMILAR + 1]
 
+    def has_same_content_elsewhere(self) -> bool:
+        """Whether a wanted key is also stored in another spelling. Merely sharing a field is common among keys."""
+        return any(closest.likeness is Likeness.SAME_CONTENT for closest, *_ in self.similar.values())
+
     def lacks_schema_id(self, key: bytes) -> bool:
         """Whether a key has neither a record nor a schema id, although all of the topic's keys have an id."""
         has_only_schema_ids = self._has_schema_ids and not self._has_plain_keys
