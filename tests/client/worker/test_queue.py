@@ -521,6 +521,17 @@ async def test_a_silent_broker_does_not_hold_up_the_stop_of_a_last_delivery(scri
     assert (len(await dead_letters()), warning in script.warnings[0]) == (stored, True)
 
 
+@staged
+async def test_a_stop_takes_no_delivery_away_if_it_cannot_read_a_higher_limit(script):
+    await prepare(script, 1)
+    async with Admin(PLAIN_ADDRESS) as admin:
+        await admin.alter_configs({ConfigResource(ResourceType.GROUP, "g"): {"share.delivery.count.limit": "10"}})
+    await use_up(4)
+    async with working(lambda _: Retry(FOREVER), on_error=POLICY):
+        script.stage.network.is_silent = lambda _, key: key == ApiKey.DESCRIBE_CONFIGS
+    assert (len(await dead_letters()), await lag()) == (1, 1)
+
+
 @pytest.mark.parametrize("has_failed", [False, True])
 @staged
 async def test_a_stop_warns_of_an_unknown_delivery_limit_only_if_a_job_has_failed(script, has_failed):

@@ -148,7 +148,7 @@ PLANTED_IN_CLIENT = {
     ),
     # A queue's `process`
     "stop_accepts_unfinished_jobs": Planted(
-        QUEUE + "releases.py", "AcknowledgeType.RELEASE", "AcknowledgeType.ACCEPT", 86
+        QUEUE + "releases.py", "send(AcknowledgeType.RELEASE", "send(AcknowledgeType.ACCEPT", 86
     ),
     "stop_waits_for_no_job": Planted(QUEUE + "source.py", "worker.drain(windows)", "worker.drain(set())", 35),
     "worker_renews_no_lock": Planted(
