@@ -110,6 +110,11 @@ def test_a_reset_warns_of_the_finished_jobs_that_run_again(ottla_broker, ottla, 
     assert f"up to {repeated} finished jobs of jobs run again" in warning if repeated else not warning
 
 
+def test_a_reset_to_the_start_counts_the_finished_jobs_without_a_warning(ottla_broker, ottla, admin):
+    finish_jobs(ottla_broker, admin, range(1, 8))
+    assert ottla("groups reset g --partition 0 --to start").err.startswith("the reset makes up to 7 finished jobs")
+
+
 def test_the_consoles_preview_of_a_reset_warns_too(ottla_broker, page, admin):
     finish_jobs(ottla_broker, admin, range(1, 8))
     assert "up to 7 finished jobs" in page("/groups/reset?id=g&to=forward&at=1&partition=0").text

@@ -95,7 +95,7 @@ def reset(
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             try:
-                changes, is_new = await plan_reset(admin, name, to, topics, partitions, is_share=is_share)
+                changes, is_new = await plan_reset(admin, name, to, topics, partitions, is_share=is_share, inform=say)
                 offsets = {change.row.partition: change.offset for change in changes}
                 results = await (
                     _predict(admin, name, offsets, Operation.READ)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -45,11 +45,19 @@ class ResetPlan(NamedTuple):
 
 
 async def plan_reset(
-    admin: Admin, name: str, to: Position, topics: Sequence[str], partitions: Sequence[int], *, is_share: bool = False
+    admin: Admin,
+    name: str,
+    to: Position,
+    topics: Sequence[str],
+    partitions: Sequence[int],
+    *,
+    is_share: bool = False,
+    inform: Callable[[str], None] = doubt,
 ) -> ResetPlan:
     """Plan a reset without changing anything, and doubt one that skips records by mistake or repeats jobs.
 
     Empty `topics` or `partitions` select all. `is_share` requires a share group, or asks for one if the group is new.
+    A reset to the start is meant to repeat jobs, so their number goes to `inform`.
     Raises `ResetRefused` or `KafkaError`.
     """
     _check_is_idle(group := await _find_group(admin, name))
@@ -82,7 +90,7 @@ async def plan_reset(
                 RESET.harm,
             )
     changes = [PlannedOffset(rows[key], *one) for key, one in resolved.items()]
-    _warn_of_repeated_jobs(changes, progress)
+    _report_repeated_jobs(changes, progress, inform if to.kind is Anchor.START else doubt)
     return ResetPlan(changes, is_new=group is None)
 
 
@@ -99,7 +107,9 @@ def count_repeated_jobs(progress: ShareOffset, new_offset: int, end_offset: int)
     return min(rewound + finished_beyond_start, end_offset - new_offset)
 
 
-def _warn_of_repeated_jobs(changes: Sequence[PlannedOffset], progress: Mapping[TopicPartition, ShareOffset]) -> None:
+def _report_repeated_jobs(
+    changes: Sequence[PlannedOffset], progress: Mapping[TopicPartition, ShareOffset], report: Callable[[str], None]
+) -> None:
     counts = {
         row.partition: count_repeated_jobs(progress[row.partition], offset, row.high_watermark or 0)
         for row, offset, _ in changes
@@ -109,7 +119,7 @@ def _warn_of_repeated_jobs(changes: Sequence[PlannedOffset], progress: Mapping[T
         jobs = "1 finished job" if total == 1 else f"{total:,} finished jobs"
         topics = ", ".join(sorted({key.topic for key, count in counts.items() if count}))
         with only_warning():  # released scripts may repeat jobs on purpose
-            doubt(
+            report(
                 f"the reset makes up to {jobs} of {topics} run again, because a share group then gets every job from "
                 "its new offset on"
             )
