@@ -331,12 +331,13 @@ async def test_health_warns_of_a_wrong_clock(nodes, database_store, frequent_che
 
 
 @clustered
-async def test_health_only_warns_of_a_certificate_that_is_no_outage(nodes, database_store, frequent_checks):
+@pytest.mark.parametrize("kind", [ProblemKind.CERTIFICATE, ProblemKind.BACKLOG, ProblemKind.QUEUE_BLOCKED])
+async def test_health_only_warns_of_a_problem_that_depends_on_clients(nodes, database_store, frequent_checks, kind):
     node = await nodes.start(1)
-    node.broker.health.add_check(lambda: [Problem(ProblemKind.CERTIFICATE, "listener SSL", "another name")])
+    node.broker.health.add_check(lambda: [Problem(kind, "subject", "the message")])
 
     async def mention():
         health = await nodes.tool(read_health)
-        return "another name" in str(health) and (health.problems, health.warnings)
+        return "the message" in str(health) and (health.problems, health.warnings)
 
-    assert await until(mention) == ([], ["broker 1: another name"])
+    assert await until(mention) == ([], ["broker 1: the message"])

@@ -36,6 +36,8 @@ _PROBLEMS: Final = {
 }
 """The kind and the subject under which `Health` knows each check."""
 _NO_UPLOAD: Final = (ProblemKind.STORE, "since a discard")
+_ADVISORY_KINDS: Final = (ProblemKind.CERTIFICATE, ProblemKind.BACKLOG, ProblemKind.QUEUE_BLOCKED)
+"""Warnings that leave a cluster healthy. Its clients may accept the certificate, and only they can finish records."""
 _NO_REPORT: Final = (ProblemKind.DATABASE, "report")
 
 _log = logging.getLogger(__name__)
@@ -279,11 +281,11 @@ class Monitor:
 
     def _new_report(self) -> Report:
         problems, settings = self._problems_to_report(), self._access_settings
-        certificate_warning = self._find_certificate_warning()
+        warnings = self._warnings_to_report()
         if self.fitness.is_failing(Check.DATABASE_PROBE):
             # Only a broker that can still report gives way, and its link may now lose all that exceeds a packet.
             problems, settings = _shortened(problems), {AUTHORIZER: settings[AUTHORIZER]}
-            certificate_warning = None
+            warnings = []
         has_fault = self.fitness.has_fault or self._health.is_reported(*_NO_UPLOAD)
         return Report(
             can_lead=not self._member.problems() and not has_fault,
@@ -293,12 +295,12 @@ class Monitor:
             store_address=self._services.store.address,
             cap_bytes=self._member.cap_bytes,
             clock_warning=self._clock_warning,
-            certificate_warning=certificate_warning,
+            warnings=warnings,
         )
 
-    def _find_certificate_warning(self) -> str | None:
+    def _warnings_to_report(self) -> list[str]:
         warnings = (one for one in self._health.problems() if not one.is_outage)
-        return next((one.message for one in warnings if one.kind == ProblemKind.CERTIFICATE), None)
+        return [one.message for one in warnings if one.kind in _ADVISORY_KINDS][:MAX_LISTED]
 
     def _problems_to_report(self) -> list[str]:
         """A failed probe of the database comes first, because it is the likely cause of the others."""
@@ -306,7 +308,7 @@ class Monitor:
         problems = [one for one in self._health.problems() if (one.kind, one.subject) != _NO_REPORT]
         causes = [one.message for one in problems if (one.kind, one.subject) == _PROBLEMS[Check.DATABASE_PROBE]]
         outages = [message for message in self._health.outages() if message not in causes]
-        reported_separately = (ProblemKind.CLOCK, ProblemKind.CERTIFICATE)
+        reported_separately = (ProblemKind.CLOCK, *_ADVISORY_KINDS)
         warnings = [one.message for one in problems if not one.is_outage and one.kind not in reported_separately]
         return causes + outages + warnings[:MAX_LISTED]
 

@@ -24,8 +24,8 @@ class Report(NamedTuple):
     cap_bytes: int | None
     clock_warning: str | None = None
     """Separate from `problems`, which make `ottla cluster health` fail."""
-    certificate_warning: str | None = None
-    """Separate too, because the cluster's clients may accept a certificate that others would reject."""
+    warnings: list[str] | None = None
+    """The other warnings that do not make it fail. None in the report of a release up to 0.10.0."""
 
 
 async def publish_report(connection: Connection, node_id: int, report: Report, valid_seconds: float) -> float:
