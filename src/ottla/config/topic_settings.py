@@ -134,7 +134,7 @@ KAFKA_TOPIC_SETTINGS: Final = table(
 OTTLA_TOPIC_SETTINGS: Final = table(
     Setting(FORMAT, STRING, KAFKA_FORMAT, one_of(KAFKA_FORMAT, JAFKA_FORMAT), MEDIUM, internal=True,
             doc="The topic's file format: `kafka`, or `jafka` for topics created by Jafka clients. All clients can "
-                "read both."),
+                "read both. It can be set only at creation."),
     Setting(MIRROR, STRING, "", None, MEDIUM, internal=True,
             doc="Marks a read-only copy of a topic in another cluster, and names that source. Only `ottla mirror` "
                 "changes it."),
