@@ -122,6 +122,29 @@ def test_installing_the_last_release_again_after_a_failed_upgrade_keeps_the_one_
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("releases_with_the_setting", "listing", "version", "message"),
+    [
+        (["2"], "echo orders", "2", "ignores the required groups of orders"),
+        (["2"], "echo", "1", "the broker runs"),
+        (["2"], "exit 1", "1", "cannot tell whether topics have required groups"),
+        (["1", "2"], "echo orders", "1", "the broker runs"),
+    ],
+)
+def test_a_rollback_keeps_the_backlog_of_required_groups(host, releases_with_the_setting, listing, version, message):
+    host.install("1")
+    host.install("2")
+    settings = "ottla/config/topic_settings.py"
+    for one in releases_with_the_setting:
+        installed = f"opt/ottla-releases/{one}-sum/lib/python3/site-packages"
+        host.write(f"{installed}/{settings}", (ROOT / "src" / settings).read_text())
+    host.write("opt/ottla/bin/python", listing)
+    assert message in host.run("--rollback").stderr
+    assert host.version() == version
+    assert host.roll_back("--no-check") == "1"
+
+
+@pytest.mark.slow
 def test_an_upgrade_replaces_the_mirrors_unit_and_restarts_it(host):
     host.install("1")
     (host.root / "restarted-mirror").unlink()

@@ -3,6 +3,7 @@
 import hashlib
 import io
 import json
+import re
 import shlex
 import shutil
 import sys
@@ -19,10 +20,12 @@ import yaml
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.broker.security.credentials import create_initial_users
 from ottla.cli.commands.host import command
+from ottla.cli.commands.host.alerts import RULES
 from ottla.cli.commands.host.history import Origin, find_candidates
 from ottla.cli.commands.host.machine import ADMIN_LOGIN, CHAIN, KEY, SERVICE_UNIT, SETTINGS, Machine
 from ottla.cli.commands.host.renewal_script import RENEWAL_SCRIPT
 from ottla.cli.commands.host.repository import Snapshot
+from ottla.cli.commands.host.rollback import find_topics_with_required_groups
 from ottla.client.config.properties import ClientProperties
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.properties import read_properties
@@ -313,6 +316,41 @@ def test_a_bad_renewal_is_not_copied(host, fault, reason):
     host(INIT)
     issue_renewal(**fault)
     check_refused(host, RENEW, reason)
+
+
+@pytest.mark.parametrize("key", ["ca.key", "missing.key"])
+def test_a_refused_renewal_raises_an_alert_until_one_succeeds(host, key):
+    def days_left(alert):
+        return (datetime.fromisoformat(re.search(r"--end=(\S+)", alert)[1]) - datetime.now(UTC)).days
+
+    host(INIT)
+    host.put(RULES, "")
+    issue_renewal()
+    check_refused(host, RENEW.replace("new.key", key), key)
+    assert host(RENEW).code == 0
+    raised, ended = host.ran("alertname=OttlaRenewalRefused")
+    assert key in raised
+    assert days_left(ended) < 0 < days_left(raised)
+
+
+def test_a_renewal_does_not_depend_on_alertmanager(host, monkeypatch):
+    host(INIT)
+    host.put(RULES, "")
+    issue_renewal()
+    monkeypatch.setattr(Host, "attempt", Machine.attempt)
+    monkeypatch.setenv("PATH", str(host.path("/empty")))
+    refused, done = host(RENEW.replace("new.key", "ca.key")), host(RENEW)
+    assert "cannot raise the alert" in refused.err
+    assert "matches the private key" in refused.err
+    assert (done.code, "warning" in done.err) == (0, False)
+
+
+@pytest.mark.slow
+def test_a_rollback_finds_the_topics_with_required_groups_beside_the_running_broker(host):
+    assert find_topics_with_required_groups(host) == []
+    topics = "plain orders:ottla.required.groups=billing"
+    with started(host.path("/var/lib/ottla"), f"ottla.topics={topics}"):
+        assert find_topics_with_required_groups(host) == ["orders"]
 
 
 SCRIPT_OF_0_10_0 = """\

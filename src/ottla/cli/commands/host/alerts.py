@@ -10,12 +10,13 @@ import re
 import secrets
 import time
 from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Final
 
 from ottla.cli.commands.host.machine import SETTINGS, HostFile, Machine
 from ottla.cli.commands.host.mail import Mail, find_own_name
-from ottla.cli.common.output import Refused, say
+from ottla.cli.common.output import Refused, say, warn
 from ottla.client.network.metadata import format_address
 from ottla.config.properties import read_properties
 from ottla.web.listening import parse_address, reachable_host
@@ -38,6 +39,9 @@ _ADDRESS_FILES: Final = (
 )
 _GREETING: Final = re.compile(r"""^  smtp_hello: ["']?([\w.:\[\]-]+)["']?\n""", re.MULTILINE)
 _START_SECONDS: Final = 120
+_ADD_ALERT: Final = ("amtool", f"--alertmanager.url=http://{_ALERTMANAGER}", "alert", "add")
+_UNTIL_ENDED: Final = timedelta(days=3650)
+"""Alertmanager would mail an alert without an end as resolved after five minutes."""
 
 _quote: Final = partial(json.dumps, ensure_ascii=False)
 """YAML reads JSON's strings."""
@@ -64,9 +68,33 @@ def set_up_alerts(machine: Machine, mail: Mail) -> None:
     restart_monitoring(machine)
     _wait_for(machine, "prometheus", "promtool", "query", "instant", f"http://{_PROMETHEUS}", "up")
     name = f"Trial_{secrets.token_hex(3)}"  # Alertmanager mails an alert of the same name only every four hours
-    trial = ("amtool", f"--alertmanager.url=http://{_ALERTMANAGER}", "alert", "add", f"alertname={name}")
-    _wait_for(machine, "prometheus-alertmanager", *trial)
+    _wait_for(machine, "prometheus-alertmanager", *_ADD_ALERT, f"alertname={name}")
     say(f"sent the alert {name}; check that its mail reaches {mail.recipient} within a minute")
+
+
+def raise_alert(machine: Machine, name: str, summary: str) -> None:
+    """Fire an alert until `end_alert`, or until Alertmanager restarts. Does nothing on a host without alerts."""
+    if failure := _send_alert(machine, name, _UNTIL_ENDED, f"--annotation=summary={_quote(summary)}"):
+        warn(f"cannot raise the alert {name}: {failure}")
+
+
+def end_alert(machine: Machine, name: str) -> None:
+    """End an alert, if it fires. A failure is ignored, because a stopped Alertmanager has forgotten its alerts."""
+    _send_alert(machine, name, timedelta(0))
+
+
+def _send_alert(machine: Machine, name: str, duration: timedelta, *options: str) -> str | None:
+    """Return the cause of a failure, or None."""
+    if not machine.path(RULES).exists():
+        return None
+    now = datetime.now(UTC)
+    period = (f"--start={now.isoformat()}", f"--end={(now + duration).isoformat()}")
+    labels = (f"alertname={name}", "severity=warning")
+    try:
+        done = machine.attempt(*_ADD_ALERT, *labels, *period, *options)
+    except OSError as error:
+        return str(error)
+    return done.stderr.decode(errors="replace").strip() if done.returncode else None
 
 
 def restart_monitoring(machine: Machine) -> None:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from ottla.cli.commands.host.alerts import end_alert, raise_alert
 from ottla.cli.commands.host.machine import ADMIN_LOGIN, CHAIN, KEY, SERVICE_USER, SETTINGS, HostFile, Machine
 from ottla.cli.commands.host.renewal_script import RENEWAL_SCRIPT, renewal_script, warn_if_unchecked
 from ottla.cli.common.output import Refused, say, warn
@@ -19,6 +21,7 @@ from ottla.security.tls.trial import find_rejection
 
 AUTHORITY: Final = "/etc/ottla/ca.pem"
 _CERTBOT: Final = "/etc/letsencrypt"
+_ALERT: Final = "OttlaRenewalRefused"
 
 
 class Certificate(NamedTuple):
@@ -59,6 +62,17 @@ class Certificate(NamedTuple):
 
 
 def renew_certificate(machine: Machine, chain: Path, key: Path) -> None:
+    """Give the broker a new certificate. A failure also raises an alert, because renewals run unattended."""
+    try:
+        _replace_copies(machine, chain, key)
+    except (Refused, ConfigError, OSError) as error:
+        summary = f"The broker on {socket.gethostname()} did not get its new certificate: {error}"
+        raise_alert(machine, _ALERT, f"{summary}. Correct that, and run {RENEWAL_SCRIPT}.")
+        raise
+    end_alert(machine, _ALERT)
+
+
+def _replace_copies(machine: Machine, chain: Path, key: Path) -> None:
     """Check a certificate, and only then replace the broker's copies. Scripts that the operator has edited stay."""
     name = _find_served_name(machine)
     if name is None:

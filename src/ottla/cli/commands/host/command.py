@@ -22,12 +22,12 @@ from ottla.cli.common.output import DONE, print_json, print_table, run_blocking
 from ottla.cli.common.passwords import read_password
 
 _FILE: Final = click.Path(exists=True, dir_okay=False, path_type=Path)
+_RENEWED_FILE: Final = click.Path(dir_okay=False, path_type=Path)
+"""The renewal itself refuses a missing file, so that this raises its alert too."""
 _HOST_NAME: Final = r"[\w-]+(\.[\w-]+)*|[0-9a-fA-F]*:[0-9a-fA-F]*:[0-9a-fA-F:]*"
 _MAIL_ADDRESS: Final = r"[\w.+=%'&/-]+@[\w.-]+"
+_KEY_HELP: Final = "The certificate's private key, without a password."
 
-_key_option: Final = click.option(
-    "--tls-key", type=_FILE, required=True, help="The certificate's private key, without a password."
-)
 _environment_argument: Final = click.argument("file", metavar="[restic.env]", required=False, type=_FILE)
 
 
@@ -43,7 +43,7 @@ def host() -> None:
 @host.command(epilog=examples("ottla host init kafka.example.com --tls-cert fullchain.pem --tls-key privkey.pem"))
 @click.argument("name")
 @click.option("--tls-cert", type=_FILE, required=True, help="The PEM certificate chain for NAME.")
-@_key_option
+@click.option("--tls-key", type=_FILE, required=True, help=_KEY_HELP)
 @click.option("--tls-ca", type=_FILE, help="The certificate of your own authority, if the system does not trust it.")
 @click.option(
     "--max-bytes",
@@ -66,8 +66,8 @@ def init(name: str, tls_cert: Path, tls_key: Path, tls_ca: Path | None, max_byte
 
 
 @host.command("certificate", epilog=examples("ottla host certificate --tls-cert fullchain.pem --tls-key privkey.pem"))
-@click.option("--tls-cert", type=_FILE, required=True, help="The PEM certificate chain for the broker's name.")
-@_key_option
+@click.option("--tls-cert", type=_RENEWED_FILE, required=True, help="The PEM certificate chain for the broker's name.")
+@click.option("--tls-key", type=_RENEWED_FILE, required=True, help=_KEY_HELP)
 @json_option
 def renew(tls_cert: Path, tls_key: Path, as_json: bool) -> None:
     """Check a new certificate as the administrator's client would, and give the broker a copy.

@@ -1,0 +1,22 @@
+"""What `contrib/install --rollback` needs to know of the data. The script runs this module as a program."""
+
+from __future__ import annotations
+
+from ottla.cli.commands.host.machine import Machine
+from ottla.client.admin.topic_settings import parse_groups
+from ottla.config.topic_settings import REQUIRED_GROUPS
+from ottla.engines.expected_logs import read_metadata
+from ottla.storage.fs.read_only import read_only_filesystem
+
+
+def find_topics_with_required_groups(machine: Machine) -> list[str]:
+    """Return their names from a single broker's files. That needs no login, and the broker may be stopped."""
+    names: list[str] = []
+    for directory in machine.used_data_directories():
+        if (metadata := read_metadata(read_only_filesystem(), directory)) is not None:
+            names += [topic.name for topic in metadata.topics() if parse_groups(topic.configs.get(REQUIRED_GROUPS))]
+    return sorted(names)
+
+
+if __name__ == "__main__":
+    print(", ".join(find_topics_with_required_groups(Machine())))
