@@ -56,6 +56,17 @@ def test_the_stored_format_and_ranges_across_chunks(database_url):
     run(database_url, scenario)
 
 
+def test_a_read_of_whole_chunks_needs_no_temporary_file(postgres, database_url):
+    async def scenario(store, sql):
+        await store.put("a/1", DATA)
+        assert bytes(await store.get_range("a/1", 0, len(DATA))) == DATA
+
+    # Without an index scan the server sorts the chunks, which its statistics can also lead it to do.
+    for setting in ("enable_indexscan = off", "temp_file_limit = 0"):
+        postgres.sql(f"alter database {database_url.rpartition('/')[2]} set {setting}")
+    run(database_url, scenario)
+
+
 def test_an_object_ends_at_a_missing_chunk(database_url):
     async def scenario(store, sql):
         await store.put("a/1", DATA)

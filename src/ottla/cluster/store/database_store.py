@@ -43,10 +43,12 @@ _PUT_LAST: Final = f"""with {_TURN}, trimmed as (delete from chunk where object_
 _PUT_IF_ABSENT: Final = f"with {_TURN} {_INSERT} do nothing"
 _DELETE: Final = f"""with {_TURN} delete from chunk using turn where (object_key, number) in (
     select object_key, number from chunk where object_key = any($2::text[]) limit {DELETE_CHUNKS}) returning true"""
-_READ: Final = f"""select substr(data, greatest($2::bigint - start, 0)::integer + 1,
-                                 (least($3::bigint - start, {CHUNK_BYTES}) - greatest($2 - start, 0))::integer)
+_READ: Final = f"""select case when $2::bigint <= start and start + length(data) <= $3::bigint then data
+    else substr(data, greatest($2 - start, 0)::integer + 1,
+                (least($3 - start, {CHUNK_BYTES}) - greatest($2 - start, 0))::integer) end
     from chunk, lateral (select number::bigint * {CHUNK_BYTES}) as place (start)
     where object_key = $1 and number between $2 / {CHUNK_BYTES} and ($3 - 1) / {CHUNK_BYTES} order by number"""
+"""A whole chunk stays a reference until it is sent. `substr` would copy it, and sorting the copies spills to disk."""
 _SIZE: Final = f"""select coalesce(sum(size) filter (where start = number::bigint * {CHUNK_BYTES}), 0)::bigint from (
     select number, length(data) as size, sum(length(data)) over (order by number) - length(data) as start
     from chunk where object_key = key) as chunks"""
