@@ -6,25 +6,29 @@ The database responds after 1 ms and the store after 30 ms. The paced loads foll
 latency includes the sealing and packing of that burst.
 
 With the database as the store, the targets are 0.25, 0.2 and 0.35 of Kafka's throughput to 1, 12 and 200 partitions,
-three times its median latency and four times its p99.
+three times its median latency and four times its p99. A second table compares the unlimited loads with bare INSERTs
+over the same link. They run one at a time, and each holds as much as the producer can have in flight.
 """
 
 from __future__ import annotations
 
 import argparse
+import asyncio
 import os
 import time
 from collections import defaultdict
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 
+from benchmarks.cluster.bare import insert_rate
 from benchmarks.cluster.delay import delayed
 from benchmarks.java import JavaProgram
 from benchmarks.loads import plural, touch_memory
-from benchmarks.report import HEADINGS, KAFKA, RATIOS, format_table, progress, publish
+from benchmarks.report import HEADINGS, KAFKA, RATIOS, Cells, Sheet, format_table, progress, publish
 from benchmarks.systems import SYSTEMS, System
 from benchmarks.target import LoadFailed, Target, started
 from benchmarks.wire import TIMEOUT_S
@@ -36,16 +40,28 @@ SAMPLE_SECONDS: Final = 3
 PARTITIONS: Final = (1, 12, 200)
 REPLAY_RECORDS: Final = 40_000
 REPLAY_RECORD_BYTES: Final = 10_000
+# The Java producer's defaults, rounded to whole records.
+REQUESTS_IN_FLIGHT: Final = 5
+BATCH_BYTES: Final = 16_000
+REQUEST_BYTES: Final = 1_000_000
 
 
-def start_services(stack: ExitStack, store: str) -> System:
+class Cluster(NamedTuple):
+    """How to start a broker, and its settings for the database and the store. Their URLs lead through the delays."""
+
+    system: System
+    database: str
+    store: str
+
+
+def start_services(stack: ExitStack, store: str) -> Cluster:
     postgres = stack.enter_context(Postgres(fsync=True))
     database = stack.enter_context(delayed(postgres.create_database(), postgres.port, DATABASE_SECONDS))
     if store == "s3":
         seaweedfs = stack.enter_context(isolated_seaweedfs())
         store = stack.enter_context(delayed(seaweedfs.create_store(), seaweedfs.port, STORE_SECONDS))
     flags, ottla = [f"-oottla.cluster.database={database}", f"-oottla.cluster.store={store}"], SYSTEMS["ottla"]
-    return replace(ottla, command=lambda data, port: [*ottla.command(data, port), *flags])
+    return Cluster(replace(ottla, command=lambda data, port: [*ottla.command(data, port), *flags]), database, store)
 
 
 def produce(java: JavaProgram, target: Target, partitions: int, megabytes_per_second: int) -> dict[str, float]:
@@ -57,34 +73,58 @@ def produce(java: JavaProgram, target: Target, partitions: int, megabytes_per_se
     if megabytes_per_second:
         load = f"{megabytes_per_second} MB/s to {name}"
         return {f"{load}, p50 ms": median_ms, f"{load}, p99 ms": p99_ms}
-    return {f"unlimited to {name}, MB/s": records / 1000 / seconds}
+    return {unlimited_row(partitions): records / 1000 / seconds}
 
 
-def write_replayed(target: Target) -> None:
+def unlimited_row(partitions: int) -> str:
+    return f"unlimited to {plural(partitions, 'partition')}, MB/s"
+
+
+def insert_bare(cluster: Cluster, partitions: int) -> float:
+    """Return the MB/s of the bare INSERTs that correspond to an unlimited load."""
+    os.sync()
+    touch_memory()
+    row_bytes = REQUESTS_IN_FLIGHT * min(partitions * BATCH_BYTES, REQUEST_BYTES)
+    return asyncio.run(insert_rate(cluster.database, row_bytes, SAMPLE_SECONDS))
+
+
+def compare_with_inserts(cells: Cells, bare_rates: Mapping[int, Sequence[float]]) -> str:
+    sheet = Sheet("Against bare INSERTs")
+    for partitions, rates in bare_rates.items():
+        row = unlimited_row(partitions)
+        for rate, bare_rate in zip(cells[row], rates, strict=True):
+            sheet.put("INSERTs", row, bare_rate)
+            sheet.put("Cluster", row, rate)
+            sheet.put("Cluster ÷ INSERTs", row, round(rate / bare_rate, 2))
+    return sheet.format()
+
+
+def write_replayed(target: Target, records: int = REPLAY_RECORDS) -> None:
     topic, value = target.create_topic("replay", 1), os.urandom(REPLAY_RECORD_BYTES)
     producer = Producer({"bootstrap.servers": target.address})
-    for _ in range(REPLAY_RECORDS):
+    for _ in range(records):
         producer.produce(topic, value)
     if producer.flush(TIMEOUT_S):
         raise LoadFailed("the records to replay were not acknowledged")
 
 
-def replay(target: Target) -> float:
+def replay(target: Target, records: int = REPLAY_RECORDS) -> float:
     """Return the MB/s from the first record to the last."""
     settings = {"bootstrap.servers": target.address, "group.id": "replay", "fetch.queue.backoff.ms": 1}
     with closing(Consumer(settings | {"enable.auto.commit": False})) as consumer:
         consumer.assign([TopicPartition("replay", 0, 0)])
-        for offset in range(REPLAY_RECORDS):
+        for offset in range(records):
             if (record := consumer.poll(TIMEOUT_S)) is None or record.offset() != offset:
                 raise LoadFailed(f"the replay stopped at offset {offset}")
             if not offset:
                 began = time.monotonic()
-        return REPLAY_RECORDS * REPLAY_RECORD_BYTES / 1e6 / (time.monotonic() - began)
+        return records * REPLAY_RECORD_BYTES / 1e6 / (time.monotonic() - began)
 
 
 def measure(stack: ExitStack, rounds: int, store: str) -> str:
     SYSTEMS["kafka"].prepare()
-    systems = {"kafka": SYSTEMS["kafka"], "ottla": start_services(stack, store)}
+    cluster = start_services(stack, store)
+    systems = {"kafka": SYSTEMS["kafka"], "ottla": cluster.system}
     targets = {name: stack.enter_context(started(system)) for name, system in systems.items()}
     java = stack.enter_context(JavaProgram("DefaultProducer.java"))
     for name, target in targets.items():  # the JVMs must compile first
@@ -103,7 +143,12 @@ def measure(stack: ExitStack, rounds: int, store: str) -> str:
     targets["ottla"] = stack.enter_context(started(systems["ottla"]))  # with an empty cache
     for name, target in targets.items():
         cells[name]["replay of 400 MB, MB/s"].append(replay(target))
-    return format_table(cells).replace(HEADINGS["ottla"], "Cluster").replace(RATIOS["ottla", KAFKA], "Cluster ÷ Kafka")
+    table = format_table(cells).replace(HEADINGS["ottla"], "Cluster").replace(RATIOS["ottla", KAFKA], "Cluster ÷ Kafka")
+    if store != "database":
+        return table
+    targets["ottla"].server.stop()  # its sealing would slow the baseline
+    bare_rates = {count: [insert_bare(cluster, count) for _ in range(rounds)] for count in PARTITIONS}
+    return f"{table}\n\n{compare_with_inserts(cells['ottla'], bare_rates)}"
 
 
 def main() -> None:
