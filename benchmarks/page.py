@@ -36,6 +36,7 @@ COMMANDS: Final = {
     "testing": "testing --tests 200",
     "cluster-s3": "cluster.defaults --rounds 1",
     "cluster-database": "cluster.defaults --store database --rounds 1",
+    "cluster-replay": "cluster.replay",
     "cluster": "cluster --without-kafka",
     "cluster-age": "cluster.age --days 30",
     "database-cost": "cluster.database_cost --megabytes 200 16 1000",
