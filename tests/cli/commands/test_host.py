@@ -270,6 +270,16 @@ def test_a_name_at_which_the_login_fails_is_a_doubt(host):
     assert host(INIT.replace("kafka.", "kafak.") + " --strict").code == 1
 
 
+def test_init_needs_no_login_at_a_terminal_or_in_a_strict_environment(host, monkeypatch):
+    """A script may set up the host before its DNS record."""
+    host.unknown_names = ["kafka.example.com"]
+    for stream in (sys.stdout, sys.stderr):
+        monkeypatch.setattr(stream, "isatty", lambda: True)
+    assert host(INIT).code == 0
+    monkeypatch.setenv("OTTLA_STRICT", "1")
+    assert host(INIT).code == 0
+
+
 @pytest.mark.parametrize("steps", [-1, *range(1, 18, 2)])
 def test_repeating_init_corrects_a_mistyped_name_even_after_an_interruption(host, steps):
     init_with_a_typo(host)
