@@ -38,8 +38,10 @@ pytestmark = pytest.mark.slow
 
 SHOP = ROOT / "examples/fastapi_shop"
 PROGRAM = Path(__file__).parent / "typed" / "inferred.py"
-NO_ANNOTATIONS_NEEDED = '# mypy: disable-error-code="no-untyped-def,no-untyped-call,var-annotated"\n'
+NO_ANNOTATIONS_NEEDED = '# mypy: disable-error-code="no-untyped-def,no-untyped-call,untyped-decorator,var-annotated"\n'
 """An example may leave out annotations for brevity. The bodies of its functions are still checked."""
+READERS_APPLICATION = "from typing import Any\n\nOrder: Any = None\napp: Any = None\ndb: Any = None\n"
+"""The module `shop`, which the Flask example imports and the reader supplies."""
 T = TypeVar("T")
 GENERIC_CLASSES = [
     value
@@ -54,7 +56,7 @@ def write_examples(directory):
 
     The tutorial's are the files of `SHOP`. Those that another test runs as one program share a file.
     """
-    programs = {}
+    programs = {directory / "shop.py": [READERS_APPLICATION]}
     for page in sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]):
         if page.name == "tutorial.md" or page.parent == ROOT / "docs/reference/python":
             continue
