@@ -361,6 +361,8 @@ def test_a_rollback_finds_the_topics_with_required_groups_beside_the_running_bro
     topics = "plain orders:ottla.required.groups=billing"
     with started(host.path("/var/lib/ottla"), f"ottla.topics={topics}"):
         assert find_topics_with_required_groups(host) == ["orders"]
+    host.path("/var/lib/ottla/__cluster_metadata-0").rename(host.path("/var/lib/moved"))
+    assert find_topics_with_required_groups(host) is None
 
 
 SCRIPT_OF_0_10_0 = """\

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 from ottla.cli.commands.host.machine import Machine
 from ottla.client.admin.topic_settings import parse_groups
 from ottla.config.topic_settings import REQUIRED_GROUPS
@@ -9,14 +11,20 @@ from ottla.engines.expected_logs import read_metadata
 from ottla.storage.fs.read_only import read_only_filesystem
 
 
-def find_topics_with_required_groups(machine: Machine) -> list[str]:
-    """Return their names from a single broker's files. That needs no login, and the broker may be stopped."""
-    names: list[str] = []
-    for directory in machine.used_data_directories():
+def find_topics_with_required_groups(machine: Machine) -> list[str] | None:
+    """Return their names from a single broker's files, or None if there is data but its metadata cannot be read.
+
+    That needs no login, and the broker may be stopped.
+    """
+    directories = machine.used_data_directories()
+    for directory in directories:
         if (metadata := read_metadata(read_only_filesystem(), directory)) is not None:
-            names += [topic.name for topic in metadata.topics() if parse_groups(topic.configs.get(REQUIRED_GROUPS))]
-    return sorted(names)
+            return sorted(topic.name for topic in metadata.topics() if parse_groups(topic.configs.get(REQUIRED_GROUPS)))
+    return None if directories else []
 
 
 if __name__ == "__main__":
-    print(", ".join(find_topics_with_required_groups(Machine())))
+    names = find_topics_with_required_groups(Machine())
+    if names is None:
+        sys.exit(1)
+    print(", ".join(names))
