@@ -17,7 +17,7 @@ from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.store.database_store import DatabaseStore
 from ottla.cluster.tools.health import read_health
 from ottla.health.health import Problem, ProblemKind
-from ottla.model import TopicPartition
+from ottla.model import LATEST_TIMESTAMP, TopicPartition
 from tests.cluster.control.harness import LARGE, clustered, until_reported
 from tests.cluster.proxy import Proxy
 from tests.support.polling import until
@@ -298,7 +298,7 @@ async def test_requests_that_a_peer_keeps_losing_are_a_problem_although_its_prob
 
     async def ask():
         reply = asyncio.Future()
-        sender.broker.peers.end_offset(TopicPartition("t", number), reply.set_result)
+        sender.broker.peers.list_offset(LATEST_TIMESTAMP, TopicPartition("t", number), reply.set_result)
         return await reply == 0
 
     with monkeypatch.context() as patch:
