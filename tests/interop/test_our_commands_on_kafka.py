@@ -95,7 +95,7 @@ def test_groups(broker: Broker, topic: str) -> None:
     (described,) = response_to(broker, "groups", "describe", topic)
     assert described.items() >= {**facts, "assignor": "uniform", "members": 0, "lag": 1}.items()
     place = {"topic": topic, "partition": 0}
-    where = {"committed_offset": 2, "beginning_offset": 0, "high_watermark": 3, "lag": 1}
+    where = {"committed_offset": 2, "beginning_offset": 0, "high_watermark": 3, "lag": 1, "missed": 0}
     assert described["partitions"] == [{**place, **where, "metadata": "", "member_id": None}]
     assert response_to(broker, "groups", "members", topic)["members"] == []
     nobody = ottla(broker, "groups", "members", topic, "--remove", "nobody")
