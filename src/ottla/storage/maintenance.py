@@ -17,7 +17,7 @@ Blocking work runs on threads. Most logs are never opened: their directories are
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -329,10 +329,10 @@ class LogMaintenance:
         """Return a partition's log directory. Raises `KafkaError`."""
         return self._registry.location(partition).directory
 
-    def retention_targets(self) -> list[RetentionTarget]:
+    def retention_targets(self) -> Iterator[RetentionTarget]:
         from ottla.storage.cleanup.retention import RetentionTarget
 
-        return [
+        return (
             RetentionTarget(
                 partition,
                 location.directory.partition_path(partition),
@@ -340,13 +340,14 @@ class LogMaintenance:
                 location.log_start_offset,
                 self._logs.opened.get(partition),
             )
-            for partition, location in self._registry.by_partition.items()
-            if location.is_created
+            for partition in list(self._registry.by_partition)
+            if (location := self._registry.by_partition.get(partition)) is not None
+            and location.is_created
             and location.has_kafka_format
             and location.removal is None
             and location.ownership is Ownership.TOPIC
             and location.corruption is None
-        ]
+        )
 
     def jafka_directories(self) -> list[str]:
         locations = self._registry.by_partition.items()
