@@ -56,7 +56,7 @@ def write_segments(cluster: Cluster, megabytes: int) -> list[SealedSegment]:
     max_tail_bytes = EARLY_SEAL_BYTES if cluster.store == DATABASE_STORE else SEAL_BYTES
 
     def is_sealed() -> bool:
-        time.sleep(0.5)
+        time.sleep(0.5)  # each check opens a database connection
         sealed_end = max((one.end_offset for one in asyncio.run(list_segments(cluster.database))), default=0)
         return (records - sealed_end) * REPLAY_RECORD_BYTES <= max_tail_bytes
 

@@ -499,7 +499,7 @@ class Schedule:
             self._wake_reader_if_needed()
 
     def _end(self, job: Job, is_finished: bool) -> None:
-        """End one running job: unblock the next of its lane, finish it, and notify whoever waits for that."""
+        """End one running job: unblock the next of its lane, finish it, and notify its waiters."""
         window = job.window
         self.running.remove(job)
         if is_finished or not window.is_open:  # a closed window retries nothing, so a failure frees the lane too
