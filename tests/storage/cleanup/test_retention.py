@@ -24,7 +24,7 @@ def expired(
     found: list[SegmentInfo], config: LogConfig = CONFIG, *, start: int = 0, high_watermark: int | None = None
 ) -> Expired:
     end = found[-1].end_offset if high_watermark is None else high_watermark
-    return find_expired(found, config, log_start_offset=start, high_watermark=end, now_ms=NOW_MS)
+    return find_expired(found, config, log_start_offset=start, high_watermark=end, now_ms=NOW_MS, finished_offset=0)
 
 
 def test_only_segments_strictly_older_than_retention_ms_expire() -> None:

@@ -9,6 +9,7 @@ from traceback import walk_tb
 import pytest
 
 from ottla.config.log_config import LogConfig
+from ottla.engine import ALL_FINISHED
 from ottla.errors import KafkaStorageError, OffsetOutOfRange
 from ottla.storage.jafka.index import ENTRY_BYTES
 from ottla.storage.jafka.log import JafkaLog, JafkaLogSettings
@@ -179,10 +180,10 @@ def test_retention_deletes_old_segments_and_positions_continue(tmp_path: Path) -
     clock.advance(0.9)
     append(log, 1)
     clock.advance(0.2)
-    log.apply_retention()
+    log.apply_retention(ALL_FINISHED)
     assert segments(tmp_path) == {400: 100}
     clock.advance(1)
-    log.apply_retention()
+    log.apply_retention(ALL_FINISHED)
     assert segments(tmp_path) == {500: 0}
     assert (log.start, log.readable_end) == (500, 500)
     log.close()
@@ -193,9 +194,9 @@ def test_retention_deletes_old_segments_and_positions_continue(tmp_path: Path) -
 def test_retention_deletes_segments_by_size(tmp_path: Path) -> None:
     log = open_copy(tmp_path, SMALL, config=LogConfig(retention_bytes=600))
     append(log, 12)
-    log.apply_retention()
+    log.apply_retention(ALL_FINISHED)
     assert segments(tmp_path) == {400: 400, 800: 400, 1200: 0}
-    log.apply_retention()
+    log.apply_retention(ALL_FINISHED)
     assert segments(tmp_path) == {400: 400, 800: 400, 1200: 0}
 
 
@@ -220,7 +221,7 @@ def test_the_index_of_a_mirror_shrinks_with_retention(tmp_path):
     for number in range(43):
         append(log)
         if number == 42:
-            log.apply_retention()
+            log.apply_retention(ALL_FINISHED)
         offload.run_all()
     assert (tmp_path / "jafka.positions").stat().st_size <= 5 * ENTRY_BYTES
     again = open_copy(tmp_path, SMALL)

@@ -10,7 +10,7 @@ import pytest
 
 from ottla.clock import Timers
 from ottla.config.log_config import LogConfig
-from ottla.engine import LogOffsets, ReadLimit
+from ottla.engine import ALL_FINISHED, LogOffsets, ReadLimit
 from ottla.errors import CorruptMessage, KafkaStorageError, OffsetOutOfRange, UnsupportedForMessageFormat
 from ottla.model import NO_LEADER_EPOCH, NO_TIMESTAMP_MS
 from ottla.records.builder import BatchBuilder
@@ -163,14 +163,14 @@ def test_offsets_are_stable_when_retention_deletes_segments(tmp_path: Path) -> N
     clock.advance(0.9)
     fill(log, 1)
     clock.advance(0.2)
-    log.apply_retention()
+    log.apply_retention(ALL_FINISHED)
     assert (segments(tmp_path), log.start) == ({800: 100}, 800)
     assert numbers(log) == [8]
     log.close()
     again = open_topic_log(tmp_path, SMALL, host=make_host(clock=clock)[0])
     assert numbers(again) == [8]
     clock.advance(2)
-    again.apply_retention()
+    again.apply_retention(ALL_FINISHED)
     assert segments(tmp_path) == {900: 0}
     again.close()
     last = open_topic_log(tmp_path, SMALL, is_clean=False)
@@ -182,7 +182,7 @@ def test_offsets_are_stable_when_retention_deletes_segments(tmp_path: Path) -> N
 def test_retention_deletes_segments_by_size(tmp_path: Path) -> None:
     log = open_topic_log(tmp_path, SMALL, config=LogConfig(retention_bytes=600, ottla_format="jafka"))
     fill(log, 12)
-    log.apply_retention()
+    log.apply_retention(ALL_FINISHED)
     assert segments(tmp_path) == {400: 400, 800: 400, 1200: 0}
     assert numbers(log) == list(range(4, 12))
 
@@ -192,7 +192,7 @@ def test_retention_does_not_encode_the_index_entries_that_it_keeps(tmp_path, mon
     fill(log, 80)
     encoded, encode = [], index.encode_entry
     monkeypatch.setattr(index, "encode_entry", lambda entry: encoded.append(entry) or encode(entry))
-    log.apply_retention()
+    log.apply_retention(ALL_FINISHED)
     assert [entry.position for entry in encoded] == [400]
     assert (tmp_path / "jafka.positions").stat().st_size == 20 * index.ENTRY_BYTES
     assert numbers(open_topic_log(tmp_path, SMALL)) == list(range(4, 80))
@@ -202,7 +202,7 @@ def test_an_empty_cleanup_policy_deletes_nothing(tmp_path: Path) -> None:
     config = LogConfig(retention_bytes=0, cleanup_policy=frozenset(), ottla_format="jafka")
     log = open_topic_log(tmp_path, SMALL, config=config)
     fill(log, 12)
-    log.apply_retention()
+    log.apply_retention(ALL_FINISHED)
     assert log.start == 0
 
 
@@ -213,7 +213,7 @@ def test_retention_deletes_a_segment_whose_end_position_could_not_be_stored(tmp_
     files.fill("append", path="positions", torn_bytes=0)
     fill(log, 9)
     clock.advance(2)
-    log.apply_retention()
+    log.apply_retention(ALL_FINISHED)
     assert segments(tmp_path) == {900: 0}
     assert log.offsets() == LogOffsets(9, 9, 9, 9)
 
@@ -231,7 +231,7 @@ def test_a_full_disk_does_not_keep_an_expired_active_segment(tmp_path):
     log = open_topic_log(tmp_path, host=host_on_a_full_disk(clock))
     fill(log, 3)
     clock.advance(2)
-    log.apply_retention()
+    log.apply_retention(ALL_FINISHED)
     assert (segments(tmp_path), log.offsets()) == ({300: 0}, LogOffsets(3, 3, 3, 3))
     assert open_topic_log(tmp_path, is_clean=False).offsets() == LogOffsets(3, 3, 3, 3)
 
@@ -242,7 +242,7 @@ def test_a_log_that_retention_trimmed_on_a_full_disk_opens_on_one(tmp_path):
     open_topic_log(tmp_path).close()
     log = open_topic_log(tmp_path, SMALL, host=host, config=config)
     fill(log, 14)
-    log.apply_retention()
+    log.apply_retention(ALL_FINISHED)
     log.close()
     (tmp_path / f"{1200:020d}.jafka").write_bytes(b"")  # a power cut, after which the last entry must be removed
     for _ in range(2):

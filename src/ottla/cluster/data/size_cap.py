@@ -32,7 +32,7 @@ from ottla.storage.remote import (
     SegmentInfo,
     choose_oldest,
     choose_rolls,
-    may_delete_early,
+    is_choice_valid,
     plan_below,
     size_of,
     split_expired,
@@ -118,7 +118,8 @@ class ClusterCap:
             self._usage.limit_bytes, self._share = limit_bytes, range(0)
             self.needs_space = self.is_exceeded = False
             self._committer.accept_up_to(math.inf)
-            return self._report(None)
+            self._report(None)
+            return
         started_at = self._clock.monotonic()
         committed_bytes = self._committer.accepted_bytes - self._committer.uncommitted_bytes
         seconds = self._session.database.limits.long_query_seconds
@@ -152,7 +153,7 @@ class ClusterCap:
             if self._resources.settings.integer(CAP_SETTING) != limit_bytes:
                 break
             await self._shorten(partition, choice, usage.logs[partition.key], review, name in to_roll)
-        return readers.report()
+        readers.report()
 
     async def _find_snapshot_holder(self) -> str | None:
         """Name the session that may be the reason why producers have been waiting."""
@@ -196,7 +197,7 @@ class ClusterCap:
         log = partition.log
         if not partition.is_serving:
             return
-        is_allowed = log.config == choice.known[log.partition].config or may_delete_early(log.partition, log.config)
+        is_allowed = is_choice_valid(log, choice.known[log.partition].config)
         chosen = choice.doomed.get(log.partition, ()) if is_allowed else ()
         active_base = log.active.base_offset
         was_rolled = bool(stored.tail) and stored.tail[-1].end_offset <= active_base

@@ -16,7 +16,6 @@ from functools import partial
 
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
-from ottla.engine import ALL_FINISHED
 from ottla.errors import KafkaError, KafkaStorageError, OffsetOutOfRange
 from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
@@ -343,7 +342,7 @@ class JafkaLog(ABC):
         """Return the Kafka offset after a flushed segment, or a later one if the index has no entry there."""
         return (self._positions.reaching(segment.end) or self.readable).kafka_offset
 
-    def apply_retention(self, finished_offset: int = ALL_FINISHED) -> None:
+    def apply_retention(self, finished_offset: int) -> None:
         """Delete segments by age and size. Raises `OSError`."""
         count, _ = self.find_expired(finished_offset)
         for oldest in self._segments[:count]:

@@ -213,7 +213,7 @@ class JafkaLogs:
         """Shorten a log, unless it was deleted during the review. Raises `OSError`, `KafkaError`."""
         partition = log.partition
         if self._mirrors.get(partition) is log:  # no group reads this copy
-            log.apply_retention()
+            log.apply_retention(ALL_FINISHED)
         elif isinstance(log, JafkaTopicLog) and self._topic_logs.get(partition) is log:
             start_offset, finished_offset = log.log_start_offset, review.finished_offset(partition)
             _, reason = log.find_expired(finished_offset)
