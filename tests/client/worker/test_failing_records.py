@@ -5,6 +5,7 @@ import contextvars
 import logging
 import weakref
 from collections import Counter
+from dataclasses import dataclass
 from logging.handlers import BufferingHandler
 
 import pytest
@@ -296,6 +297,55 @@ async def test_an_error_that_python_cannot_format_is_raised_or_stored(script):
     await run("process", handle, DeadLetters("dead", bad=Gone))
     (letter,) = await dead_letters()
     assert b"ApiError" in letter.headers[-1][1]
+
+
+class Forwarding(Exception):
+    def __getattr__(self, name):
+        return {"code": 7}[name]
+
+
+@dataclass(frozen=True)
+class Frozen(Exception):
+    code: int = 7
+
+
+@pytest.mark.parametrize("kind", [Forwarding, Frozen])
+@staged
+async def test_an_error_with_unusual_attributes_is_retried_and_stored(script, kind):
+    attempts = []
+
+    def handle(record):
+        attempts.append(record.offset)
+        raise kind
+
+    await prepare(script, "process", 1)
+    await run("process", handle, DeadLetters("dead", max_attempts=2))
+    (letter,) = await dead_letters()
+    assert attempts == [0, 0]
+    assert kind.__name__ in letter.headers[-1][1].decode()
+
+
+@staged
+async def test_an_error_that_forwards_its_attributes_stops_a_worker_with_a_note(script):
+    def handle(record):
+        raise Forwarding
+
+    await prepare(script, "process", 1)
+    with pytest.raises(Forwarding) as raised:
+        await run("process", handle, None)
+    assert raised.value.__notes__[0].startswith("while processing offset 0")
+
+
+@pytest.mark.parametrize("kind", [Forwarding, Frozen])
+@staged
+async def test_a_deserializer_may_raise_an_error_with_unusual_attributes(script, kind):
+    def decode(data):
+        raise kind
+
+    await prepare(script, "process", 1)
+    async with processing(member(value_deserializer=decode), fail, on_error=DeadLetters("dead")):
+        await asyncio.sleep(10)
+    assert len(await dead_letters()) == 1
 
 
 def test_long_wrappers_and_a_cycle_leave_room_for_the_first_cause():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ottla.client.consumer.deserializing import Deserializers
 from ottla.client.consumer.records import ConsumerRecord, RecordFields, new_tuple
+from ottla.client.runtime.foreign_errors import add_note, attribute_of
 from ottla.client.serializers import Deserializer
 
 
@@ -16,7 +17,7 @@ def deserialized(
     except Exception as error:
         vars(error)["consumer_record"] = record
         where = f"offset {record.offset} of {record.topic}-{record.partition}"
-        error.add_note(f"while deserializing {where}; the next poll skips this record")
+        add_note(error, f"while deserializing {where}; the next poll skips this record")
         raise
 
 
@@ -36,4 +37,4 @@ def _converted(record: RecordFields, for_key: Deserializer | None, for_value: De
 
 def is_undecoded(record: ConsumerRecord, error: BaseException) -> bool:
     """Return whether a deserializer has raised `error` for this raw record."""
-    return getattr(error, "consumer_record", None) is record
+    return attribute_of(error, "consumer_record") is record

@@ -7,6 +7,7 @@ from typing import Any, Generic, NamedTuple, cast
 
 from ottla.client.consumer.deserializing import Deserializers
 from ottla.client.consumer.records import new_tuple
+from ottla.client.runtime.foreign_errors import add_note
 from ottla.client.runtime.generics import generic_tuple
 from ottla.client.runtime.type_variables import ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer
@@ -77,7 +78,7 @@ def deserialize_all(records: Sequence[ShareRecord], deserializers: Sequence[Dese
             if converted:
                 break
             vars(error)["consumer_record"] = record
-            error.add_note(f"while deserializing offset {record.offset} of {record.topic}-{record.partition}")
+            add_note(error, f"while deserializing offset {record.offset} of {record.topic}-{record.partition}")
             raise
     return converted
 

@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from contextvars import ContextVar
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, Final, NamedTuple
@@ -28,6 +27,7 @@ from ottla.client.consumer.decoding import is_undecoded
 from ottla.client.consumer.deserializing import Preparations
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.producer.new_record import NewRecord
+from ottla.client.runtime.foreign_errors import add_note
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage
 from ottla.client.worker.failures import FailedRecord, Retry, Skip
@@ -229,10 +229,9 @@ class Attempts:
         if isinstance(error, SystemExit):  # Python prints neither its traceback nor its notes
             message = "the worker stops and leaves %s unfinished, because its handler has raised %r"
             _log.warning(message, describe(work), error, exc_info=error)
-        with suppress(AttributeError):  # a frozen dataclass
-            error.add_note(f"while processing {describe(work)}, which is not committed")
-            if decision is not None:
-                error.add_note(f"on_error returned {decision!r}; expected Retry(...), Skip() or None")
+        add_note(error, f"while processing {describe(work)}, which is not committed")
+        if decision is not None:
+            add_note(error, f"on_error returned {decision!r}; expected Retry(...), Skip() or None")
         self._fail(error)
 
     def end_undone(self, work: Work, result: object) -> None:

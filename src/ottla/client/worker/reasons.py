@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import traceback
 from collections.abc import Container
 from typing import Final, NamedTuple
 
+from ottla.client.runtime.foreign_errors import format_error
 from ottla.client.worker.retries import RetryRequested
 
 MAX_CHARACTERS: Final = 1000
@@ -26,17 +26,9 @@ def reason_of(error: BaseException, unrelated: Container[int] = ()) -> Reason:
     if isinstance(error, RetryRequested):
         return Reason(f"Retry: {error}", frozenset({"Retry"}))
     errors = _unwrap(error, unrelated)
-    texts = list(dict.fromkeys(map(_describe, errors)))
+    texts = list(dict.fromkeys(format_error(one) or type(one).__name__ for one in errors))
     del texts[MAX_ERRORS // 2 : -MAX_ERRORS // 2]  # the outermost and the innermost errors say most
     return Reason(_join(texts), frozenset(type(one).__name__ for one in errors))
-
-
-def _describe(error: BaseException) -> str:
-    """Return an error's type and text, or only its type if Python cannot format it."""
-    try:
-        return "".join(traceback.format_exception_only(error)).strip()
-    except Exception:  # as when the error or a cause has a `__getattr__` that raises `KeyError` for `__notes__`
-        return type(error).__name__
 
 
 def _unwrap(error: BaseException, unrelated: Container[int]) -> list[BaseException]:

@@ -11,6 +11,7 @@ from http import HTTPStatus
 from typing import Final
 
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
+from ottla.client.runtime.foreign_errors import attribute_of
 from ottla.client.runtime.outage import is_outage
 from ottla.errors import KafkaError, UnknownTopicId, UnknownTopicOrPartition
 
@@ -84,16 +85,16 @@ def mark_as_of_output(error: Exception) -> Exception:
 
 def is_bad_output(error: BaseException) -> bool:
     """Return whether a serializer, the registry or a broker has refused a stage's output with this error."""
-    return getattr(error, "is_of_output", None) is True
+    return attribute_of(error, "is_of_output") is True
 
 
 def is_serializer_outage(error: BaseException) -> bool:
     """Return whether a stage's serializer has raised this error because a service, file or module is unavailable."""
-    return getattr(error, "is_of_output", None) is False
+    return attribute_of(error, "is_of_output") is False
 
 
 def _http_status(error: BaseException) -> int | None:
-    for holder in (error, getattr(error, "response", None)):
+    for holder in (error, attribute_of(error, "response")):
         status = _number(holder, "status_code") or _number(holder, "status")
         if status is not None and status >= HTTPStatus.MULTIPLE_CHOICES:
             return status
@@ -101,5 +102,5 @@ def _http_status(error: BaseException) -> int | None:
 
 
 def _number(holder: object, name: str) -> int | None:
-    value = getattr(holder, name, None)
+    value = attribute_of(holder, name)
     return value if isinstance(value, int) else None

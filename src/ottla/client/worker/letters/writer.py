@@ -20,6 +20,7 @@ from typing import Final
 from ottla.client.consumer.decoding import is_undecoded
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.network.retry import Backoff
+from ottla.client.runtime.foreign_errors import add_note
 from ottla.client.runtime.logs import client_logger
 from ottla.client.worker.failures import FailedRecord, Retry, Skip
 from ottla.client.worker.jobs import Job
@@ -131,7 +132,7 @@ class DeadLetterWriter:
         if isinstance(error, RetryRequested):
             return error.retry
         if retry is None:
-            error.add_note(f"retried for {self._patience_seconds:.0f} s; no outage causes this error, so the run ends")
+            add_note(error, f"retried for {self._patience_seconds:.0f} s; no outage causes this error, so the run ends")
             return None
         origin = letter_format.place_of(failed.record)
         what = f"record {origin}" if len(jobs) == 1 else f"the batch of {len(jobs)} records that begins with {origin}"
@@ -149,7 +150,7 @@ class DeadLetterWriter:
         retry = self._next_retry(job, is_incurable=not is_cluster_outage(error))
         if retry is None:
             seconds = self._patience_seconds
-            error.add_note(f"{topic} has refused bad record {origin} for {seconds:.0f} s, so the run ends{details}")
+            add_note(error, f"{topic} has refused bad record {origin} for {seconds:.0f} s, so the run ends{details}")
         else:
             message = "cannot store bad record %s in %s, so it is retried: %s%s"
             subject = subject_of(job.record, job.attempts)
