@@ -79,7 +79,9 @@ def quix(load: Load, meter: Meter) -> None:
         app.run(count=load.total, collect=False)
 
 
-async def _transform(load: Load, handler: Any, concurrency: int, *, until_end: bool = True) -> None:
+async def _transform(
+    load: Load, handler: Any, concurrency: int, *, until_end: bool = True, decode: Any = json.loads
+) -> None:
     from ottla.client import Consumer, IsolationLevel, Producer, ProducerSettings
 
     settings = ProducerSettings(transactional_id=load.target)
@@ -90,7 +92,7 @@ async def _transform(load: Load, handler: Any, concurrency: int, *, until_end: b
             group=load.target,
             auto_offset_reset="earliest",
             isolation_level=IsolationLevel.READ_COMMITTED,
-            value_deserializer=json.loads,
+            value_deserializer=decode,
         ) as consumer,
     ):
         await consumer.subscribe(load.source)
@@ -106,13 +108,19 @@ def ottla(load: Load, meter: Meter, *, until_end: bool = True) -> None:
     asyncio.run(_transform(load, book, CONCURRENCY, until_end=until_end))
 
 
-def ottla_batched(load: Load, meter: Meter) -> None:
+def ottla_batched(load: Load, meter: Meter, decode: Any = json.loads) -> None:
     from ottla.client import Batched, ConsumerRecord, NewRecord
 
     async def book(records: list[ConsumerRecord]) -> list[NewRecord]:
         return [NewRecord(load.target, meter.change(record.value), key=record.key) for record in records]
 
-    asyncio.run(_transform(load, Batched(book), 1))
+    asyncio.run(_transform(load, Batched(book), 1, decode=decode))
+
+
+def ottla_batched_own_decoder(load: Load, meter: Meter) -> None:
+    from ottla.client.serializers import deserialize_json
+
+    ottla_batched(load, meter, deserialize_json)
 
 
 def ottla_sleeping(load: Load, meter: Meter) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from ottla.client.serializers import (
@@ -17,6 +19,22 @@ def test_text_and_json_round_trip() -> None:
     assert deserialize_text(serialize_text("grüße")) == "grüße"
     assert serialize_json({"b": ["ü", None]}) == '{"b":["ü",null]}'.encode()
     assert deserialize_json(serialize_json({"b": ["ü", None]})) == {"b": ["ü", None]}
+
+
+def outcome(function, data):
+    try:
+        return repr(function(data))
+    except ValueError as error:
+        return type(error), str(error)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32-le", None])
+def test_json_is_decoded_or_refused_as_by_the_standard_library(encoding):
+    valid = ["1", "12", '"ü"', ' {"a": [1.5, null]}\r\n', "NaN", "1e999", '"\ud800"', str(2**70)]
+    invalid = ["", " ", "1 2", "{}x", " [1,", "\f1", "1\N{NO-BREAK SPACE}", '"\n"', "1\0"]
+    for text in valid + invalid:
+        data = text.encode(encoding, "surrogatepass") if encoding else text
+        assert outcome(deserialize_json, data) == outcome(json.loads, data)
 
 
 def test_without_a_serializer_bytes_and_text_pass() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any, NoReturn
+from typing import Any, Final, NoReturn
 
 from ottla.client.runtime.generics import Generic
 from ottla.client.runtime.outage import Outage
@@ -20,6 +20,10 @@ CheckedSerializer = Callable[[Any], bytes | None]
 
 Deserializer = Callable[[bytes], ReadT]
 """Called with the bytes of a key or value that is not None."""
+
+_JSON_ENCODER: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False)
+_JSON_DECODER: Final = json.JSONDecoder()
+_JSON_SPACE: Final = " \t\n\r"
 
 
 class PreparedSerializer(ABC, Generic[SentT]):
@@ -114,11 +118,11 @@ def serialize_json(value: object) -> bytes:
     Raises:
         TypeError: The value has no JSON representation.
     """
-    return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
+    return _JSON_ENCODER.encode(value).encode()
 
 
 def deserialize_json(data: bytes) -> Any:
-    """Decode JSON.
+    """Decode JSON. It has the same result as `json.loads`, and is faster for short documents.
 
     Args:
         data: A JSON document.
@@ -129,6 +133,14 @@ def deserialize_json(data: bytes) -> Any:
     Raises:
         ValueError: The data is not JSON.
     """
+    # For a short document, `json.loads` spends half of its time on looking for other encodings and for white space.
+    try:
+        text = str(data, "utf-8").strip(_JSON_SPACE)
+        value, end = _JSON_DECODER.raw_decode(text)
+        if end == len(text):
+            return value
+    except (TypeError, ValueError):
+        pass
     return json.loads(data)
 
 
