@@ -420,6 +420,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
                 wake=self._poller.wake,
                 reset=self._reset,
             )
+            self._fetcher.offsets.before_reset = self._poller.group.keep_required_records
         return self._poller.group
 
     # ---- positions

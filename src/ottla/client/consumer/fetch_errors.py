@@ -52,7 +52,9 @@ class FetchErrors:
         targets = {EARLIEST_TIMESTAMP: "the beginning", LATEST_TIMESTAMP: "the end"}
         target = targets.get(timestamp_ms, f"timestamp {timestamp_ms}")
         _log.warning("%s: %s; continuing at %s, so records may be skipped or repeated", state.partition, reason, target)
+        position = state.position
         state.seek_to_time(timestamp_ms)
+        state.invalid_offset = position
 
     def restart(self, state: PartitionState, topic_id: TopicId) -> None:
         """Start at the beginning of a topic that was deleted and created again, because all its records are new."""

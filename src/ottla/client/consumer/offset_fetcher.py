@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -95,6 +95,8 @@ class OffsetFetcher:
         self._reset = reset
         self._buffer = buffer
         self._errors = errors
+        self.before_reset: Callable[[Sequence[PartitionState]], Awaitable[None]] | None = None
+        """Called before looked-up positions are applied. A partition that it moves is left alone."""
 
     def must_validate(self, state: PartitionState) -> bool:
         """Return whether the position has not been validated with the current leader."""
@@ -142,6 +144,8 @@ class OffsetFetcher:
         timestamps = {state.partition: state.reset_timestamp_ms or 0 for state in states}
         epochs = {partition: self._cluster.leader_epoch_of(partition) for partition in timestamps}
         results = await list_offsets(self._cluster, timestamps, self._isolation_level, NO_RETRY, checks_epoch=True)
+        if self.before_reset is not None:
+            await self.before_reset(states)
         for state in states:
             if state.discard_count == requested[key := state.partition]:
                 self._apply_position(state, results[key], timestamps[key], epochs[key])

@@ -46,6 +46,7 @@ class PartitionState:
         "held_commit",
         "high_watermark",
         "initial_offset",
+        "invalid_offset",
         "is_in_doubt",
         "is_paused",
         "is_pinned",
@@ -79,6 +80,8 @@ class PartitionState:
         """The end of the last Fetch response in which a poll has found no further record."""
         self.reset_timestamp_ms: int | None = None
         """The time to look up at the leader, while the partition waits for a position."""
+        self.invalid_offset = NO_OFFSET
+        """The position that the leader has rejected, while the reset policy's position is looked up."""
         self.initial_offset: int | None = None
         """The first position after the partition was assigned."""
         self.bare_offset = NO_OFFSET
@@ -140,6 +143,7 @@ class PartitionState:
             self.initial_offset = offset
         self.bare_offset = offset if leader_epoch < 0 else NO_OFFSET
         self.reset_timestamp_ms = None
+        self.invalid_offset = NO_OFFSET
         self.held_commit = None
         self.claimed_record = NO_OFFSET
         self.is_in_doubt = False
