@@ -24,9 +24,9 @@ def admin(ottla_broker):
 
 @pytest.fixture
 def ottla(ottla_broker, capsys, monkeypatch):
-    def run(line):
+    def run(line, code=0):
         result = Ottla(capsys, monkeypatch)(*line.split(), "--strict", "-b", ottla_broker.address)
-        assert result.code == 0, result.err
+        assert result.code == code, result.err
         return result
 
     return run
@@ -62,6 +62,13 @@ def test_each_required_group_is_shown_with_its_unread_records(ottla, page, admin
     assert topic["required_groups"][1] == {"group": "<typo>", "unread": 12, "has_offsets": False, "error": None}
     assert rows(page("/topics/jobs/consumers"))[:2] == [["g", "9"], ["<typo> no offsets yet", "12"]]
     assert rows(page("/topics/jobs/empty")) == [["<typo>", "12"], ["g", "9"]]
+
+
+def test_describing_a_required_group_that_never_ran_names_its_topics(ottla, admin):
+    result = ottla("groups describe g other --json", code=1)
+    assert json.loads(result.out) == []
+    assert "group 'g' has no offsets yet, but is required by jobs;" in result.err
+    assert (result.err.count("is required"), result.err.count("GROUP_ID_NOT_FOUND")) == (1, 2)
 
 
 def test_a_required_group_that_may_not_be_described_fails_nothing(ottla_broker, ottla, page, admin):

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Final
 
 import click
 
@@ -24,10 +26,15 @@ from ottla.cli.common.output import (
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, STATES, STREAMS, TYPES, GroupDescription, MemberDescription, PartitionLag
 from ottla.client.admin.lag import count_uncommitted, total_lag
+from ottla.client.admin.topic_settings import required_in, topic_settings
 from ottla.client.admin.unread import count_missed, may_be_markers
+from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.health.lag import sum_lags
 from ottla.model import TopicPartition
+from ottla.system.timeouts import timeout_after
+
+HINT_SECONDS: Final = 5.0
 
 
 def _admin(bootstrap: str) -> Admin:
@@ -133,6 +140,8 @@ def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
             known = [group for group in found.values() if isinstance(group, GroupDescription)]
             rows = {group.group_id: await admin.groups.lag(group.group_id, _assigned(group)) for group in known}
             missed = {group.group_id: await count_missed(admin, group, rows[group.group_id]) for group in known}
+            if absent := [name for name, group in found.items() if isinstance(group, GroupIdNotFound)]:
+                await _report_required(admin, absent)
         if as_json:
             print_json([_described_json(group, rows[group.group_id], missed[group.group_id]) for group in known])
         else:
@@ -144,6 +153,19 @@ def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
         return failed_rows(found.items())
 
     run(work())
+
+
+async def _report_required(admin: Admin, absent: Sequence[str]) -> None:
+    """Name the topics that keep records for groups that do not exist. This is only a hint, so failures are ignored."""
+    with suppress(KafkaError, TimeoutError):
+        async with timeout_after(HINT_SECONDS):
+            settings = await topic_settings(admin, [one.name for one in await admin.list_topics()], [REQUIRED_GROUPS])
+        for name in absent:
+            if topics := sorted(topic for topic, entries in settings.items() if name in required_in(entries)):
+                say(
+                    f"group {name!r} has no offsets yet, but is required by {', '.join(topics)}; "
+                    f"for its unread records, see `ottla topics describe {topics[0]}`"
+                )
 
 
 def _report_missed(name: str, missed: Mapping[TopicPartition, int]) -> None:
