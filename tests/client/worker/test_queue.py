@@ -503,7 +503,9 @@ async def test_any_stop_stores_any_unfinished_job_in_its_last_delivery(script, s
         if state == "cancelled":
             task.cancel()
     await asyncio.gather(task, return_exceptions=True)
-    assert ([letter.value for letter in await dead_letters()], await lag()) == ([b"0"], 0)
+    (letter,) = await dead_letters()
+    assert (letter.value, await lag()) == (b"0", 0)
+    assert state == "exiting" or b"no attempt has failed in this delivery;" in letter.headers[-1][1]
 
 
 @pytest.mark.parametrize(
