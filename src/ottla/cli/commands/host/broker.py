@@ -22,6 +22,7 @@ from ottla.cli.commands.host.machine import (
 from ottla.cli.common.output import Refused, say
 from ottla.client.network.metadata import format_address
 from ottla.config.properties import format_properties
+from ottla.security.tls.stores import TRUSTSTORE_LOCATION
 
 _PORT: Final = 9092
 _SIZE_CAP: Final = "ottla.log.max.total.bytes"
@@ -77,7 +78,8 @@ def set_up_broker(machine: Machine, name: str, certificate: Certificate, max_byt
             f"{STATE_DIRECTORY} has data, which a new retention could delete; put its {SETTINGS} back, "
             "or move the data away too for a new, empty broker"
         )
-    certificate.check(name, how_to_trust="--tls-ca")
+    trust = {} if certificate.authority is None else {TRUSTSTORE_LOCATION: str(certificate.authority)}
+    certificate.check(name, trust, how_to_trust="--tls-ca")
     choices = _Choices(name, _choose_password(machine), max_bytes or _choose_size_cap(machine))
     files = _files(machine, choices, certificate)
     if has_data:  # the usual advice, to move the files away, would lead to the refusal above

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -11,6 +11,7 @@ from ottla.cli.commands.host.alerts import end_alert, raise_alert
 from ottla.cli.commands.host.machine import ADMIN_LOGIN, CHAIN, KEY, SERVICE_USER, SETTINGS, HostFile, Machine
 from ottla.cli.commands.host.renewal_script import RENEWAL_SCRIPT, renewal_script, warn_if_unchecked
 from ottla.cli.common.output import Refused, say, warn
+from ottla.client.config.properties import merge_properties
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.files import read_text
 from ottla.config.values import ConfigError
@@ -25,17 +26,22 @@ _ALERT: Final = "OttlaRenewalRefused"
 
 
 class Certificate(NamedTuple):
-    """The operator's PEM files. Without `authority`, the system's authorities must trust the chain."""
+    """The operator's PEM files. `authority` is the certificate of a private authority."""
 
     chain: Path
     key: Path
-    authority: Path | None
+    authority: Path | None = None
 
-    def check(self, host_name: str, how_to_trust: str = f"ssl.ca.location in {ADMIN_LOGIN}") -> None:
-        """Raise `Refused` or `ConfigError` unless the broker can load the files, and clients would accept them."""
+    def check(
+        self, host_name: str, trust: Mapping[str, str], how_to_trust: str = f"ssl.ca.location in {ADMIN_LOGIN}"
+    ) -> None:
+        """Raise `Refused` or `ConfigError` unless the broker can load the files, and clients would accept them.
+
+        `trust` has the clients' `ssl.truststore.*` properties. Without any, they trust the system's authorities.
+        """
         if "PRIVATE KEY-----" not in read_text("--tls-key", str(self.key)):  # the key store searches both files
             raise Refused(f"--tls-key: {self.key} has no private key in PEM format; is it swapped with --tls-cert?")
-        client = client_context({} if self.authority is None else {TRUSTSTORE_LOCATION: str(self.authority)})
+        client = client_context(trust)
         try:
             key_store = load_key_store({CHAIN_LOCATION: str(self.chain), KEY_LOCATION: str(self.key)})
         except ConfigError as error:
@@ -77,8 +83,8 @@ def _replace_copies(machine: Machine, chain: Path, key: Path) -> None:
     name = _find_served_name(machine)
     if name is None:
         raise Refused(f"no listener in {SETTINGS} uses {CHAIN}; on a new host, run `ottla host init`")
-    Certificate(chain, key, _find_authority(machine)).check(name)
-    renewed = Certificate(chain, key, authority=None)
+    renewed = Certificate(chain, key)
+    renewed.check(name, _find_trust(machine))
     scripts = [file for file in renewed.scripts(machine) if not machine.conflicts(file)]
     machine.write([*renewed.copies(may_replace=True), *scripts])
     warn_if_unchecked(machine)
@@ -89,7 +95,7 @@ def review_certificate(machine: Machine) -> None:
     """Warn if the broker's copies are unusable, as those of an old backup may be."""
     try:
         if name := _find_served_name(machine):
-            Certificate(machine.path(CHAIN), machine.path(KEY), _find_authority(machine)).check(name)
+            Certificate(machine.path(CHAIN), machine.path(KEY)).check(name, _find_trust(machine))
     except (Refused, ConfigError) as error:
         warn(f"{error}. Before the start, run: ottla host certificate --tls-cert FILE --tls-key FILE")
     else:
@@ -106,9 +112,9 @@ def _find_served_name(machine: Machine) -> str | None:
     return None
 
 
-def _find_authority(machine: Machine) -> Path | None:
-    """Return the file that the administrator's client trusts, or None for the system's authorities."""
+def _find_trust(machine: Machine) -> dict[str, str]:
+    """Return the trust store properties of the administrator's client, under their Java names."""
     if not machine.path(ADMIN_LOGIN).exists():  # the operator may keep the password elsewhere
-        return machine.path(AUTHORITY) if machine.path(AUTHORITY).exists() else None
-    location = machine.read_properties(ADMIN_LOGIN).get("ssl.ca.location", "").strip()
-    return Path(location) if location else None
+        return {TRUSTSTORE_LOCATION: str(machine.path(AUTHORITY))} if machine.path(AUTHORITY).exists() else {}
+    login = merge_properties(machine.read_properties(ADMIN_LOGIN))
+    return {name: value for name, value in login.items() if name.startswith("ssl.truststore.")}

@@ -15,10 +15,11 @@ RENEWAL_SCRIPT: Final = "/etc/ottla/copy-certificate"
 _HEADER: Final = "#!/bin/sh -e\n# Gives the broker its renewed certificate, which it loads without a restart.\n"
 _COMMAND: Final = "ottla host certificate"
 _CHECKED_COPY: Final = f"""\
-if {PROGRAM} host certificate --help >/dev/null; then
+if {PROGRAM} host certificate --help >/dev/null 2>&1; then
   exec {PROGRAM} host certificate --tls-cert FILE --tls-key FILE
 fi
 # After a rollback to a release without that command:
+echo "ottla: warning: the installed release cannot check the certificate, so it is copied unchecked" >&2
 """
 _PLAIN_COPY: Final = f"install -m 640 -g {SERVICE_USER} FILE FILE\n"
 _ANY_FILE: Final = r"""(?:[\w@%+=:,./-]|'[^']*'|"'")+"""
