@@ -382,6 +382,12 @@ def test_a_lost_host_is_rebuilt_from_the_repository_alone(production, tmp_path):
         assert "AUTHORIZATION_FAILED" in host.attempt(as_user("shop", "consume orders --until end")).stderr
         assert public_addresses(host) == {"0.0.0.0:9092"}
 
+        assert "different copies" not in host.run("journalctl -u ottla-backup")
+        production.run("systemctl start ottla-backup")  # the lost host has come back
+        subprocess.run(["cp", "--archive", production.root / "srv/far-away", host.root / "srv"], check=True)
+        host.run("systemctl start ottla-backup")
+        wait_until(lambda: "[FIRING:1] OttlaBackupsMixed" in subjects(host), "the mail", seconds=ALERT_SECONDS)
+
         assert host.attempt("mv /srv/far-away /srv/unreachable; systemctl start ottla-backup").returncode
         wait_until(lambda: "[FIRING:1] OttlaBackupFailed" in subjects(host), "the mail", seconds=ALERT_SECONDS)
 
@@ -487,6 +493,7 @@ def test_a_host_of_0_10_0_gets_the_checks_through_the_upgrade_steps(tmp_path, wi
         host.run("mv /srv/stale /var/lib/ottla; systemctl start ottla; systemctl start ottla-backup")
 
         assert "docs/upgrading.md#a-host-of-0100" in host.run("contrib/install 2>&1")
+        assert "different copies" in host.run("ottla host snapshots --alert 2>&1")
         host.run("systemctl stop ottla; rm -r /var/lib/ottla")
         _, good, stale = (one["id"] for one in snapshots(host))
         assert f"{stale}, does not continue {good}" in host.attempt("ottla host restore").stderr
@@ -499,7 +506,8 @@ def test_a_host_of_0_10_0_gets_the_checks_through_the_upgrade_steps(tmp_path, wi
         check_that_a_bad_renewal_is_refused(host)
         wait_until(lambda: count_trials(host), "the trial alert", seconds=ALERT_SECONDS)
 
-        host.run(f"contrib/install --rollback; echo >> {LIVE}/privkey.pem; /etc/ottla/copy-certificate")
+        host.run(f"contrib/install --rollback; echo >> {LIVE}/privkey.pem")
+        assert "copied unchecked" in host.run("/etc/ottla/copy-certificate 2>&1")
         host.run(f"cmp {LIVE}/privkey.pem /etc/ottla/privkey.pem")
         assert (version(host), orders(host)) == ("0.10.0.dev0", {"after-the-restore"})
 

@@ -11,7 +11,7 @@ import tarfile
 from datetime import UTC, datetime
 from pathlib import Path
 from socketserver import StreamRequestHandler, TCPServer
-from subprocess import CompletedProcess
+from subprocess import CompletedProcess, run
 from threading import Thread
 
 import pytest
@@ -22,7 +22,7 @@ from ottla.broker.security.credentials import create_initial_users
 from ottla.cli.commands.host import command
 from ottla.cli.commands.host.alerts import RULES
 from ottla.cli.commands.host.history import Origin, find_candidates
-from ottla.cli.commands.host.machine import ADMIN_LOGIN, CHAIN, KEY, SERVICE_UNIT, SETTINGS, Machine
+from ottla.cli.commands.host.machine import ADMIN_LOGIN, CHAIN, KEY, PROGRAM, SERVICE_UNIT, SETTINGS, Machine
 from ottla.cli.commands.host.renewal_script import RENEWAL_SCRIPT
 from ottla.cli.commands.host.repository import Snapshot
 from ottla.cli.commands.host.rollback import find_topics_with_required_groups
@@ -343,6 +343,28 @@ def test_a_refused_renewal_raises_an_alert_until_one_succeeds(host, key):
     assert days_left(ended) < 0 < days_left(raised)
 
 
+@pytest.mark.parametrize("name", ["ssl.ca.location", "ssl.truststore.location", "ssl.ca.pem"])
+def test_a_renewal_is_checked_with_the_trust_store_of_the_administrator(host, name):
+    host(INIT)
+    other = create_authority("other")
+    Path("other.pem").write_text(other.certificate)
+    value = "other.pem " if name.endswith("location") else other.certificate.replace("\n", r"\n")
+    host.put(ADMIN_LOGIN, f"{name}={value}")
+    issue_renewal()
+    check_refused(host, RENEW, "issuer")
+    issue_renewal(other)
+    assert host(RENEW).code == 0
+
+
+def test_after_a_rollback_the_script_says_that_it_copies_unchecked(host):
+    host(INIT)
+    stand_ins = 'old() { echo no such command >&2; return 2; }; install() { echo "$6"; }\n'
+    script = stand_ins + host.read(RENEWAL_SCRIPT).replace(PROGRAM, "old")
+    done = run(["sh", "-ec", script], capture_output=True, text=True, check=True, timeout=60)
+    assert done.stdout.split() == [KEY, CHAIN]
+    assert re.fullmatch("ottla: warning: .* copied unchecked\n", done.stderr)
+
+
 def test_a_renewal_does_not_depend_on_alertmanager(host, monkeypatch):
     host(INIT)
     host.put(RULES, "")
@@ -362,6 +384,11 @@ def test_a_rollback_finds_the_topics_with_required_groups_beside_the_running_bro
     with started(host.path("/var/lib/ottla"), f"ottla.topics={topics}"):
         assert find_topics_with_required_groups(host) == ["orders"]
     host.path("/var/lib/ottla/__cluster_metadata-0").rename(host.path("/var/lib/moved"))
+    assert find_topics_with_required_groups(host) is None
+
+
+def test_a_rollback_does_not_assume_that_a_cluster_has_no_required_groups(host):
+    host.put(SETTINGS, "ottla.cluster.database=postgresql:///ottla\nottla.cluster.store=database")
     assert find_topics_with_required_groups(host) is None
 
 
@@ -526,7 +553,20 @@ def test_the_broker_in_service_comes_before_the_copies_that_no_restore_has_repla
 def test_the_backup_of_an_emptied_broker_is_restored_only_by_its_id(host):
     host.cluster_ids["bbbbbbbb"] = "empty"
     check_refused(host, "restore restic.env", "bbbbbbbb, does not continue aaaaaaaa")
+    check_refused(host, "restore restic.env", "`--snapshot bbbbbbbb` if it was intended")
     assert host("restore restic.env --snapshot bbbbbbbb").code == 0
+
+
+@pytest.mark.parametrize(
+    ("clusters", "is_mixed"), [("old empty", True), ("old old", False), ("old", False), ("", False)]
+)
+def test_backups_of_different_copies_raise_an_alert_without_failing(host, clusters, is_mixed):
+    """The metadata of a backup without a cluster cannot be read."""
+    host.put(RULES, "")
+    host.cluster_ids = dict(zip(host.cluster_ids, clusters.split(), strict=False))
+    done = host("snapshots restic.env --alert")
+    (alert,) = host.ran("alertname=OttlaBackupsMixed")
+    assert (done.code, "different copies" in done.err, "different copies" in alert) == (0, is_mixed, is_mixed)
 
 
 @pytest.mark.slow

@@ -12,6 +12,7 @@ import click
 from ottla.cli.commands.host.alerts import move_to_loopback, set_up_alerts
 from ottla.cli.commands.host.broker import set_up_broker
 from ottla.cli.commands.host.certificate import Certificate, renew_certificate
+from ottla.cli.commands.host.history import alert_if_mixed
 from ottla.cli.commands.host.machine import Machine
 from ottla.cli.commands.host.mail import Mail
 from ottla.cli.commands.host.nightly import set_up_backup
@@ -129,12 +130,17 @@ def backup(file: Path | None, as_json: bool) -> None:
 
 @host.command(epilog=examples("ottla host snapshots restic.env"))
 @_environment_argument
+@click.option("--alert", is_flag=True, help="Raise an alert if the last backup does not continue the one before it.")
 @json_option
-def snapshots(file: Path | None, as_json: bool) -> None:
+def snapshots(file: Path | None, alert: bool, as_json: bool) -> None:
     """List the successful backups in the repository, oldest first."""
 
     def work() -> int:
-        found = Repository(Machine(), file).snapshots()
+        machine = Machine()
+        repository = Repository(machine, file)
+        found = repository.snapshots()
+        if alert:
+            alert_if_mixed(machine, repository, found)
         if as_json:
             print_json([{"id": one.id, "time_ms": int(one.time.timestamp() * 1000), "host": one.host} for one in found])
         else:

@@ -1,4 +1,4 @@
-"""Which backup `ottla host restore` takes.
+"""Which backup `ottla host restore` takes, and whether the nightly backups continue each other.
 
 The latest one is not always the right one. A replaced host that is switched on again sends its stale data to the same
 repository, and so does a broker that has started on an empty directory. The metadata in each backup tells them apart.
@@ -10,14 +10,18 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from ottla.broker.metadata.restore_mark import read_restore_mark
+from ottla.cli.commands.host.alerts import end_alert, raise_alert
+from ottla.cli.commands.host.machine import Machine
 from ottla.cli.commands.host.repository import Repository, Snapshot
 from ottla.cli.common.output import Refused, count_text, say, warn
 from ottla.model import METADATA_PARTITION
 from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.logdir.directory import META_PROPERTIES, LocalLogDirectory
+
+_ALERT: Final = "OttlaBackupsMixed"
 
 
 class Origin(NamedTuple):
@@ -43,9 +47,24 @@ def choose_snapshot(repository: Repository, wanted: str | None) -> Snapshot:
         raise Refused(f"the repository has no successful backup{which}; see: ottla host snapshots")
     if len(found) > 1:
         say(f"comparing the metadata of {count_text(len(found), 'backup')}")
-        origins = {one: origin for one in found if (origin := _read_origin(repository, one)) is not None}
-        _check_latest(found[-1], origins)
+        _check_latest(found[-1], _read_origins(repository, found))
     return found[-1]
+
+
+def alert_if_mixed(machine: Machine, repository: Repository, snapshots: list[Snapshot]) -> None:
+    """Warn and raise an alert if the last backup does not continue the one before it, and otherwise end the alert."""
+    origins = _read_origins(repository, snapshots[-2:])
+    if not origins or len(find_candidates(origins)) == 1:
+        end_alert(machine, _ALERT)
+        return
+    both = " and ".join(f"{one.describe()} ({origin.describe()})" for one, origin in origins.items())
+    summary = (
+        f"the last two backups are of different copies of the data: {both}. They are pruned as one series, so one copy "
+        "can displace the other's backups. If a replaced host has come back, switch it off. If the broker has started "
+        "empty, restore it or give it a new repository"
+    )
+    warn(summary)
+    raise_alert(machine, _ALERT, summary)
 
 
 def find_candidates(origins: Mapping[Snapshot, Origin]) -> list[Snapshot]:
@@ -69,9 +88,14 @@ def _check_latest(latest: Snapshot, origins: Mapping[Snapshot, Origin]) -> None:
     if candidates[0] != latest:
         raise Refused(
             f"the latest backup, {latest.id}, does not continue {candidates[0].id}, as when a replaced host has come "
-            "back or a broker has started empty; choose a backup with --snapshot ID"
+            f"back or a broker has started empty; add `--snapshot {candidates[0].id}` if that was an accident, "
+            f"or `--snapshot {latest.id}` if it was intended"
         )
     warn(f"these backups are of different copies of the data; records that only another has are not in {latest.id}")
+
+
+def _read_origins(repository: Repository, snapshots: list[Snapshot]) -> dict[Snapshot, Origin]:
+    return {one: origin for one in snapshots if (origin := _read_origin(repository, one)) is not None}
 
 
 def _read_origin(repository: Repository, snapshot: Snapshot) -> Origin | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from ottla.cli.commands.host.machine import Machine
+from ottla.cli.commands.host.machine import SETTINGS, Machine
 from ottla.client.admin.topic_settings import parse_groups
 from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.engines.expected_logs import read_metadata
@@ -12,10 +12,12 @@ from ottla.storage.fs.read_only import read_only_filesystem
 
 
 def find_topics_with_required_groups(machine: Machine) -> list[str] | None:
-    """Return their names from a single broker's files, or None if there is data but its metadata cannot be read.
+    """Return their names from a single broker's files, or None for a cluster or unreadable metadata.
 
     That needs no login, and the broker may be stopped.
     """
+    if machine.read_properties(SETTINGS).get("ottla.cluster.database"):
+        return None
     directories = machine.used_data_directories()
     for directory in directories:
         if (metadata := read_metadata(read_only_filesystem(), directory)) is not None:
