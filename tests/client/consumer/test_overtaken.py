@@ -1,10 +1,21 @@
 """A running member of a required group loses only the deleted records when the log start passes its position."""
 
+import asyncio
+from unittest.mock import AsyncMock
+
 import pytest
 
 from ottla.client import Admin, TopicPartition
 from ottla.client.admin.configs import ConfigResource
-from ottla.errors import OffsetOutOfRange
+from ottla.client.consumer import required_starts
+from ottla.client.group import offsets as group_offsets
+from ottla.errors import (
+    CoordinatorNotAvailable,
+    GroupAuthorizationFailed,
+    OffsetOutOfRange,
+    TopicAuthorizationFailed,
+    UnsupportedVersion,
+)
 from tests.simulation.applications.members import PROTOCOLS
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
@@ -74,3 +85,55 @@ async def test_the_policy_none_still_raises_and_a_seek_to_the_end_is_obeyed(scri
             await read(member)
         member.seek_to_end()
         assert await read(member) == []
+
+
+def deny_settings(monkeypatch):
+    monkeypatch.setattr(required_starts, "_ask_leader", AsyncMock(side_effect=TopicAuthorizationFailed()))
+
+
+def fail_offset_fetch(monkeypatch, failure):
+    monkeypatch.setattr(group_offsets, "_fetch_once", AsyncMock(side_effect=failure))
+
+
+async def hang(*_, **__):
+    await asyncio.Future()
+
+
+@pytest.mark.parametrize(("required", "position"), [("g", 3), ("other", 5)])
+@pytest.mark.parametrize("lacks", ["coordinator", "settings"])
+@staged
+async def test_either_the_settings_or_the_coordinator_suffice(script, monkeypatch, lacks, required, position):
+    async with script.consumer("consumer", reset="latest") as member:
+        await overtake(script, member, required)
+        if lacks == "settings":
+            deny_settings(monkeypatch)
+        else:
+            fail_offset_fetch(monkeypatch, hang)
+        assert await read(member) == list(range(position, 5))
+        assert await member.position(PARTITION) == 5
+    assert "cannot tell" not in str(script.warnings)
+
+
+@pytest.mark.parametrize("failure", [hang, CoordinatorNotAvailable, GroupAuthorizationFailed, UnsupportedVersion])
+@staged
+async def test_without_either_the_policy_applies_with_a_warning(script, monkeypatch, failure):
+    async with script.consumer("consumer", reset="latest") as member:
+        await overtake(script, member, required="other")
+        deny_settings(monkeypatch)
+        fail_offset_fetch(monkeypatch, failure)
+        assert await member.next_record(2000) is None
+        await script.append("t", 1)
+        assert await read(member) == [5]
+    assert str(script.warnings).count("cannot tell whether group g") == 1
+
+
+@pytest.mark.parametrize(("target", "expected"), [(0, [3, 4]), (9, [])])
+@staged
+async def test_only_a_seek_below_the_log_start_leads_to_the_beginning(script, target, expected):
+    async with script.consumer("consumer", reset="latest", enable_auto_commit=False) as member:
+        await overtake(script, member)
+        member.pause()
+        await member.commit({PARTITION: 4})
+        member.seek(PARTITION, target)
+        member.resume()
+        assert await read(member) == expected

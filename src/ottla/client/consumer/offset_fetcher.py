@@ -145,7 +145,7 @@ class OffsetFetcher:
         epochs = {partition: self._cluster.leader_epoch_of(partition) for partition in timestamps}
         results = await list_offsets(self._cluster, timestamps, self._isolation_level, NO_RETRY, checks_epoch=True)
         if self.before_reset is not None:
-            await self.before_reset(states)
+            await self.before_reset([one for one in states if not isinstance(results[one.partition], KafkaError)])
         for state in states:
             if state.discard_count == requested[key := state.partition]:
                 self._apply_position(state, results[key], timestamps[key], epochs[key])
