@@ -11,6 +11,7 @@ from typing import Final
 import asyncpg
 
 from benchmarks.target import LoadFailed
+from ottla.cluster.data.block_cache import READ_AHEAD_BYTES
 from ottla.cluster.data.segments import BLOCK_BYTES
 from ottla.cluster.data.tasks import for_each
 from ottla.cluster.store.database_store import CHUNK_BYTES
@@ -74,7 +75,7 @@ async def _read_rate(
             raise LoadFailed(f"{sealed.object_key} is incomplete after byte {position}")
 
     blocks = [(sealed, position) for sealed in segments for position in range(0, sealed.object_bytes, BLOCK_BYTES)]
-    retain_freed_memory()  # as a broker does
+    retain_freed_memory(READ_AHEAD_BYTES)  # as a broker does
     began = time.monotonic()
     await for_each(blocks, read_block, concurrency)
     return sum(sealed.object_bytes for sealed in segments) / 1e6 / (time.monotonic() - began)

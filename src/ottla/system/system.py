@@ -56,7 +56,7 @@ _SPACE_RESV: Final = struct.Struct("hhqqiI4i")
 _FS_IOC_RESVSP: Final = 1 << 30 | _SPACE_RESV.size << 16 | ord("X") << 8 | 40
 """A few old architectures encode requests differently and reject this one as unknown."""
 
-_RETAINED_BYTES: Final = 4 * 1024 * 1024
+_RETAINED_BYTES: Final = 8 * 1024 * 1024
 _WINDOWS_DESCRIPTORS: Final = 8192
 """The fixed limit of the C runtime. Sockets do not count."""
 _DESCRIPTOR_CEILINGS: Final = (1 << 20, 10_240)
@@ -262,13 +262,14 @@ def send_file(socket_descriptor: int, descriptor: int, position: int, size_bytes
         raise
 
 
-def retain_freed_memory() -> None:
-    """Keep glibc from returning buffers of a few megabytes to the kernel, to fault them in again for the next batch.
+def retain_freed_memory(size_bytes: int = _RETAINED_BYTES) -> None:
+    """Make glibc keep this much free memory in each heap, so that the next buffers need not be faulted in again.
 
     Freeing a mapped block raises its mmap threshold to that size and its trim threshold to twice that (mallopt(3)).
-    The block's pages are never touched, and other allocators are unaffected.
+    The thresholds never fall, and a `size_bytes` of 64 MiB or more has no effect. A mapped block's pages are never
+    touched, and other allocators are unaffected.
     """
-    bytes(_RETAINED_BYTES)
+    bytes(size_bytes // 2)
 
 
 def share_gil() -> None:

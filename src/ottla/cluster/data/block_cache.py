@@ -23,10 +23,12 @@ from ottla.errors import KafkaStorageError
 from ottla.health.health import Problem, ProblemKind
 from ottla.model import TopicPartition
 from ottla.storage.remote import SealedSegment
+from ottla.system.system import retain_freed_memory
 
 MAX_DOWNLOADS: Final = 12
 READ_AHEAD_BLOCKS: Final = 8
 """Also the number of running downloads at which reading ahead pauses, so that it delays no other read."""
+READ_AHEAD_BYTES: Final = READ_AHEAD_BLOCKS * BLOCK_BYTES
 UNREAD_SECONDS: Final = 30
 """After this long, the consumer for which a block was read ahead is assumed to be gone."""
 CORRUPTION_SECONDS: Final = 3600
@@ -64,6 +66,7 @@ class BlockCache:
         self._unread_bytes = 0
         self._failures: OrderedDict[_BlockKey, tuple[float, Problem]] = OrderedDict()
         """The blocks that could not be downloaded, each with the time until which it is reported."""
+        retain_freed_memory(READ_AHEAD_BYTES)  # so that downloads reuse the buffers of earlier ones
 
     def read(self, partition: TopicPartition, sealed: SealedSegment, position: int, size_bytes: int) -> bytes:
         """Return part of a segment's object. Raises `Pending` after starting the downloads, or `OSError`."""

@@ -55,7 +55,8 @@ class ColdReader:
             )
             aborted = self.aborted_transactions(partition, offset, segment.offset_after(end))
             is_behind = sealed.end_offset < limit.up_to_offset or found.size_bytes < found.available_bytes
-            return ReadResult((data,), len(data), aborted, found.available_bytes, is_behind)
+            spans = (memoryview(data),)  # as bytes, the records would be copied again to join the response's header
+            return ReadResult(spans, len(data), aborted, found.available_bytes, is_behind)
         return partition.log.read(partition.local_start, limit)
 
     def _blocks_after(
