@@ -94,7 +94,7 @@ def test_mypy_finds_exactly_the_wrong_lines_and_accepts_the_manual(tmp_path):
 @pytest.mark.timeout(600)
 def test_pyright_finds_exactly_the_wrong_lines_and_accepts_the_manual(tmp_path):
     packages = installed(PROGRAM.with_name("requirements.txt"))
-    path = os.pathsep.join(map(str, [packages, ROOT / "src", SHOP]))
+    path = os.pathsep.join(map(str, [packages, ROOT / "src", SHOP, tmp_path]))
     check_with(
         "pyright", "--pythonpath", sys.executable, *SHOP.glob("*.py"), *write_examples(tmp_path), PYTHONPATH=path
     )

@@ -14,8 +14,8 @@ from tests.support.pages import ROOT, SHOWN_ADDRESS, left_to
 from tests.support.polling import wait_until
 from tests.support.process import launched
 
-SHOP = Path(__file__).parent / "flask_shop"
-TEST = "tests/interop/clients/test_flask_worker.py::test_each_of_the_manuals_handlers_has_its_own_session"
+SHOP = Path(__file__).parent / "clients/flask_shop"
+TEST = "tests/interop/test_flask_worker.py::test_each_of_the_manuals_handlers_has_its_own_session"
 
 
 @pytest.mark.soak
