@@ -1,6 +1,8 @@
 """The warnings and the counter for records that a group has missed."""
 
 import asyncio
+from functools import partial
+from itertools import pairwise
 from unittest.mock import patch
 
 import pytest
@@ -86,6 +88,23 @@ async def test_a_marker_is_no_loss_if_it_is_deleted_during_the_count_for_expired
         await scene.client.trim(scene.partition, 2)
         await scene.start_after(0)
     assert scene.warnings == []
+
+
+@on_scene()
+async def test_the_count_for_expired_offsets_pauses_between_its_reads(scene):
+    await scene.create(settings={"retention.ms": -1})
+    for group in "abcd":
+        await scene.move(group, 3)
+    broker, read_gaps, times = scene.broker, scene.broker.peers.read_gaps, []
+
+    def read_in_10_ms(*arguments):
+        times.append(broker.clock.monotonic())
+        broker.timers.call_at(times[-1] + 0.01, partial(read_gaps, *arguments))
+
+    with patch.object(broker.peers, "read_gaps", read_in_10_ms):
+        await scene.start_after(8 * DAY)
+    assert list(scene.missed().values()) == [37] * 4
+    assert min(later - earlier for earlier, later in pairwise(times)) >= 0.05
 
 
 @on_scene()

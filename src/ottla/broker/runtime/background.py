@@ -96,5 +96,22 @@ class BackgroundWork:
             _log_failure(error)
 
 
+def paced(job: str, steps: Steps[None], timers: Timers, clock: Clock) -> Steps[None]:
+    """Add the pacer's pauses to background work that waits for calls, and so cannot be a task of `BackgroundWork`.
+
+    It pauses at its bare yields. Its waits count as work, because this broker may be serving the call itself.
+    """
+    started_at = clock.monotonic()
+    for wait in steps:
+        if wait is not None:
+            yield wait
+            continue
+        if seconds := timers.pacer.pause_after(job, started_at, clock.monotonic()):
+            yield from Promise[None]().wait_until(timers, clock.monotonic() + seconds, None)
+        else:
+            yield
+        started_at = clock.monotonic()
+
+
 def _log_failure(error: Exception) -> None:
     _log.error("a background task failed", exc_info=error)

@@ -80,6 +80,7 @@ class PeerCalls(NamedTuple):
             if isinstance(more, KafkaError) or not more.inspected:
                 break
             found = found.followed_by(more)
+            yield
         return found
 
     def produce(self, partition: TopicPartition, batch: bytes) -> Steps[list[int | KafkaError]]:
