@@ -247,7 +247,7 @@ golden: $(DEPENDENCIES) ## record tests/golden/messages and behaviour again from
 	@tools/kafka-home .cache/kafka-$(KAFKA_VERSION) $(patsubst newest,RELEASE,$(KAFKA_VERSION))
 	@PYTHONPATH=src $(BIN)/python -m tools.golden .cache/kafka-$(KAFKA_VERSION) $(GOLDEN)
 
-bench: $(INSTALLED) ## measure and rewrite every table of docs/performance.md and benchmarks/README.md (about an hour, or SECTIONS=defaults)
+bench: $(INSTALLED) ## measure and rewrite every table of docs/performance.md and benchmarks/README.md (about 90 minutes, or SECTIONS=defaults)
 	$(BIN)/python -m benchmarks.page $(SECTIONS)
 
 gate: $(INSTALLED) ## check broker CPU per request and per GB against the C baseline of the same run

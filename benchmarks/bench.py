@@ -2,7 +2,7 @@
 
     python -m benchmarks.bench [SECTION ...] [--rounds 3] [--seconds 0.3] [--only REGEX] [--write]
 
-All sections take 10 to 20 minutes. `--write` replaces each section's tables as it finishes, and redraws the chart.
+All sections take about half an hour. `--write` replaces each section's tables as it finishes, and redraws the chart.
 README.md describes the method. Exits with 1 if a load failed.
 """
 

@@ -101,7 +101,7 @@ def measure_stages(quix: Path, rounds: int) -> Sheet:
             for name, (python, load) in loads.items():
                 sheet.put(name, "Records per CPU second", round(_sample(python, load, target, source)[1], -2))
             _, rate = _sample(sys.executable, "ottla_batched_own_decoder", target, source)
-            sheet.put("Ottla, `Batched`", "The same with `deserialize_json` instead of `json.loads`", round(rate, -2))
+            sheet.put("Ottla, `Batched`", "Records per CPU second, with `deserialize_json`", round(rate, -2))
             rate, _ = _sample(sys.executable, "ottla_sleeping", target, source)
             sheet.put("Ottla", "200 handlers that sleep 10 ms: share of the ideal rate", round(rate / IDEAL_RATE, 3))
             percentiles = statistics.quantiles(_latencies_ms(target), n=100)
