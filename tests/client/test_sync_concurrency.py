@@ -13,6 +13,7 @@ import pytest
 from ottla.client import GroupSettings, RebalanceListener, TopicPartition, sync
 from ottla.errors import MessageTooLarge
 from ottla.testing.cluster import broker_in_thread
+from tests.client.unusual_errors import Forwarding
 
 
 @pytest.fixture(scope="module")
@@ -230,6 +231,16 @@ def test_polling_continues_after_a_deserializer_error(address, consumer, topic):
     consumer.commit()
     assert [row.offset for row in consumer.committed().values() if row.offset] == [1]
     assert take(consumer, 1) == [3]
+
+
+def test_a_poll_raises_a_listeners_error_that_forwards_its_attributes(consumer, topic):
+    class Failing(RebalanceListener):
+        def on_assigned(self, partitions):
+            raise Forwarding
+
+    consumer.subscribe(topic, listener=Failing())
+    with pytest.raises(Forwarding):
+        take(consumer, 1)
 
 
 def test_a_closed_consumer_still_looks_up_offsets(producer, consumer, topic):

@@ -5,7 +5,6 @@ import contextvars
 import logging
 import weakref
 from collections import Counter
-from dataclasses import dataclass
 from logging.handlers import BufferingHandler
 
 import pytest
@@ -27,8 +26,10 @@ from ottla.client import (
 from ottla.client.admin import ConfigResource, ResourceType
 from ottla.client.errors import DeliveryExpired
 from ottla.client.registry import RegistryUnavailable
+from ottla.client.runtime.logs import client_logger
 from ottla.client.worker.reasons import MAX_CHARACTERS, reason_of
 from ottla.errors import MessageTooLarge, UnknownTopicOrPartition
+from tests.client.unusual_errors import Forwarding, Frozen
 from tests.client.worker.processing import dead_letters, distinct, fill, member, processing
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
@@ -299,16 +300,6 @@ async def test_an_error_that_python_cannot_format_is_raised_or_stored(script):
     assert b"ApiError" in letter.headers[-1][1]
 
 
-class Forwarding(Exception):
-    def __getattr__(self, name):
-        return {"code": 7}[name]
-
-
-@dataclass(frozen=True)
-class Frozen(Exception):
-    code: int = 7
-
-
 @pytest.mark.parametrize("kind", [Forwarding, Frozen])
 @staged
 async def test_an_error_with_unusual_attributes_is_retried_and_stored(script, kind):
@@ -334,6 +325,11 @@ async def test_an_error_that_forwards_its_attributes_stops_a_worker_with_a_note(
     with pytest.raises(Forwarding) as raised:
         await run("process", handle, None)
     assert raised.value.__notes__[0].startswith("while processing offset 0")
+
+
+def test_a_warning_is_logged_even_if_python_cannot_format_its_error(caplog):
+    client_logger("ottla.client.worker.worker").warning("stopping", exc_info=Forwarding())
+    assert "stopping" in caplog.text
 
 
 @pytest.mark.parametrize("kind", [Forwarding, Frozen])

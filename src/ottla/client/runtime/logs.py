@@ -17,6 +17,8 @@ from collections.abc import Callable
 from contextvars import copy_context
 from typing import Any, Final
 
+from ottla.client.runtime.foreign_errors import format_error
+
 HANDLER_SECONDS: Final = 1.0
 """How long the background loop waits for the handlers of a record. It waits for no other until they finish."""
 
@@ -28,6 +30,7 @@ _logging: Final[Any] = logging
 def client_logger(name: str) -> logging.Logger:
     """Return the logger of a module whose code may run on the background loop."""
     logger = logging.getLogger(name)
+    logger.addFilter(_drop_unformattable_error)
     logger.addFilter(_unless_relayed)
     return logger
 
@@ -62,6 +65,13 @@ def without_logging_lock(wait: Callable[[], None]) -> None:
     finally:
         for _ in range(depth):
             lock.acquire()
+
+
+def _drop_unformattable_error(record: logging.LogRecord) -> bool:
+    """Keep the message but not the traceback if Python cannot format the error, because logging it would raise."""
+    if record.exc_info and (error := record.exc_info[1]) is not None and format_error(error) is None:
+        record.exc_info = None
+    return True
 
 
 def _unless_relayed(record: logging.LogRecord) -> bool:

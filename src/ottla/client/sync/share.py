@@ -11,6 +11,7 @@ from ottla.client.arguments.validation import checked_arguments, hot_path
 from ottla.client.consumer.deserializing import Deserializers
 from ottla.client.errors import ClientClosed
 from ottla.client.network.cluster import ClusterSettings
+from ottla.client.runtime.foreign_errors import attribute_of
 from ottla.client.runtime.loop_thread import shared_loop
 from ottla.client.runtime.type_variables import ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer, PreparedDeserializer
@@ -116,7 +117,7 @@ class ShareConsumer(Client[async_share.ShareConsumer[ReadKeyT, ReadValueT]]):
                 self.put_back(*raw[len(records) :])
         except BaseException as error:
             is_abandoned = True
-            kept = 1 if hasattr(error, "consumer_record") else 0
+            kept = 1 if attribute_of(error, "consumer_record") is not None else 0
             self._on_loop(lambda: self._target.put_back(*raw[kept:]))
             raise
         return records

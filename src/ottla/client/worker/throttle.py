@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from ottla.client.consumer.records import ConsumerRecord
-from ottla.client.runtime.foreign_errors import format_error
 
 QUIET_SECONDS: Final = 60.0
 """Each kind of warning gets at most one line in this time."""
@@ -135,7 +134,7 @@ def _write(line: _Line, suppressed: int) -> None:
     if not logger.isEnabledFor(logging.WARNING):
         return
     path, number, function, _ = logger.findCaller()
-    failure = None if error is None or format_error(error) is None else (type(error), error, error.__traceback__)
+    failure = None if error is None else (type(error), error, error.__traceback__)
     entry = logger.makeRecord(
         logger.name, logging.WARNING, path, number, line.message, line.arguments, failure, function
     )
