@@ -557,16 +557,22 @@ def test_the_backup_of_an_emptied_broker_is_restored_only_by_its_id(host):
     assert host("restore restic.env --snapshot bbbbbbbb").code == 0
 
 
-@pytest.mark.parametrize(
-    ("clusters", "is_mixed"), [("old empty", True), ("old old", False), ("old", False), ("", False)]
-)
+@pytest.mark.parametrize(("clusters", "is_mixed"), [("old empty", True), ("old old", False)])
 def test_backups_of_different_copies_raise_an_alert_without_failing(host, clusters, is_mixed):
-    """The metadata of a backup without a cluster cannot be read."""
     host.put(RULES, "")
     host.cluster_ids = dict(zip(host.cluster_ids, clusters.split(), strict=False))
     done = host("snapshots restic.env --alert")
     (alert,) = host.ran("alertname=OttlaBackupsMixed")
     assert (done.code, "different copies" in done.err, "different copies" in alert) == (0, is_mixed, is_mixed)
+
+
+@pytest.mark.parametrize("snapshot", ["aaaaaaaa", "bbbbbbbb"])
+def test_metadata_that_cannot_be_fetched_neither_raises_nor_ends_the_alert(host, snapshot):
+    host.put(RULES, "")
+    del host.cluster_ids[snapshot]
+    done = host("snapshots restic.env --alert")
+    assert (done.code, "cannot read the metadata" in done.err) == (0, True)
+    assert not host.ran("alertname=OttlaBackupsMixed")
 
 
 @pytest.mark.slow

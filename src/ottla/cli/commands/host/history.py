@@ -52,8 +52,14 @@ def choose_snapshot(repository: Repository, wanted: str | None) -> Snapshot:
 
 
 def alert_if_mixed(machine: Machine, repository: Repository, snapshots: list[Snapshot]) -> None:
-    """Warn and raise an alert if the last backup does not continue the one before it, and otherwise end the alert."""
-    origins = _read_origins(repository, snapshots[-2:])
+    """Warn and raise an alert if the last backup does not continue the one before it, and otherwise end the alert.
+
+    If either cannot be read, the alert stays as it is.
+    """
+    compared = snapshots[-2:]
+    origins = _read_origins(repository, compared)
+    if len(origins) < len(compared):
+        return
     if not origins or len(find_candidates(origins)) == 1:
         end_alert(machine, _ALERT)
         return
