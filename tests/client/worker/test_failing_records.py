@@ -330,6 +330,7 @@ async def test_an_error_that_forwards_its_attributes_stops_a_worker_with_a_note(
 def test_a_warning_is_logged_even_if_python_cannot_format_its_error(caplog):
     client_logger("ottla.client.worker.worker").warning("stopping", exc_info=Forwarding())
     assert "stopping" in caplog.text
+    assert "Forwarding" in caplog.text
 
 
 @pytest.mark.parametrize("kind", [Forwarding, Frozen])

@@ -43,6 +43,7 @@ from ottla.client.producer.router import LAST_TIMESTAMP_MS, OutgoingRecord, Reco
 from ottla.client.producer.sender import Sender, SenderSettings
 from ottla.client.producer.serializing import TopicSerializers, split
 from ottla.client.runtime.at_exit import OpenProducer, exit_flush
+from ottla.client.runtime.foreign_errors import add_note
 from ottla.client.runtime.generics import Generic
 from ottla.client.runtime.logs import client_logger, records_text
 from ottla.client.runtime.type_variables import SentKeyT, SentValueT
@@ -291,7 +292,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
             with self._wait_notice.in_cleanup(error):
                 await self._within_cleanup_time(self.close())
         if self.failed_count > failed_before:
-            error.add_note(f"the producer closed with {self.failed_count - failed_before} undelivered records")
+            add_note(error, f"the producer closed with {self.failed_count - failed_before} undelivered records")
 
     def _stops_at_once(self, error: BaseException) -> bool:
         """Return whether `error` ends a `with` block without a flush.

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import logging
 import threading
+import traceback
 from collections.abc import Callable
 from contextvars import copy_context
 from typing import Any, Final
@@ -30,7 +31,7 @@ _logging: Final[Any] = logging
 def client_logger(name: str) -> logging.Logger:
     """Return the logger of a module whose code may run on the background loop."""
     logger = logging.getLogger(name)
-    logger.addFilter(_drop_unformattable_error)
+    logger.addFilter(_replace_unformattable_error)
     logger.addFilter(_unless_relayed)
     return logger
 
@@ -67,10 +68,11 @@ def without_logging_lock(wait: Callable[[], None]) -> None:
             lock.acquire()
 
 
-def _drop_unformattable_error(record: logging.LogRecord) -> bool:
-    """Keep the message but not the traceback if Python cannot format the error, because logging it would raise."""
+def _replace_unformattable_error(record: logging.LogRecord) -> bool:
+    """Log only an error's frames and type if Python cannot format it, because the handlers would raise."""
     if record.exc_info and (error := record.exc_info[1]) is not None and format_error(error) is None:
         record.exc_info = None
+        record.exc_text = "".join(traceback.format_tb(error.__traceback__)) + type(error).__name__
     return True
 
 
