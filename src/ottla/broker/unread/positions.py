@@ -48,8 +48,9 @@ class LocalPositions:
                 except KafkaError:
                     found.is_complete = False
             found.is_complete &= not shards.is_loading
+        wanted = set(partitions)
         for group_id, offsets in self.expired:
-            for partition in filter(offsets.__contains__, partitions):
+            for partition in filter(wanted.__contains__, offsets):
                 found.add(group_id, partition, offsets[partition])
         return found
 
