@@ -55,6 +55,7 @@ SETTINGS: Final = (
     "log.cleaner.backoff.ms=500",
     "log.segment.delete.delay.ms=0",
     "ottla.log.scrub.bytes.per.second=0",
+    "offsets.retention.check.interval.ms=86400000",  # a check's tombstones would count as those of a deleted topic
 )
 
 BACKUP: Final = (sys.executable, "-m", "ottla", "backup")
