@@ -74,6 +74,9 @@ class Workshop:
         self.dead_letters = set()
         """The origin, key and value of each record that `DeadLetters` has skipped."""
 
+    def owners(self):
+        return [one for one in self.members if one.is_alive and one.tenures]
+
 
 def letter_of(record):
     """Return the origin, key and value of a record's dead letter."""
@@ -162,7 +165,7 @@ class Processor(WorkerApplication, RebalanceListener):
         self._handlers = {}
         """For the task of each running handler: its records, as `Started`."""
         self._last_handler = []
-        self._next_handler_hangs = False
+        self.next_handler_hangs = False
         self._started_at = self._stalled_until = self.loop.now
         group.members.append(self)
 
@@ -233,7 +236,7 @@ class Processor(WorkerApplication, RebalanceListener):
 
     async def close_with_a_gap(self):
         """Let later records finish while one hangs, and then leave. The next owner must skip exactly those."""
-        self._next_handler_hangs = True
+        self.next_handler_hangs = True
         await asyncio.sleep(SESSION_SECONDS)
         if self.is_alive:
             self.close_soon()
@@ -281,8 +284,8 @@ class Processor(WorkerApplication, RebalanceListener):
         seconds = self.random.choice((0, 0, 0.001, 0.3, 1))
         if self.misbehaves(0.08):
             seconds = self.random.choice((3, SESSION_SECONDS + 4, MAX_POLL_SECONDS + 15))
-        if self._next_handler_hangs:
-            seconds, self._next_handler_hangs = MAX_POLL_SECONDS + 45, False
+        if self.next_handler_hangs:
+            seconds, self.next_handler_hangs = MAX_POLL_SECONDS + 45, False
         if seconds := max(seconds, self._stalled_until - self.loop.now):
             await asyncio.sleep(seconds)
         if self.misbehaves(0.005):

@@ -8,6 +8,7 @@ from random import Random
 
 from tests.simulation.applications import cluster, network
 from tests.simulation.applications.crews import DELIVERY_LIMIT, Crew, CrewMember
+from tests.simulation.applications.handovers import Handovers
 from tests.simulation.applications.members import Group, Loner, Member
 from tests.simulation.applications.pipelines import Copier, Pipeline
 from tests.simulation.applications.process import Service
@@ -91,6 +92,8 @@ class Scenario:
             stage.is_wild = False
             world.trace("applications behave from now on")
             await self._recover()
+            if self.kind == "workshop":
+                await Handovers(stage, self.operator, self.groups[0], self._catch_up).run()
             await self._audit()
 
     async def _start_broker(self):
@@ -177,8 +180,7 @@ class Scenario:
 
     def _choose_processor(self, is_suitable=lambda _: True):
         """Return an application of `process` that owns partitions, or None."""
-        members = self.groups[0].members if self.kind == "workshop" else []
-        owners = [one for one in members if one.is_alive and one.tenures and is_suitable(one)]
+        owners = list(filter(is_suitable, self.groups[0].owners())) if self.kind == "workshop" else []
         return self.random.choice(owners) if owners else None
 
     async def _storm(self, seconds):
@@ -231,11 +233,16 @@ class Scenario:
         await operator.finish()
         await world.eventually(self._check_writers, world.loop.now)
         await asyncio.gather(*(service.stop() for service in self.writers))
-        await world.eventually(self._check_readers)
+        await self._catch_up()
         if self.archive:
             await world.eventually(operator.check_transactions_ended)
             await world.eventually(self.archive.check_replayed, world.loop.now)
         await asyncio.gather(*(service.stop() for service in self.readers))
+
+    async def _catch_up(self):
+        """Wait until the readers have got through a new last record of each partition."""
+        self.last_offsets.clear()
+        await self.world.eventually(self._check_readers)
 
     async def _check_writers(self, since):
         for service in self.writers:
