@@ -65,7 +65,7 @@ def order_from(port, order):
 
 
 GUNICORN = [sys.executable, "-m", "gunicorn", "--preload", "--workers=2", "--no-control-socket", "shop"]
-UWSGI = ["uwsgi", "--master", "--enable-threads", "--module=shop"]
+UWSGI = ["uwsgi", "--master", "--enable-threads", "--module=shop", "--hook-accepting=print:ready"]
 UWSGI += ["--max-requests=7", "--min-worker-lifetime=0", "--hook-master-start=unix_signal:15 gracefully_kill_them_all"]
 AT_IMPORT = ["env", "PUBLISH_AT_IMPORT=1"]
 """Unless the workers import the application themselves, each then inherits a producer."""
@@ -113,8 +113,9 @@ def test_recycled_web_workers_deliver_every_record(full_site, command):
         recycled = [Path("/proc", pid) for pid, count in served.items() if count >= 7]
         assert recycled
         server.wait_until(lambda: not any(map(Path.exists, recycled)), "the end of the recycled workers")
-        if "uwsgi" in command:  # its master never stops a worker that it starts after the signal
-            server.wait_until(lambda: server.output.count("Respawned") == len(recycled), "their successors")
+        if "uwsgi" in command:  # a worker that is still starting misses the signal, and its master then waits forever
+            workers = len(recycled) + (2 if "--processes=2" in command else 1)
+            server.wait_until(lambda: server.output.count("(accepting)") == workers, "their successors")
         stop(server)
     assert stored_orders(address) == ORDERS
 
