@@ -15,6 +15,7 @@ import subprocess
 import sys
 import tomllib
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 import pytest
@@ -74,10 +75,13 @@ def test_its_test_fails_without(safeguard, tmp_path):
     options = ["-qx", "--tb=line", "--show-capture=no", "-p", "no:cacheprovider"]
     # A test that needs a bucket says so. The others are quicker without one.
     environment = {"OTTLA_TEST_STORE": "database", **os.environ, "PYTHONPATH": str(tmp_path)}
-    command = [sys.executable, "-m", "pytest", *options, f"tests/{safeguard.test}"]
-    output = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False).stdout
+    # In the shared directory, pytest would delete other runs' files before its summary, and end if that fails.
+    with TemporaryDirectory(ignore_cleanup_errors=True) as directory:
+        command = [sys.executable, "-m", "pytest", *options, f"--basetemp={directory}", f"tests/{safeguard.test}"]
+        run = subprocess.run(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True, check=False)
     shutil.rmtree(copy)
 
+    output = run.stdout
     print(output)
     assert "\nFAILED " in output, "the test does not notice that the safeguard is disabled"
     assert safeguard.failure in output and not re.search(BROKEN_REPLACEMENT, output), "it fails for another reason"
