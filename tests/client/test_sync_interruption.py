@@ -24,6 +24,7 @@ from ottla.client.runtime import loop_thread
 from ottla.client.runtime.loop_thread import CallbackQueue, shared_loop
 from ottla.config.resource_type import ResourceType
 from ottla.testing.cluster import broker_in_thread
+from tests.client.unusual_errors import Forwarding
 
 pytestmark = pytest.mark.filterwarnings(
     "ignore:coroutine .* was never awaited",  # interrupted before it could be scheduled
@@ -246,6 +247,28 @@ def test_a_share_consumer_drops_no_record(address, producer, topic):
         sweep(lambda: read_record(consumer, seen), check=lambda: read_record(consumer, seen))
         assert [record.offset for record in seen] == list(range(len(seen)))
         sweep(process, check=lambda: read_record(consumer, seen))
+
+
+def test_a_share_consumer_keeps_its_record_after_an_interrupt_that_forwards_its_attributes(address, producer, topic):
+    class Interrupt(KeyboardInterrupt):
+        __getattr__ = Forwarding.__getattr__
+
+    interrupts = [Interrupt()]
+
+    def deserialize(value):
+        if interrupts:
+            raise interrupts.pop()
+        return value
+
+    with sync.Admin(address) as admin:
+        admin.alter_configs({ConfigResource(ResourceType.GROUP, topic): {"share.auto.offset.reset": "earliest"}})
+    producer.send(topic, "job")
+    with sync.ShareConsumer(address, group=topic, value_deserializer=deserialize) as consumer:
+        consumer.subscribe(topic)
+        with pytest.raises((Interrupt, KeyError)) as raised:  # pytest could not format the context of a KeyError
+            consumer.next_batch(SECONDS * 1000)
+        assert raised.type is Interrupt
+        assert [(one.value, one.delivery_count) for one in consumer.next_batch(SECONDS * 1000)] == [(b"job", 1)]
 
 
 @pytest.mark.slow
