@@ -7,6 +7,7 @@ from functools import partial
 from ottla.client import Batched
 from tests.simulation.applications.process import Service
 from tests.simulation.applications.processors import Processor
+from tests.simulation.model import require
 
 BATCH_WAIT_SECONDS = 6
 
@@ -22,16 +23,19 @@ class SerialProcessor(Processor):
 
 
 class Handovers:
-    """The group's earlier members must have stopped. `catch_up` waits until the group has finished all records."""
+    """The group's earlier members must have stopped. `catch_up(services)` waits until all records are finished."""
 
     def __init__(self, stage, operator, group, catch_up):
         self._stage = stage
         self._operator = operator
         self._group = group
-        self._catch_up = catch_up
         self._services = []
+        self._catch_up = partial(catch_up, self._services)
 
     async def run(self):
+        for topic in self._group.topics:
+            if topic not in self._stage.world.model.topics:
+                await self._operator.add(topic)
         self._add_member()
         await self._catch_up()
         await self._revoke_from_hanging_handler()
@@ -42,18 +46,22 @@ class Handovers:
 
     async def _revoke_from_hanging_handler(self):
         """The handler is cancelled. Its batch's records of the partitions that stay must then run again."""
-        for owner in self._group.owners():
-            owner.next_handler_hangs = True
+        owner = await self._stage.world.eventually(self._find_owner)
+        owner.next_handler_hangs = True
         await self._pile_up()
         self._add_member()
 
     async def _cut_off_owner(self):
         """Once the other member has taken over, the owner must not start the records that it has read ahead."""
-        stage = self._stage
-        if owners := self._group.owners():
-            stage.disturbed_until = math.inf
-            await asyncio.gather(owners[0].cut_off_with_backlog(), self._pile_up())
-            stage.disturbed_until = stage.world.loop.now
+        owner = await self._stage.world.eventually(self._find_owner)
+        self._stage.disturbed_until = math.inf
+        await asyncio.gather(owner.cut_off_with_backlog(), self._pile_up())
+        self._stage.disturbed_until = self._stage.world.loop.now
+
+    async def _find_owner(self):
+        owners = self._group.owners()
+        require(owners, "no progress", "no member owns a partition")
+        return owners[0]
 
     def _add_member(self):
         name = f"{self._group.name}{len(self._services)}"

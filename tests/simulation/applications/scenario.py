@@ -233,23 +233,23 @@ class Scenario:
         await operator.finish()
         await world.eventually(self._check_writers, world.loop.now)
         await asyncio.gather(*(service.stop() for service in self.writers))
-        await self._catch_up()
+        await self._catch_up(self.readers)
         if self.archive:
             await world.eventually(operator.check_transactions_ended)
             await world.eventually(self.archive.check_replayed, world.loop.now)
         await asyncio.gather(*(service.stop() for service in self.readers))
 
-    async def _catch_up(self):
+    async def _catch_up(self, readers):
         """Wait until the readers have got through a new last record of each partition."""
         self.last_offsets.clear()
-        await self.world.eventually(self._check_readers)
+        await self.world.eventually(self._check_readers, readers)
 
     async def _check_writers(self, since):
         for service in self.writers:
             require(service.application and service.application.succeeded_at > since, "no progress", service.describe())
 
-    async def _check_readers(self):
-        services = ", ".join(service.describe() for service in self.readers)
+    async def _check_readers(self, readers):
+        services = ", ".join(service.describe() for service in readers)
         behind = [one for reader in self.groups + self.queues for one in await self._behind(reader)]
         require(not behind, "no progress", behind, "are not finished by", services)
         if self.kind in CREW_KINDS:  # jobs have no order, so the last one says nothing about the others
