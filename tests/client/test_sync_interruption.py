@@ -265,7 +265,7 @@ def test_a_share_consumer_keeps_its_record_after_an_interrupt_that_forwards_its_
     producer.send(topic, "job")
     with sync.ShareConsumer(address, group=topic, value_deserializer=deserialize) as consumer:
         consumer.subscribe(topic)
-        with pytest.raises((Interrupt, KeyError)) as raised:  # pytest could not format the context of a KeyError
+        with pytest.raises((Interrupt, KeyError)) as raised:  # a KeyError from `hasattr` would crash pytest's report
             consumer.next_batch(SECONDS * 1000)
         assert raised.type is Interrupt
         assert [(one.value, one.delivery_count) for one in consumer.next_batch(SECONDS * 1000)] == [(b"job", 1)]

@@ -65,7 +65,8 @@ def order_from(port, order):
 
 
 GUNICORN = [sys.executable, "-m", "gunicorn", "--preload", "--workers=2", "--no-control-socket", "shop"]
-UWSGI = ["uwsgi", "--master", "--enable-threads", "--module=shop", "--hook-accepting=print:ready"]
+UWSGI = ["uwsgi", "--master", "--enable-threads", "--module=shop"]
+UWSGI += ["--hook-accepting=print:ready"]  # each worker logs "(accepting)" as it runs this hook
 UWSGI += ["--max-requests=7", "--min-worker-lifetime=0", "--hook-master-start=unix_signal:15 gracefully_kill_them_all"]
 AT_IMPORT = ["env", "PUBLISH_AT_IMPORT=1"]
 """Unless the workers import the application themselves, each then inherits a producer."""
