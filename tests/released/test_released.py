@@ -14,6 +14,7 @@ from tests.released.snapshot import (
     KEEP_RECORDS,
     SETTINGS,
     contents,
+    described,
     flags,
     ottla,
     parameters,
@@ -31,6 +32,10 @@ pytestmark = pytest.mark.slow
 
 since_0_3 = pytest.mark.parametrize(
     "release", [release for release in RELEASES if "extras" in facts_of(release)], ids=lambda path: path.name
+)
+
+since_0_11 = pytest.mark.parametrize(
+    "release", [one for one in RELEASES if "erasure" in facts_of(one).get("extras", ())], ids=lambda path: path.name
 )
 
 
@@ -138,3 +143,13 @@ def test_a_mirror_stays_read_only_until_it_is_promoted(release, data):
             ottla("mirror", "promote", "--force", "--source", source, "-b", broker.address)
         offset = producer.send("atomic", b"accepted", partition=1).offset
         assert records(broker.address, "atomic") == [*recorded, [1, offset, "accepted"]]
+
+
+@since_0_11
+def test_repeating_an_interrupted_erasure_restores_the_segment_jitter(release, data):
+    recorded = facts_of(release)["extras"]["erasure"]
+    with started(data / "erasure", KEEP_RECORDS, "log.cleaner.backoff.ms=100") as broker:
+        assert described(broker.address, "people")["configs"]["segment.jitter.ms"] != recorded["segment.jitter.ms"]
+        ottla("topics", "erase", "people", "--key", "ann", "-b", broker.address)
+        assert described(broker.address, "people")["configs"] == recorded
+        assert [value for *_, value in records(broker.address, "people") if value] == ["2"]
