@@ -5,7 +5,7 @@ import tempfile
 from pathlib import Path
 
 from ottla.storage.backup.manifest import VERSION
-from tests.released.snapshot import SETTINGS, TOPICS, contents, fill, ottla, pack, registry_contents
+from tests.released.snapshot import JSON_COMMANDS, SETTINGS, TOPICS, contents, fill, ottla, pack, registry_contents
 from tests.support.registry import FREE, WEIGHT, avro, wait_for_api
 from tests.support.web import serve_with_http
 
@@ -16,8 +16,8 @@ def serve(directories):
     return serve_with_http(directories, "--registry", FREE, settings=SETTINGS)
 
 
-def stored_contents(broker):
-    found = contents(broker) | {"registry": registry_contents(wait_for_api(broker))}
+def stored_contents(broker, keys=(*TOPICS, *JSON_COMMANDS)):
+    found = contents(broker, keys) | {"registry": registry_contents(wait_for_api(broker))}
     return {key: value for key, value in found.items() if key not in ("routes", "metrics")}
 
 

@@ -19,4 +19,4 @@ def test_a_recorded_backup_is_restored_whole(version, tmp_path):
     ottla("backup", "restore", backup, "--data", directories)
     recorded = json.loads((BACKUPS / f"{version}.json").read_text())
     with serve(directories) as broker:
-        assert without_new_fields(stored_contents(broker), recorded) == recorded
+        assert without_new_fields(stored_contents(broker, recorded), recorded) == recorded
