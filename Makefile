@@ -70,7 +70,7 @@ SAMPLE ?=
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
 
-$(RUNTIME): requirements-schemas.lock
+$(RUNTIME): requirements/schemas.lock
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "ottla needs Python 3.11 or newer; set PYTHON=..." >&2; exit 1; }
 	@echo "ottla: installing the runtime dependencies into $(VENV)"
 	@test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
@@ -78,7 +78,7 @@ $(RUNTIME): requirements-schemas.lock
 	@touch $@
 
 # pip would spend most of its time on writing bytecode, with one core. Like pip, skip the files that do not compile.
-$(DEPENDENCIES): requirements-dev.lock $(RUNTIME)
+$(DEPENDENCIES): requirements/dev.lock $(RUNTIME)
 	@echo "ottla: installing the development tools into $(VENV)"
 	@$(PIP) install -q --no-compile --no-deps --require-hashes -r $<
 	@$(BIN)/python -W ignore -m compileall -qq -j 0 $(VENV)/lib || true
@@ -153,7 +153,7 @@ test-arm64: $(DEPENDENCIES) ## use a broker on ARM64 in QEMU, and kill it; needs
 	@tools/environment arm64 .venv-arm64
 	@$(BIN)/python -m pytest -q --timeout 1800 -m soak tests/install/test_arm64.py
 
-$(HOST_ROOT): tools/host-root requirements-cluster.lock contrib/requirements-build.lock $(patsubst %,docs/operations/%.md,production deployment lost-host)
+$(HOST_ROOT): tools/host-root requirements/cluster.lock contrib/requirements-build.lock $(patsubst %,docs/operations/%.md,production deployment lost-host)
 	@tools/host-root $(@D)
 
 $(KUBERNETES):

@@ -111,7 +111,7 @@ def describe_origin() -> str:
     """Name the machine and the last commit that changed the product, which a commit of results does not."""
 
     def git(*words: str) -> str:
-        command = ["git", *words, "--", "src", "setup.py", "requirements*.lock"]
+        command = ["git", *words, "--", "src", "setup.py", "requirements"]
         done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
         return done.stdout.strip()
 

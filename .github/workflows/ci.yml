@@ -50,7 +50,7 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: ${{ matrix.python }}
-      - run: python -m pip install --no-deps --require-hashes -r requirements-dev.lock
+      - run: python -m pip install --no-deps --require-hashes -r requirements/dev.lock
       - run: python -m pip install --no-deps .
       - run: python -m pytest -q -n 2 # the subset in tests/windows/subset.py
 
@@ -64,7 +64,7 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: "3.14"
-      - run: python -m pip install --no-deps --require-hashes -r requirements-dev.lock
+      - run: python -m pip install --no-deps --require-hashes -r requirements/dev.lock
       - run: OTTLA_COMPILE=1 python -m pip install --no-deps .
       - run: python -m pytest -q -n 2 tests/storage tests/server tests/testing tests/cli tests/registry
 

@@ -87,7 +87,7 @@ def test_the_script_builds_with_the_tools_that_the_tests_use() -> None:
         return set(re.findall(r"(?m)^[\w.-]+==\S+", path.read_text(encoding="utf-8")))
 
     tools = read_pins(CONTRIB / "requirements-build.lock")
-    assert tools <= read_pins(ROOT / "requirements-dev.lock"), "run `make lock`"
+    assert tools <= read_pins(ROOT / "requirements/dev.lock"), "run `make lock`"
     assert {"setuptools", "mypy"} <= {pin.partition("==")[0] for pin in tools}
 
 

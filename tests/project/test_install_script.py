@@ -40,7 +40,7 @@ class Host:
         self.write("clone/contrib/install", STAND_INS + script)
         for name in ("etc/ottla/server.properties", "etc/systemd/system/other", "run/systemd/system/other"):
             self.write(name, "")
-        for name in ("requirements-cluster.lock", *(f"contrib/{one.name}" for one in ROOT.glob("contrib/ottla*"))):
+        for name in ("requirements/cluster.lock", *(f"contrib/{one.name}" for one in ROOT.glob("contrib/ottla*"))):
             self.write(f"clone/{name}", "")
         self.write("clone/contrib/monitoring/alerts.yml", "")
         self.write("uid", str(os.getuid()))

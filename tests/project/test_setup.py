@@ -63,7 +63,7 @@ def test_only_the_compiled_build_brings_uvloop_and_narrows_librt(setup):
     assert re.search(r"librt\S*<", compiled) and not re.search(r"librt\S*<", pure)
 
 
-@pytest.mark.parametrize("lock", ["requirements.lock", "requirements-schemas.lock", "requirements-cluster.lock"])
+@pytest.mark.parametrize("lock", ["requirements/schemas.lock", "requirements/cluster.lock"])
 def test_a_lock_file_has_what_the_compiled_build_requires(setup, lock):
     pins = re.findall(r"(?m)^([\w.-]+)==(\S+)", (ROOT / lock).read_text(encoding="utf-8"))
     for needed in map(Requirement, setup["requirements"](is_compiled=True)):
