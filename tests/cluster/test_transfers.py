@@ -460,23 +460,26 @@ def test_a_store_that_cannot_return_records_is_named_before_it_has_any(monkeypat
     assert ("its records cannot be read back" in caplog.text) == (range_status == 200)
 
 
-def test_a_hedge_passes_a_store_that_allows_one_write_a_second_to_a_key():
+@pytest.mark.parametrize(("brokers", "uploads"), [(1, 1), (6, 1), (3, 4)])
+def test_all_hedges_pass_in_one_round_if_a_store_allows_one_write_a_second_to_a_key(brokers, uploads):
     written_at = {}
 
     class LimitingLink(Link):
         async def put_async(self, key, data, **options):
-            now = asyncio.get_running_loop().time()
-            if now < written_at.get(key, -math.inf) + 1:
+            if now() < written_at.get(key, -math.inf) + 1:
                 raise OSError("429 Too Many Requests")
-            written_at[key] = now
+            written_at[key] = now()
             return await super().put_async(key, data, **options)
 
     async def scenario():
-        link = LimitingLink(10**8)
-        link.hangs_above_bytes = 300_000
-        upload = asyncio.create_task(link.transfer("put", MIB))
+        links = [LimitingLink(10**8) for _ in range(brokers)]
+        transfers = []
+        for broker, link in enumerate(links):
+            link.hangs_above_bytes = 300_000
+            transfers += [asyncio.create_task(link.transfer("put", MIB, f"{broker}/{one}")) for one in range(uploads)]
         await asyncio.sleep(130)
-        link.hangs_above_bytes = math.inf
-        assert await upload < 160
+        for link in links:
+            link.hangs_above_bytes = math.inf
+        assert max(await asyncio.gather(*transfers)) < 160
 
     simulated(scenario)

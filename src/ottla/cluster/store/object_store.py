@@ -14,6 +14,7 @@ from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from functools import partial
 from hashlib import md5
+from itertools import cycle
 from pathlib import Path
 from time import perf_counter
 from typing import Any, Final, Literal, NamedTuple, TypeVar
@@ -38,10 +39,12 @@ PART_BYTES: Final = 8 << 20
 CONCURRENT_PARTS: Final = 2
 FOLDER_THREADS: Final = 16
 CONFIRMING_BYTES: Final = 64
-SAMPLE_KEY: Final = "probe-sample"
-"""All brokers overwrite this object with their samples, and none reads it. See `hedging.py`."""
-LATENCY_KEY: Final = "probe-latency"
-"""For the single byte before a sample. Cloudflare R2 would refuse two writes to one key within a second."""
+SAMPLE_KEYS: Final = 16
+"""How many keys a process uses in turn for its samples (see `hedging.py`). Nothing reads those objects.
+
+GCS and R2 accept one write a second to a key. After an outage, all hung uploads of all brokers send their two samples
+at the same moment, so with a shared key only one upload would pass in each round.
+"""
 KEY_WRITE_ATTEMPTS: Final = 20
 """Each starting broker writes a claim, so about this many can start at once."""
 
@@ -217,6 +220,8 @@ class ObjectStore(Store):
         limit_seconds = limits.transfer_seconds if self._folder is None else None
         self._patience = {lane: Patience(limit_seconds, limits.slow_transfer_seconds) for lane in self._lanes}
         self._timed_out_keys: set[str] = set()
+        process_name = os.urandom(4).hex()
+        self._sample_keys = cycle(f"probe-{process_name}-{number}" for number in range(SAMPLE_KEYS))
         self._folder_threads = asyncio.Semaphore(FOLDER_THREADS)
 
     async def within(self, request: Awaitable[T], seconds: float | None) -> T:
@@ -350,7 +355,7 @@ class ObjectStore(Store):
 
     async def _put_sample(self, size_bytes: int) -> None:
         self.requests["put"] += 1
-        await self._write(LATENCY_KEY if size_bytes == 1 else SAMPLE_KEY, bytes(size_bytes))
+        await self._write(next(self._sample_keys), bytes(size_bytes))
 
     async def _write(self, key: str, data: bytes, mode: Literal["create", "overwrite"] = "overwrite") -> None:
         await self._store.put_async(key, data, mode=mode)
