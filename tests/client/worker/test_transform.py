@@ -2,10 +2,7 @@
 
 import asyncio
 import json
-import logging
 from contextlib import asynccontextmanager, suppress
-from functools import cached_property
-from types import SimpleNamespace
 
 import pytest
 from pydantic import BaseModel
@@ -712,25 +709,15 @@ def reused_beyond_the_sample(record):
 
 
 class Invoice:
-    def __init__(self):
-        self.line, self.itself, self.log = Line(), self, logging.Logger("invoice")
-        self.notes, self.order = [], SimpleNamespace(invoices=[])
-
-    @cached_property
-    def tax(self):
-        return 7
+    def __init__(self, prices):
+        self.prices = prices
 
 
-class Line:
-    __slots__ = ("_cents",)
-
-
-def using_late(use):
-    def handler(record):
-        yield NewRecord("out", {"invoices": [invoice := Invoice()], "line": invoice.line})
-        use(invoice)
-
-    return handler
+def referring_to_a_growing_table(record):
+    prices = {}
+    for sku in ("tea", "cake"):
+        prices[sku] = 350
+        yield NewRecord("out", {"invoice": Invoice(prices)})
 
 
 def without_repr(record):
@@ -741,11 +728,7 @@ def without_repr(record):
     ("handler", "warnings"),
     [
         (filled_in_late, 1),
-        (using_late(lambda invoice: setattr(invoice, "total", 350)), 1),
-        (using_late(lambda invoice: setattr(invoice.line, "_cents", 350)), 1),
-        (using_late(lambda invoice: invoice.log.isEnabledFor(invoice.tax)), 0),
-        (using_late(lambda invoice: invoice.notes.append("late")), 1),
-        (using_late(lambda invoice: invoice.order.invoices.append(invoice)), 0),
+        (referring_to_a_growing_table, 0),
         (states_of_one_dict, 0),
         (reused_beyond_the_sample, 0),
         (without_repr, 0),

@@ -3,20 +3,15 @@
 Such a change is not written, but 0.9.0 wrote it. No rule tells a generator that fills in its output late from one that
 empties a buffer for reuse, so both get the warning.
 
-Objects are compared by their `repr` and their attributes. A serializer cannot be called again, because it may count or
-encrypt. An object to which an attribute refers is compared only by identity, since it may be a parent that is not
-written.
+Objects are compared by their `repr`, so a change that the `repr` does not show goes unnoticed. Attributes are not
+compared, because they may lead to large data that is never written. A serializer cannot be called again, because it may
+count or encrypt.
 """
 
 from __future__ import annotations
 
-import json
-import sys
-from collections import deque
-from collections.abc import Iterable, Iterator
-from functools import cached_property
-from itertools import islice
-from types import GeneratorType, MemberDescriptorType, SimpleNamespace
+from collections.abc import Iterator
+from types import GeneratorType
 from typing import Final
 
 from ottla.client.producer.new_record import NewRecord
@@ -29,8 +24,6 @@ _log = client_logger(__name__)
 
 WATCHED_OUTPUTS: Final = 1000
 """Only a stage's first outputs are compared, because that costs more than serializing them."""
-WATCHED_OBJECTS: Final = 200
-"""The most objects within one output whose attributes are compared."""
 
 
 class LateChanges:
@@ -68,53 +61,8 @@ class LateChanges:
 
 
 def _state_of(part: object) -> int | None:
-    """Return a hash that changes with an object's content, or None if the object cannot be inspected."""
+    """Return a hash of an object's `repr`, or None if `repr` fails."""
     try:
-        return hash((repr(part), *islice(_attribute_texts(part), WATCHED_OBJECTS)))
+        return hash(repr(part))
     except Exception:  # the output itself is valid
         return None
-
-
-def _attribute_texts(part: object) -> Iterator[str]:
-    """Yield the attributes of an object as text, and those of its items if it is a container."""
-    waiting, seen = deque([part]), {id(part)}
-    while waiting:
-        one = waiting.popleft()
-        yield json.dumps(_attributes_of(one), skipkeys=True, default=_value_or_identity)
-        for inner in islice(_items_of(one), WATCHED_OBJECTS):
-            if id(inner) not in seen and not isinstance(inner, str | bytes | int | float):
-                seen.add(id(inner))
-                waiting.append(inner)
-
-
-def _value_or_identity(one: object) -> str | int:
-    return repr(one) if _is_standard(type(one)) else id(one)
-
-
-def _is_standard(kind: type) -> bool:
-    """Return whether a type is the standard library's, and has none of the program's attributes."""
-    return kind.__module__.partition(".")[0] in sys.stdlib_module_names and kind is not SimpleNamespace
-
-
-def _items_of(one: object) -> Iterable[object]:
-    if isinstance(one, dict):
-        return one.values()
-    return one if isinstance(one, list | tuple | set | frozenset | deque) else ()
-
-
-def _attributes_of(one: object) -> dict[str, object]:
-    """Return an object's attributes and slots, without those that mere use changes.
-
-    These are cached properties, and the insides of the standard library's objects, such as a logger or a path.
-    """
-    kind = type(one)
-    if _is_standard(kind):
-        return {}
-    attributes = dict(getattr(one, "__dict__", {}))
-    for base in kind.__mro__:
-        for name, member in vars(base).items():
-            if type(member) is MemberDescriptorType:
-                attributes[name] = getattr(one, name, None)
-            elif isinstance(member, cached_property):
-                attributes.pop(name, None)
-    return attributes
