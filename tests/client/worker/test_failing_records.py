@@ -350,8 +350,40 @@ def test_long_wrappers_and_a_cycle_leave_room_for_the_first_cause():
     for number in range(20):
         error = caused_by(error, Gone(str(number) * 5000))
     root.__cause__ = error
-    text = reason_of(error).text
+    text = reason_of(caused_by(error, Gone())).text
     assert (len(text), text.endswith("; caused by KeyError: 'url'")) == (MAX_CHARACTERS, True)
+
+
+@pytest.mark.parametrize("length", [600, 980, 5000])
+def test_an_error_is_never_shortened_to_make_room_for_its_causes(length):
+    text = reason_of(caused_by(KeyError("y" * 5000), ValueError("x" * length))).text
+    assert text.startswith(f"ValueError: {'x' * length}"[:MAX_CHARACTERS])
+    assert len(text) <= MAX_CHARACTERS
+    assert ("; caused by" in text) == (length == 600)
+
+
+def hide_card_number(_):
+    try:
+        raise OSError("4111-1111")
+    except OSError:
+        raise Gone("invalid card")  # noqa: B904
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@staged
+async def test_a_bad_error_does_not_reveal_the_error_that_was_being_handled(script, kind):
+    await prepare(script, kind, 1)
+    await run(kind, hide_card_number, DeadLetters("dead", bad=Gone))
+    assert "invalid card" in script.warnings[-1]
+    assert "4111" not in repr([script.warnings, await dead_letters()])
+
+
+@staged
+async def test_an_unexpected_error_is_stored_with_the_error_that_was_being_handled(script):
+    await prepare(script, "process", 1)
+    await run("process", hide_card_number, THRICE)
+    (letter,) = await dead_letters()
+    assert letter.headers[-1][1].endswith(b"invalid card; caused by OSError: 4111-1111")
 
 
 @staged

@@ -21,18 +21,24 @@ class Reason(NamedTuple):
     """The names of the errors' types, by which the log tells kinds of failure apart."""
 
 
-def reason_of(error: BaseException, unrelated: Container[int] = ()) -> Reason:
-    """Describe an error and its causes, except those whose ids are `unrelated`. Unlike `str`, this cannot fail."""
+def reason_of(error: BaseException, unrelated: Container[int] = (), *, with_context: bool = False) -> Reason:
+    """Describe an error and its causes, except those whose ids are `unrelated`. Unlike `str`, this cannot fail.
+
+    The causes are the errors named by `raise ... from`, and the members of groups. `with_context` adds the errors that
+    were merely being handled, as a traceback does. Those may quote data that the program has kept out of its own error.
+    """
     if isinstance(error, RetryRequested):
         return Reason(f"Retry: {error}", frozenset({"Retry"}))
-    errors = _unwrap(error, unrelated)
+    errors = _unwrap(error, unrelated, with_context)
     texts = list(dict.fromkeys(format_error(one) or type(one).__name__ for one in errors))
     del texts[MAX_ERRORS // 2 : -MAX_ERRORS // 2]  # the outermost and the innermost errors say most
-    return Reason(_join(texts), frozenset(type(one).__name__ for one in errors))
+    own_text = texts[0][:MAX_CHARACTERS]
+    causes_text = _join_causes(texts[1:], room=MAX_CHARACTERS - len(own_text))
+    return Reason(own_text + causes_text, frozenset(type(one).__name__ for one in errors))
 
 
-def _unwrap(error: BaseException, unrelated: Container[int]) -> list[BaseException]:
-    """Return the errors that a traceback would show, outermost first, including the members of groups."""
+def _unwrap(error: BaseException, unrelated: Container[int], with_context: bool) -> list[BaseException]:
+    """Return an error and its causes, outermost first."""
     found: dict[int, BaseException] = {}
     waiting = [error]
     while waiting:
@@ -40,7 +46,7 @@ def _unwrap(error: BaseException, unrelated: Container[int]) -> list[BaseExcepti
         if id(one) in found:
             continue
         found[id(one)] = one
-        cause = one.__cause__ if one.__suppress_context__ else one.__context__
+        cause = one.__context__ if with_context and not one.__suppress_context__ else one.__cause__
         if cause is not None and id(cause) not in unrelated:
             waiting.append(cause)
         if isinstance(one, BaseExceptionGroup):
@@ -48,12 +54,14 @@ def _unwrap(error: BaseException, unrelated: Container[int]) -> list[BaseExcepti
     return list(found.values())
 
 
-def _join(texts: list[str]) -> str:
-    """Join texts within `MAX_CHARACTERS`. The longest are cut, so that a long wrapper leaves room for its cause."""
-    room = MAX_CHARACTERS - len(_LINK) * (len(texts) - 1)
+def _join_causes(texts: list[str], room: int) -> str:
+    """Join causes within `room` characters. The longest are cut, so that a long wrapper leaves room for its cause."""
+    room -= len(_LINK) * len(texts)
+    if room < len(texts):
+        return ""
     shortened: dict[str, str] = {}
     for text in sorted(texts, key=len):
         fair_share = room // (len(texts) - len(shortened))
         shortened[text] = text[:fair_share]
         room -= len(shortened[text])
-    return _LINK.join(shortened[text] for text in texts)
+    return "".join(_LINK + shortened[text] for text in texts)

@@ -36,7 +36,7 @@ from ottla.client.worker.letters.outside_failures import (
 from ottla.client.worker.letters.policy import DeadLetters, ErrorTypes
 from ottla.client.worker.letters.sender import LetterSender, ProducerFactory
 from ottla.client.worker.letters.tally import LetterTally
-from ottla.client.worker.reasons import reason_of
+from ottla.client.worker.reasons import Reason, reason_of
 from ottla.client.worker.retries import RetryRequested
 from ottla.client.worker.throttle import Throttle, subject_of
 from ottla.errors import KafkaError, MessageTooLarge, RecordListTooLarge
@@ -97,7 +97,7 @@ class DeadLetterWriter:
         if self._would_circulate(failed.record):
             self._warn(failed, "dead letter %s is still bad, and stays where it is: %r", origin)
             return Skip()
-        job.last_failure = reason_of(failed.error, self._earlier_errors).text
+        job.last_failure = self._reason_of(failed).text
         try:
             await self._store(failed.record, job.last_failure)
         except KafkaError as error:
@@ -122,7 +122,7 @@ class DeadLetterWriter:
         `failed` describes the first of `jobs`. Any thread may call this.
         """
         error, is_counted = failed.error, self._uses_up_attempt(failed)
-        reason = reason_of(error, self._earlier_errors).text
+        reason = self._reason_of(failed).text
         for job in jobs:
             job.last_failure = reason
             if is_counted:
@@ -177,7 +177,7 @@ class DeadLetterWriter:
 
         It adds a traceback unless the handler has asked for a retry, or the error's type makes the record bad.
         """
-        reason = reason_of(failed.error, self._earlier_errors)
+        reason = self._reason_of(failed)
         is_expected = isinstance(failed.error, RetryRequested) or self._is_bad_by_type(failed)
         return partial(
             self._throttle.warn,
@@ -189,6 +189,13 @@ class DeadLetterWriter:
             subject=subject_of(failed.record, failed.attempts),
             traceback_of=None if is_expected else failed.error,
         )
+
+    def _reason_of(self, failed: FailedRecord) -> Reason:
+        """Describe a failure. An error that makes a record bad gets only the causes that the program has named.
+
+        A handler may catch an error that quotes a card number, and raise `BadOrder("invalid card")` to hide the number.
+        """
+        return reason_of(failed.error, self._earlier_errors, with_context=not self._is_bad_by_type(failed))
 
     # ---- judging a failure
 
