@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from ottla.client import Admin, Consumer, IsolationLevel, Producer, ProducerSettings, TopicPartition, sync
+from ottla.client import Admin, Consumer, DeadLetters, IsolationLevel, Producer, ProducerSettings, TopicPartition, sync
 from ottla.client.admin.configs import ConfigResource, ConfigSource
 from ottla.client.admin.replicas import LogDirectory
 from ottla.client.admin.users import DEFAULT_ENTITY, QuotaEntity, ScramMechanism
@@ -248,3 +248,14 @@ def test_a_restart_of_the_broker_costs_no_record_and_doubles_none(
             assert [(await delivery).offset for delivery in deliveries] == list(range(1, number + 1))
 
     asyncio.run(work())
+
+
+def test_a_forgotten_dead_letter_topic_is_created_without_expiry(broker: Broker, topic: str) -> None:
+    letters = ConfigResource.topic(f"{topic}.dead")
+    with sync.Producer(broker.address) as producer:
+        producer.send(topic, "no number")
+    with sync.Consumer(broker.address, auto_offset_reset="earliest", value_deserializer=int) as consumer:
+        consumer.assign_topics(topic)
+        consumer.process(print, on_error=DeadLetters(letters.name), until_end=True)
+    with sync.Admin(broker.address) as admin:
+        assert admin.describe_configs([letters])[letters]["retention.ms"].value == "-1"

@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import Final, TypeVar
 
 from ottla.client.errors import ClusterUnreachable
+from ottla.client.network.auto_creation import AutoCreation
 from ottla.client.network.cluster_settings import ClusterSettings as ClusterSettings  # noqa: PLC0414  (a released import path)
 from ottla.client.network.connection import Connection
 from ottla.client.network.lifetime import Lifetime, mark_seen
@@ -91,6 +92,7 @@ class Cluster:
 
         allowed = self.settings.allow_auto_create_topics
         self._creates_topics = creates_topics if allowed is None else allowed
+        self.auto_creation = AutoCreation(self.connection_to)
         self.controller_id = -1
         self.topics: dict[str, TopicInfo] = {}
         self.topic_errors: dict[str, KafkaError] = {}
@@ -341,7 +343,7 @@ class Cluster:
     async def _look_up(self) -> None:
         names, self._next_lookup = self._next_lookup, []
         try:
-            self.update(await self.ask_metadata(names, allow_auto_create=self._creates_topics))
+            await self._fetch_topics(names)
         finally:
             for name in names:
                 self._lookups.pop(name, None)
@@ -383,9 +385,19 @@ class Cluster:
         self._repeats = self._repeats + 1 if is_repeated else 0
         if self._repeats > USUAL_REPEATS:
             self._pool.connect_to_another_broker()
-        names = sorted(self._wanted)
-        self.update(await self.ask_metadata(names, allow_auto_create=self._creates_topics))
+        await self._fetch_topics(sorted(self._wanted))
         self._refreshing_since, self._refreshed_at = None, loop.time()
+
+    async def _fetch_topics(self, names: Sequence[str]) -> None:
+        """Cache the metadata of these topics. Missing ones are created if the client and the broker allow it."""
+        if self._creates_topics and self.auto_creation.has_any_of(names):
+            response = await self.ask_metadata(names)
+            self.update(response)
+            if not any(row.error_code for row in response.topics):
+                return
+            if not await self.auto_creation.create_missing(response):
+                return
+        self.update(await self.ask_metadata(names, allow_auto_create=self._creates_topics))
 
     def _schedule_refresh(self) -> None:
         loop = asyncio.get_running_loop()

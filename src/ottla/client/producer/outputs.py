@@ -49,6 +49,11 @@ def cluster_id_of(producer: Producer) -> str | None:
     return producer._cluster.cluster_id
 
 
+def set_configs_of_new_topic(producer: Producer, topic: str, configs: Mapping[str, str]) -> None:
+    """Have the topic created with these settings, if a lookup by this producer should ever create it."""
+    producer._cluster.auto_creation.configs[topic] = configs
+
+
 class OutputWriter:
     """Writes with one producer, which nothing else may use meanwhile."""
 

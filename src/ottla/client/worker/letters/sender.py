@@ -9,7 +9,9 @@ from typing import Final, Protocol
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.errors import ClientClosed
 from ottla.client.group.membership import race
+from ottla.client.producer.outputs import set_configs_of_new_topic
 from ottla.client.producer.producer import Producer, ProducerSettings
+from ottla.client.worker.letters.letter_format import TOPIC_CONFIGS
 from ottla.config.values import INT32_MAX
 from ottla.errors import KafkaError, MessageTooLarge, RecordListTooLarge, UnknownTopicOrPartition
 from ottla.records.record import Headers
@@ -54,6 +56,7 @@ class LetterSender:
             raise ClientClosed
         if settings not in self._producers:
             self._producers[settings] = self._new_producer(settings=settings)
+            set_configs_of_new_topic(self._producers[settings], self._topic, TOPIC_CONFIGS)
         producer, topic = self._producers[settings], self._topic
         if self._is_topic_missing:  # each attempt would occupy a handler's place for `max_block_ms`
             await producer.partitions_of(topic, patience_ms=0)

@@ -18,6 +18,7 @@ from ottla.client.registry.errors import RegistryUnavailable
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage
 from ottla.client.worker.attempts import current_work
+from ottla.client.worker.letters.letter_format import TOPIC_CONFIGS
 from ottla.client.worker.letters.outside_failures import mark_as_of_output
 from ottla.client.worker.options import Receipts
 from ottla.client.worker.stage.late_changes import LateChanges
@@ -76,6 +77,7 @@ class OutputKeeper:
 
     async def keep_letter(self, topic: str, record: ConsumerRecord, headers: Headers) -> None:
         """Make a dead letter the only output of the record that has just failed."""
+        self.writer.cluster.auto_creation.configs[topic] = TOPIC_CONFIGS
         await self.writer.look_up(topic)
         (job,) = current_work().jobs
         job.outputs = (self.writer.serializer.raw(NewRecord(topic, record.value, record.key, headers=headers)),)

@@ -1,0 +1,122 @@
+"""Creates a missing topic with settings of the client's choice, where the broker would create it automatically.
+
+A broker creates a missing topic when a producer looks it up, and gives it the default settings. Those do not suit every
+topic: after seven days, the default retention would delete dead letters that are the only copies of their records.
+
+So the client first looks such a topic up without allowing its creation. If the topic is missing, the client reads the
+broker's `auto.create.topics.enable`, and only if that is true does it create the topic. An operator who has turned the
+setting off wants no client to create topics as a side effect. If the broker refuses either request, the usual lookup
+follows, and the broker decides.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Final
+
+from ottla.client.errors import raise_error
+from ottla.client.network.connection import Connection
+from ottla.client.runtime.logs import client_logger
+from ottla.errors import KafkaError, TopicAlreadyExists, UnknownTopicOrPartition
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.create_topics import (
+    CreatableTopic,
+    CreatableTopicConfig,
+    CreateTopicsRequest,
+    CreateTopicsResponse,
+)
+from ottla.protocol.messages.describe_configs import (
+    DescribeConfigsRequest,
+    DescribeConfigsResource,
+    DescribeConfigsResourceResult,
+    DescribeConfigsResponse,
+)
+from ottla.protocol.messages.metadata import MetadataResponse
+
+_log = client_logger("ottla.client.cluster")
+
+BROKER_RESOURCE: Final = 4
+DEFAULT_SOURCE: Final = 5
+CONTROLLER_DEFAULT: Final = -1
+CREATION_TIMEOUT_MS: Final = 5000
+IS_ENABLED: Final = "auto.create.topics.enable"
+PARTITIONS: Final = "num.partitions"
+REPLICAS: Final = "default.replication.factor"
+
+
+class AutoCreation:
+    """Creates the topics in `configs` before a lookup would. `connection_to` takes a node id."""
+
+    def __init__(self, connection_to: Callable[[int], Awaitable[Connection]]) -> None:
+        self.configs: dict[str, Mapping[str, str]] = {}
+        """For each topic that must not get the broker's defaults, the settings to create it with."""
+        self._connection_to = connection_to
+        self._warned_topics: set[str] = set()
+
+    def has_any_of(self, topics: Iterable[str]) -> bool:
+        return not self.configs.keys().isdisjoint(topics)
+
+    async def create_missing(self, metadata: MetadataResponse) -> bool:
+        """Create those of our topics that `metadata` reports as missing.
+
+        Returns False after a temporary failure. The broker must not create the topics then; a later lookup tries again.
+        """
+        for row in metadata.topics:
+            if row.name in self.configs and row.error_code == UnknownTopicOrPartition.code:
+                try:
+                    await self._create(row.name, metadata.controller_id)
+                except KafkaError as error:
+                    if error.retriable:
+                        return False
+                    self._warn_once(row.name, error)
+        return True
+
+    async def _create(self, topic: str, node_id: int) -> None:
+        connection = await self._connection_to(node_id)  # with KRaft, a broker that forwards to the controller
+        settings = await _read_broker_settings(connection, node_id)
+        if IS_ENABLED not in settings or settings[IS_ENABLED].value != "true":
+            return
+        new_topic = CreatableTopic(
+            name=topic,
+            num_partitions=_explicit_count(settings.get(PARTITIONS)),
+            replication_factor=_explicit_count(settings.get(REPLICAS)),
+            configs=[CreatableTopicConfig(name=name, value=value) for name, value in self.configs[topic].items()],
+        )
+        request = CreateTopicsRequest(topics=[new_topic], timeout_ms=CREATION_TIMEOUT_MS)
+        response = await connection.call(ApiKey.CREATE_TOPICS, request, CreateTopicsResponse)
+        for result in response.topics:
+            if result.error_code != TopicAlreadyExists.code:  # another client may have been faster
+                raise_error(result.error_code, result.error_message)
+
+    def _warn_once(self, topic: str, error: KafkaError) -> None:
+        if topic not in self._warned_topics:
+            self._warned_topics.add(topic)
+            _log.warning(
+                "topic %r does not exist, and this client cannot create it with %s: %s; "
+                "if the broker creates the topic with its defaults, change that setting yourself",
+                topic,
+                ", ".join(f"{name}={value}" for name, value in self.configs[topic].items()),
+                error,
+            )
+
+
+async def _read_broker_settings(connection: Connection, node_id: int) -> dict[str, DescribeConfigsResourceResult]:
+    """Return the settings by which a broker creates topics."""
+    resource = DescribeConfigsResource(
+        resource_type=BROKER_RESOURCE, resource_name=str(node_id), configuration_keys=[IS_ENABLED, PARTITIONS, REPLICAS]
+    )
+    request = DescribeConfigsRequest(resources=[resource])
+    response = await connection.call(ApiKey.DESCRIBE_CONFIGS, request, DescribeConfigsResponse)
+    for result in response.results:
+        raise_error(result.error_code, result.error_message)
+    return {setting.name: setting for result in response.results for setting in result.configs}
+
+
+def _explicit_count(setting: DescribeConfigsResourceResult | None) -> int:
+    """Return a count that the broker's own configuration sets, or else ask for the controller's default.
+
+    Kafka's controller may run on another node. Its defaults would then override a broker's replication factor of 3.
+    """
+    if setting is None or setting.value is None or setting.config_source == DEFAULT_SOURCE:
+        return CONTROLLER_DEFAULT
+    return int(setting.value)
