@@ -1,7 +1,7 @@
-"""A broker's current problems: the one source of `ottla ready`, `/readyz`, the health socket and the problem metrics.
+"""A broker's current problems: the one source of `ottla ready`, `/readyz`, the health socket, the console and metrics.
 
 An *outage* fails client requests now, and makes the broker not ready. Any other problem, such as a background task that
-keeps failing, shows only in the log and the metrics. The code that reports a problem must also resolve it, without
+keeps failing, is a *warning*. The code that reports a problem must also resolve it, without
 waiting for a request: a load balancer sends none to a broker that is not ready.
 """
 
@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from enum import StrEnum
 from typing import Final, NamedTuple, TypeAlias
 
+from ottla.clock import Clock, SystemClock
 from ottla.health.waits import Waits
 from ottla.model import TopicPartition
 
@@ -148,20 +149,41 @@ class ProblemKind(StrEnum):
 
 
 class Problem(NamedTuple):
-    """`message` gives cause and remedy."""
+    """`message` gives cause and remedy.
+
+    The console links to `topic` and `group`, and shows the message only to those who may describe both.
+    A `subject` that is a partition implies its topic.
+    """
 
     kind: ProblemKind
     subject: Subject
     message: str
     is_outage: bool = False
+    topic: str | None = None
+    group: str | None = None
+
+
+class DatedProblem(NamedTuple):
+    """A problem, and the time at which this process first noticed it."""
+
+    problem: Problem
+    since_ms: int
+
+
+class _Reported(NamedTuple):
+    problem: Problem
+    since_ms: int
+    log: logging.Logger
 
 
 class Health:
     """Problems that were reported, and checks that derive more from current state. Used on the event loop."""
 
-    def __init__(self) -> None:
-        self._reported: dict[Subject, dict[ProblemKind, tuple[Problem, logging.Logger]]] = {}
+    def __init__(self, clock: Clock | None = None) -> None:
+        self._clock = clock or SystemClock()
+        self._reported: dict[Subject, dict[ProblemKind, _Reported]] = {}
         self._checks: list[Callable[[], Iterable[Problem]]] = []
+        self._checked_since_ms: dict[tuple[ProblemKind, Subject], int] = {}
         self._refreshes: list[Callable[[], None]] = []
         self.waits = Waits()
         self._hanging: set[str] = set()
@@ -169,15 +191,18 @@ class Health:
     def report(self, problem: Problem, log: logging.Logger) -> None:
         """Record a problem until `resolve`. Only the first report of its kind and subject is written to `log`."""
         by_kind = self._reported.setdefault(problem.subject, {})
-        if problem.kind not in by_kind:
+        if problem.kind in by_kind:
+            since_ms = by_kind[problem.kind].since_ms
+        else:
+            since_ms = self._clock.wall_ms()
             log.log(logging.ERROR if problem.is_outage else logging.WARNING, "%s", problem.message)
-        by_kind[problem.kind] = (problem, log)
+        by_kind[problem.kind] = _Reported(problem, since_ms, log)
 
     def resolve(self, kind: ProblemKind, subject: Subject) -> None:
         """Record that a problem has ended. Does nothing if none was reported."""
         by_kind = self._reported.get(subject)
         if by_kind is not None and kind in by_kind:
-            problem, log = by_kind.pop(kind)
+            problem, _, log = by_kind.pop(kind)
             log.info("resolved: %s", problem.message)
             if not by_kind:
                 del self._reported[subject]
@@ -212,12 +237,24 @@ class Health:
             if abort is not None:
                 abort()
 
-    def problems(self) -> list[Problem]:
+    def run_checks(self) -> list[DatedProblem]:
+        """Return the problems that the checks find. Call it regularly, since a problem dates from its first finding."""
+        found = [problem for check in self._checks for problem in check()]
+        now_ms = self._clock.wall_ms()
+        keys = [(problem.kind, problem.subject) for problem in found]
+        self._checked_since_ms = {key: self._checked_since_ms.get(key, now_ms) for key in keys}
+        return [DatedProblem(problem, self._checked_since_ms[problem.kind, problem.subject]) for problem in found]
+
+    def dated_problems(self) -> list[DatedProblem]:
         self.check_waits()
         for refresh in self._refreshes:
             refresh()
-        checked = [problem for check in self._checks for problem in check()]
-        return checked + [problem for by_kind in self._reported.values() for problem, _ in by_kind.values()]
+        checked = self.run_checks()
+        reported = [one for by_kind in self._reported.values() for one in by_kind.values()]
+        return checked + [DatedProblem(one.problem, one.since_ms) for one in reported]
+
+    def problems(self) -> list[Problem]:
+        return [dated.problem for dated in self.dated_problems()]
 
     def outages(self) -> list[str]:
         """Return the first few reasons why the broker is not ready; none if it is ready."""

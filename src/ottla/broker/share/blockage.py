@@ -62,7 +62,9 @@ class Blockage:
             f"{REPORT_AFTER_SECONDS} s share.partition.max.record.locks has kept the partition from delivering more; "
             "finish or reject that job, or limit a failing job's attempts with DeadLetters(max_attempts=...)"
         )
-        self._health.report(Problem(ProblemKind.QUEUE_BLOCKED, self._subject, message), _log)
+        topic = self._partition.topic
+        problem = Problem(ProblemKind.QUEUE_BLOCKED, self._subject, message, topic=topic, group=self._group_id)
+        self._health.report(problem, _log)
 
 
 def _whereabouts(span: OffsetSpan) -> str:

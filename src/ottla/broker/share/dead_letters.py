@@ -75,12 +75,14 @@ class DeadLetters:
                 return
             where = {"group": self._group_id, "partition": str(self._source.topic_partition), "offset": letters[0][0]}
             message = f"cannot write the dead letters of {self._subject}: {error}"
-            self._broker.health.report(Problem(ProblemKind.DEAD_LETTERS, self._subject, message), _log)
+            topic = self._source.topic_partition.topic
+            problem = Problem(ProblemKind.DEAD_LETTERS, self._subject, message, topic=topic, group=self._group_id)
+            self._broker.health.report(problem, _log)
             if error.retriable and not isinstance(error, CorruptMessage):
                 yield from self._calls.sleep(RETRY_MS)
                 return
             _log.error("archiving %d records without dead letters: %s", len(letters), error, extra=where)
-            self._given_up.note_without_letters(self._group_id, self._source.topic_partition.topic, len(letters))
+            self._given_up.note_without_letters(self._group_id, topic, len(letters))
         else:
             self.resolve_problem()
         for offset, _ in letters:
