@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from ottla.client import Consumer, GroupSettings, Producer, ProducerSettings
+from ottla.client.consumer.consumer import core_of
 from ottla.client.network.cluster import Cluster
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.errors import UnknownLeaderEpoch
@@ -199,11 +200,11 @@ def test_a_group_is_not_settled_while_an_offline_partition_has_no_owner(monkeypa
         async with Consumer(BOOTSTRAP, group="g", cluster=settings()) as consumer:
             await consumer.subscribe(TOPIC)
             await consumer.next_record(1000)
-            await consumer._group.revoke([T1])
+            await core_of(consumer).group.revoke([T1])
             group = Mock(state="Stable", members=[Mock(member_id=cluster.group.member_id, assignment=[T0])])
             monkeypatch.setattr("ottla.client.admin.groups.Groups.describe", AsyncMock(return_value={"g": group}))
-            assert await consumer._group.is_settled([T0])
-            assert not await consumer._group.is_settled([T0, T1])
+            assert await core_of(consumer).group.is_settled([T0])
+            assert not await core_of(consumer).group.is_settled([T0, T1])
 
     cluster.run(work)
 

@@ -17,6 +17,7 @@ from ottla.cli.commands.consume.group import GroupReader
 from ottla.client import Admin, Consumer, GroupSettings, OffsetAndMetadata, TopicPartition
 from ottla.client.admin.groups import GroupDescription
 from ottla.client.consumer.commit_sender import STALE_EPOCH_ATTEMPTS
+from ottla.client.consumer.consumer import core_of
 from ottla.testing.cluster import broker_in_thread
 from tests.cli.harness import Ottla
 
@@ -110,7 +111,7 @@ def test_the_last_commit_makes_up_for_a_revocations_failed_one_unless_offsets_we
         await read(reader)
         ottla_broker.faults.error("OffsetCommit", "REBALANCE_IN_PROGRESS", times=STALE_EPOCH_ATTEMPTS)
         partitions = [TopicPartition("t", number) for number in revoked]
-        revocations.append(asyncio.create_task(reader._consumer._group.revoke(partitions)))
+        revocations.append(asyncio.create_task(core_of(reader._consumer).group.revoke(partitions)))
         await asyncio.sleep(0)
 
     monkeypatch.setattr(GroupReader, "_read", end_during_a_revocation)

@@ -122,7 +122,7 @@ def test_loans_stay_small_for_slow_work_that_keeps_their_timer_from_running(monk
         async with Consumer(BOOTSTRAP, auto_offset_reset="earliest") as consumer:
             await consumer.assign([T0])
             for _ in range(3):
-                *_, lent = await async_consumer.poller_of(consumer).borrow(None, None, prepares=True)
+                *_, lent = await async_consumer.core_of(consumer).poller.borrow(None, None, prepares=True)
                 assert lent.size == 8
                 lent.rows.clear()
 

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from ottla.client import OffsetAndMetadata
+from ottla.client.consumer.consumer import core_of
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.errors import LogTruncated
 from ottla.errors import TopicAuthorizationFailed, UnsupportedVersion
@@ -167,7 +168,7 @@ def test_a_new_leader_with_every_record_is_no_truncation_but_chooses_the_replica
         state.preferred_replica = 1
         cluster.logs[0].move(2)
         await consumer._cluster.refresh()
-        await consumer._fetcher.offsets.find_positions(2)
+        await core_of(consumer).fetcher.offsets.find_positions(2)
         assert (state.position, state.leader_epoch, state.preferred_replica) == (2, 1, None)
 
     cluster = filled()
@@ -193,7 +194,7 @@ def test_a_leader_without_the_positions_epoch_lowers_that_epoch_and_the_first_po
     async def work(consumer):
         consumer.pause(T0)
         consumer.seek(T0, OffsetAndMetadata(2, leader_epoch=1))
-        await consumer._fetcher.offsets.find_positions(1)
+        await core_of(consumer).fetcher.offsets.find_positions(1)
         state = state_of(consumer)
         assert (state.position, state.initial_offset, state.epochs.latest) == (position, position, 0)
 
@@ -235,11 +236,11 @@ def test_a_validation_applies_only_to_the_drained_position_for_which_it_was_requ
         return broker.usual(request)
 
     async def work(consumer):
-        await consumer._fetcher.close()  # so that only the call below validates
+        await core_of(consumer).fetcher.close()  # so that only the call below validates
         states.append(state_of(consumer))
         states[0].seek(2, leader_epoch=0)
         states[0].fetch_offset += change == "unread records"
-        await consumer._fetcher.offsets.find_positions(1)
+        await core_of(consumer).fetcher.offsets.find_positions(1)
         assert states[0].must_validate(2)
 
     cluster, states = filled(), []

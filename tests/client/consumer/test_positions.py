@@ -6,7 +6,7 @@ import math
 import pytest
 
 from ottla.client.consumer import loan
-from ottla.client.consumer.consumer import poller_of
+from ottla.client.consumer.consumer import core_of
 from ottla.client.consumer.epochs import EpochEnd, EpochHistory
 from ottla.client.consumer.subscription import PartitionState
 from ottla.client.errors import LogTruncated
@@ -28,7 +28,7 @@ def cluster():
 
 async def borrow(consumer, count):
     """Read as the blocking consumer does: one record in a poll, and the others from its loan."""
-    *_, lent = await poller_of(consumer).borrow(None, None, prepares=True)
+    *_, lent = await core_of(consumer).poller.borrow(None, None, prepares=True)
     for _ in range(count - 1):
         lent.rows.popleft()
     return lent
@@ -39,7 +39,7 @@ def test_only_the_last_record_of_a_loan_is_unfinished(cluster):
         async with a_consumer() as consumer:
             await consumer.assign([T0])
             await borrow(consumer, 4)
-            poller_of(consumer).settle_last(is_finished=False)
+            core_of(consumer).poller.settle_last(is_finished=False)
             assert await consumer.position(T0) == 3
 
     cluster.run(work)
@@ -167,7 +167,7 @@ def test_a_validated_position_has_no_failures_left(cluster):
             cluster.logs[0].move(2)
             await consumer._cluster.refresh()
             state.failures = 2
-            await consumer._fetcher.offsets.find_positions(cluster.logs[0].leader)
+            await core_of(consumer).fetcher.offsets.find_positions(cluster.logs[0].leader)
             assert (state.leader_epoch, state.failures) == (1, 0)
 
     cluster.run(work)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from ottla.client import Consumer, GroupSettings, OffsetAndMetadata, RebalanceListener, TopicPartition
-from ottla.client.consumer.consumer import poller_of
+from ottla.client.consumer.consumer import core_of
 from ottla.client.group import offsets
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.errors import (
@@ -288,7 +288,7 @@ def test_a_change_for_the_gate_ends_a_loan(cluster):
     async def work():
         async with a_member() as consumer:
             await consumer.subscribe(TOPIC)
-            *_, lent = await poller_of(consumer).borrow(None, None, prepares=True)
+            *_, lent = await core_of(consumer).poller.borrow(None, None, prepares=True)
             lent.extend_to(1000)
             cluster.group.forget()
             await asyncio.sleep(10)

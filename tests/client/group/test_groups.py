@@ -19,6 +19,7 @@ from ottla.client import (
     TopicPartition,
     sync,
 )
+from ottla.client.consumer.consumer import core_of
 from ottla.errors import FencedInstanceId, OffsetOutOfRange
 from ottla.testing.cluster import broker_in_thread
 from tests.broker.transactions.harness import SimulatedBroker, simulate
@@ -172,8 +173,8 @@ def test_a_member_that_dies_is_replaced_and_nothing_is_lost(protocol: str) -> No
         first = await Reader(address, group(protocol, auto_commit_interval_ms=50)).start()
         second = await Reader(address, group(protocol)).start()
         await is_shared(first, second)
-        assert first.consumer._group is not None and first.consumer._group._task is not None
-        first.consumer._group._task.cancel()  # it stops its heartbeats, as a killed process would
+        assert core_of(first.consumer).group is not None and core_of(first.consumer).group._task is not None
+        core_of(first.consumer).group._task.cancel()  # it stops its heartbeats, as a killed process would
         await first.pause()
         first.journal.owned.clear()
         sent = await send(address, 0, 40)
@@ -182,7 +183,7 @@ def test_a_member_that_dies_is_replaced_and_nothing_is_lost(protocol: str) -> No
         await until(lambda: len({*first.values, *second.values}) == 40, "all is read")
 
         await second.stop()
-        await first.consumer._fetcher.close()
+        await core_of(first.consumer).fetcher.close()
         await first.consumer._cluster.close()
         assert {*first.values, *second.values} == set(sent)
 

@@ -7,6 +7,7 @@ import pytest
 
 from ottla.client import Consumer, GroupSettings, RebalanceListener
 from ottla.client.admin.groups import Groups
+from ottla.client.consumer.consumer import core_of
 from ottla.client.group.gate import PollGate
 from ottla.errors import (
     CoordinatorLoadInProgress,
@@ -91,7 +92,7 @@ def forbidden(broker, request):
 def test_an_assign_that_a_subscribe_overtakes_is_refused(cluster):
     async def work(consumer):
         await consumer.unsubscribe()
-        async with consumer._group._subscription_lock:  # as during an earlier change
+        async with core_of(consumer).group._subscription_lock:  # as during an earlier change
             calls = asyncio.gather(consumer.subscribe(TOPIC), consumer.assign([T0]))
             await asyncio.sleep(1)
         with pytest.raises(ValueError, match="its group assigns"):
@@ -529,7 +530,7 @@ def test_an_outage_is_forgotten_at_the_first_success(cluster, response):
         while cluster.scripts[key]:
             await asyncio.sleep(0.1)
         await asyncio.sleep(1.5)
-        consumer._group.raise_outage()
+        core_of(consumer).group.raise_outage()
 
     key = ApiKey.JOIN_GROUP if response is JoinGroupResponse else ApiKey.HEARTBEAT
     cluster.reply(key, *[lambda *_: response(error_code=CoordinatorLoadInProgress.code)] * 80)
@@ -657,7 +658,7 @@ def test_a_poll_right_after_a_newer_assignment_does_not_apply_the_earlier_one(cl
         await asyncio.sleep(1)
         cluster.reply(ApiKey.CONSUMER_GROUP_HEARTBEAT, assigning(*withdrawn), assigning(0))
         await asyncio.sleep(3)
-        await consumer._group.membership._has_new_target.wait()
+        await core_of(consumer).group.membership._has_new_target.wait()
         await consumer.next_record(1000)
         assert events.seen == [("assigned", [0])]
 

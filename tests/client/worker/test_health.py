@@ -9,6 +9,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from ottla.client import Consumer, ConsumerCollector, FetchSettings, Retry, sync
 from ottla.client.consumer import commit_sender
+from ottla.client.consumer.consumer import core_of
 from ottla.client.sync import metrics
 from ottla.errors import GroupAuthorizationFailed
 from ottla.protocol.apis import ApiKey
@@ -91,7 +92,7 @@ async def test_commits_that_fail_are_a_problem_until_one_succeeds(script, fault)
 @staged
 async def test_slow_handlers_a_slow_network_long_polls_and_a_restart_are_no_problem(script, protocol):
     await fill(script, distinct(3))
-    group = script.consumer(protocol)._group_settings
+    group = core_of(script.consumer(protocol)).group_settings
     settings = FetchSettings(fetch_max_wait_ms=25_000, auto_offset_reset="earliest")
     consumer = Consumer(script.stage.network.bootstrap(9092), group=group, settings=settings)
     async with processing(consumer, Handler({1: FOREVER}, default=20), concurrency=2, drain_timeout_ms=0):

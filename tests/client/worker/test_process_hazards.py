@@ -9,6 +9,7 @@ import json
 import pytest
 
 from ottla.client import Admin, Consumer, Producer, Retry, Skip
+from ottla.client.consumer.consumer import core_of
 from ottla.errors import GroupAuthorizationFailed
 from tests.client.worker.processing import (
     FOREVER,
@@ -154,10 +155,10 @@ async def test_a_failed_commit_is_repeated_although_no_further_record_finishes(s
     async with processing(consumer, Handler()) as task:
 
         async def refuse(commit):
-            del consumer._group.commits._sender._commit_once
+            del core_of(consumer).group.commits._sender._commit_once
             return {T0: GroupAuthorizationFailed()}
 
-        consumer._group.commits._sender._commit_once = refuse
+        core_of(consumer).group.commits._sender._commit_once = refuse
         await asyncio.sleep(15)
         assert (task.done(), len(script.warnings), await committed()) == (False, 1, [2])
 

@@ -13,6 +13,7 @@ from ottla.client import Admin, ClusterSettings, Consumer, FetchSettings, GroupS
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.consumer import unfinished
 from ottla.client.consumer.commits import PROCESS_COMMIT_SECONDS, SECOND_TRY_SECONDS
+from ottla.client.consumer.consumer import core_of
 from ottla.client.group import lease
 from ottla.errors import GroupAuthorizationFailed, KafkaError
 from ottla.model import IsolationLevel
@@ -187,7 +188,7 @@ async def test_a_consumer_that_may_not_commit_its_start_warns_and_works(script):
 
     await fill(script, distinct(1))
     consumer, handler = script.consumer("eager", reset="latest", auto_commit_interval_ms=FOREVER), Handler()
-    consumer._require_group().commits._sender._commit_once = refuse
+    core_of(consumer).require_group().commits._sender._commit_once = refuse
     async with processing(consumer, handler):
         await script.append("t", 1)
         await asyncio.sleep(2)

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from ottla.client import GroupSettings, sync
+from ottla.client.consumer.consumer import core_of
 from tests.interop.brokers import KafkaBroker
 from tests.released.history import extract
 from tests.support.polling import wait_until
@@ -124,4 +125,4 @@ def test_a_member_of_the_consumer_protocol_learns_its_session_timeout(kafka, top
     with sync.Consumer(kafka.address, group=GroupSettings(group_id=topic, group_protocol="consumer")) as consumer:
         consumer.subscribe(topic)
         consumer.process(print, until_end=True)
-        wait_until(lambda: consumer._target._group.membership._session_ms == SESSION_MS, seconds=10)
+        wait_until(lambda: core_of(consumer._target).group.membership._session_ms == SESSION_MS, seconds=10)

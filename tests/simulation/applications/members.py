@@ -7,6 +7,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 
 from ottla.client import Consumer, FetchSettings, GroupSettings, RebalanceListener, TopicPartition
+from ottla.client.consumer.consumer import core_of
 from ottla.client.errors import ClientClosed
 from ottla.client.group.membership import REMOVALS
 from ottla.errors import KafkaError, RebalanceInProgress, StaleMemberEpoch, UnknownTopicId, UnknownTopicOrPartition
@@ -453,7 +454,7 @@ class Member(Application, RebalanceListener):
             self.known_logs, self._first_assigned_at = self.stage.logs(), self.loop.now
         for partition in partitions:
             require(partition not in self.tenures, "assigned twice", self, partition)
-            start, epoch = self.consumer.known_position(partition), self.consumer._group.identity.epoch
+            start, epoch = self.consumer.known_position(partition), core_of(self.consumer).group.identity.epoch
             if start is not None:
                 leader_epoch = self.consumer._subscription.state(partition).epochs.before(start)
                 start = self.stage.surviving(self._latest_log(partition), start, leader_epoch)

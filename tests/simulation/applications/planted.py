@@ -67,7 +67,7 @@ PLANTED_IN_CLIENT = {
         GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 37
     ),
     "position_includes_the_read_ahead": Planted(
-        CONSUMER, "state.position if source is None else", "state.position if True else", 9
+        PARTITIONS + "source.py", "return self.windows.position(state)", "return state.position", 9
     ),
     "bad_record_is_skipped_unstored": Planted(
         "client/worker/letters/sender.py", "await self._send(PLAIN, record, headers)", "pass", 84

@@ -5,6 +5,12 @@
         await consumer.process(charge, concurrency=64)
 
 Records are prefetched within a memory limit. In a poll, the position advances when a record or batch is returned.
+
+This module documents the interface and checks its arguments. The work is done in three places:
+
+* `core.py` has the consumer's parts, and changes the assignment and the positions. Read it first.
+* `poller.py` waits for records.
+* `worker/consumer_calls.py` runs `process`, `transform` and `replay`, and stops them when the consumer closes.
 """
 
 from __future__ import annotations
@@ -24,45 +30,34 @@ from ottla.client.arguments.forms import (
     Topics,
     flatten_partitions,
     flatten_topics,
-    subscribed_topics,
     warn_of_doubtful_time,
 )
 from ottla.client.arguments.validation import checked_arguments, conform, hot_path
-from ottla.client.consumer.deserializing import Preparations, plain_deserializers
-from ottla.client.consumer.fetch_buffer import FetchBuffer
-from ottla.client.consumer.fetch_collector import FetchCollector
+from ottla.client.consumer.core import ConsumerCore
 from ottla.client.consumer.fetch_settings import FetchSettings
-from ottla.client.consumer.fetcher import Fetcher
-from ottla.client.consumer.health import find_problems, is_unreadable
-from ottla.client.consumer.poller import Poller, check_position
+from ottla.client.consumer.health import is_unreadable
 from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
 from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
-from ottla.client.consumer.subscription import NO_FINISHED_LIST, PartitionState, Subscription
-from ottla.client.errors import ClientClosed
 from ottla.client.group.membership import GroupSettings, RebalanceListener
-from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, topic_id_of, with_metadata
-from ottla.client.network.cluster import Cluster, ClusterSettings
+from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, with_metadata
+from ottla.client.network.cluster import ClusterSettings
 from ottla.client.producer.new_record import Outputs
-from ottla.client.producer.producer import Producer, ProducerSettings
+from ottla.client.producer.producer import Producer
 from ottla.client.requests.list_offsets import OffsetAndTimestamp, require_offsets
 from ottla.client.runtime.generics import Generic
 from ottla.client.runtime.type_variables import NewKeyT, NewValueT, ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.worker.batched import Batched
+from ottla.client.worker.consumer_calls import ConsumerCalls
 from ottla.client.worker.failures import FailedRecord
 from ottla.client.worker.letters.policy import DeadLetters, ReplayResult
-from ottla.client.worker.running_call import RunningCall
-from ottla.clock import Clock, SystemClock
-from ottla.config.offset_reset import NO_RESET, OffsetReset
-from ottla.errors import KafkaError, OffsetOutOfRange
-from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ZERO_TOPIC_ID, IsolationLevel, TopicPartition
+from ottla.clock import Clock
+from ottla.errors import KafkaError
+from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition
 from ottla.records.reading import NO_LIMIT
 
 if TYPE_CHECKING:
-    from ottla.client.consumer.group_consumer import GroupConsumer
-    from ottla.client.worker.options import ProcessOptions
-    from ottla.client.worker.partitions.source import PartitionSource
-    from ottla.client.worker.replay import Reader, Replay
+    from ottla.client.worker.replay import Reader
 
 
 @checked_arguments
@@ -102,41 +97,25 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         clock: Clock | None = None,
         on_retry: Callable[[KafkaError], object] | None = None,
     ) -> None:
-        fetching = _with_overrides(settings or FetchSettings(), auto_offset_reset, isolation_level)
-        self._settings = fetching
-        self._bootstrap = bootstrap
-        self._clock = clock
-        self._cluster = Cluster(bootstrap, cluster)
-        self._subscription = Subscription()
-        self._reset = OffsetReset(fetching.auto_offset_reset, (clock or SystemClock()).wall_ms)
-        self._buffer = FetchBuffer()
-        self._fetcher = Fetcher(self._cluster, self._subscription, fetching, self._reset, self._buffer, on_retry)
-        self._given_deserializers = key_deserializer, value_deserializer
-        self._deserializers = plain = plain_deserializers(key_deserializer, value_deserializer)
-        preparations = None if plain else Preparations(key_deserializer, value_deserializer, self._buffer.wake)
-        key, value = plain or (None, None)
-        self._collector = FetchCollector(
-            self._buffer, kick=self._fetcher.on_drained, key_deserializer=key, value_deserializer=value
+        core = ConsumerCore(
+            bootstrap,
+            _with_overrides(settings or FetchSettings(), auto_offset_reset, isolation_level),
+            key_deserializer=key_deserializer,
+            value_deserializer=value_deserializer,
+            group=group,
+            cluster=cluster,
+            clock=clock,
+            on_retry=on_retry,
         )
-        self._group_settings = GroupSettings(group_id=group) if isinstance(group, str) else group
-        self._poller = Poller(
-            self._cluster,
-            self._subscription,
-            self._fetcher,
-            self._buffer,
-            self._collector,
-            preparations,
-            needs_positions=fetching.auto_offset_reset == NO_RESET,
-        )
-        self._running_call: RunningCall[PartitionSource] = RunningCall(
-            self._cluster,
-            assemble=self._assemble_worker,
-            is_closed=lambda: self._poller.is_closed,
-            shut_down=self._shut_down,
-            end_polls=self._poller.close,
-            last_reader=lambda: self._poller.reader,
-            new_replay=self._assemble_replay,
-        )
+        # An application's subclass may already use any private name that this class has not used in a release, such as
+        # `_core`. So a new member belongs in the core, whose own name is mangled.
+        self.__core = core
+        self._running_call = ConsumerCalls(core, self, self._letter_reader)
+        # These shortcuts save a lookup in the methods that run for each record.
+        self._cluster = core.cluster
+        self._subscription = core.subscription
+        self._collector = core.collector
+        self._poller = core.poller
 
     # ---- lifecycle
 
@@ -161,42 +140,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         """
         self._cluster.check_loop()
         self._poller.unread_unfinished(sys.exception())
-        await self._close()
-
-    async def _close(self) -> None:
-        call = self._running_call
-        is_in_listener = self._group is not None and self._group.is_in_listener
-        if call.is_in_handler or call.is_in_replay or is_in_listener:  # closing waits for the caller
-            call.close_soon()
-            return
-        call.stop_reading()
-        await self._shut_down()
-        if call.closing is not None:
-            await asyncio.wait([call.closing])
-
-    async def _shut_down(self) -> None:
-        try:
-            await self._running_call.stop()
-        finally:
-            self._poller.close()
-            try:
-                if self._group is not None:
-                    await self._group.unsubscribe()
-            finally:
-                await asyncio.shield(self._disconnect())
-
-    async def _disconnect(self) -> None:
-        await asyncio.gather(self._fetcher.close(), self._cluster.close())
-        self._cluster.reopen()
-
-    def _check_open(self) -> None:
-        if self._poller.is_closed:
-            raise ClientClosed
-        self._cluster.check_loop()
-
-    def _reject_handler(self) -> None:
-        if self._running_call.is_in_handler:
-            raise RuntimeError("a handler cannot change the partitions: the call would wait for the handler itself")
+        await self._running_call.close()
 
     async def __aenter__(self) -> Self:
         try:
@@ -211,7 +155,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
     ) -> None:
         self._cluster.check_loop()
         self._poller.unread_unfinished(error)
-        await self._close()
+        await self._running_call.close()
 
     # ---- assignment
 
@@ -231,34 +175,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             KafkaError: The committed offsets could not be fetched.
             ValueError: The consumer is subscribed.
         """
-        if self._group is not None and self._group.is_subscribed:
-            raise ValueError("this consumer has subscribed; its group assigns its partitions")
-        self._reject_handler()
-        wanted = list(dict.fromkeys(partitions))
-        await self._cluster.require_partitions(wanted)
-        self._poller.unread_unfinished(sys.exception(), kept=wanted)
-        self._poller.subscriber = current_task()
-        if self._group_settings is not None:
-            await self._require_group().assign_manually(wanted, resume)
-        else:
-            default = self._reset.timestamp_ms()
-            for state in self._set_assignment(wanted):
-                if default is not None:
-                    state.seek_to_time(default)
-        self._fetcher.kick_soon()
-
-    def _set_assignment(self, wanted: Sequence[TopicPartition]) -> Sequence[PartitionState]:
-        """Replace the assignment and return the new partitions, which have no position yet."""
-        self._collector.recall()
-        kept = set(wanted)
-        removed = [state for partition, state in self._subscription.states.items() if partition not in kept]
-        if self._running_call.source is not None:
-            self._running_call.source.drop(removed)
-        new = self._subscription.assign(wanted)
-        for state in removed:
-            self._collector.forget(state)
-        self._buffer.wake()
-        return new
+        await self.__core.assign(partitions, resume)
 
     async def assign_topics(self, *topics: Topics, resume: bool | None = None) -> None:
         """Assign all current partitions of some topics.
@@ -309,22 +226,11 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             ValueError: There is no group, neither topic nor pattern, an illegal name, or an invalid pattern.
         """
-        self._check_open()
-        self._reject_handler()
-        group, names = self._require_group(), subscribed_topics(topics)
-        self._poller.unread_unfinished(sys.exception())
-        self._poller.subscriber = current_task()
-        await group.subscribe(names, pattern, listener or RebalanceListener())
+        await self.__core.subscribe(topics, pattern, listener or RebalanceListener())
 
     async def unsubscribe(self) -> None:
         """Auto-commit as `close` does, leave the group and drop all partitions. Pending polls raise `NotAssigned`."""
-        self._cluster.check_loop()
-        self._reject_handler()
-        self._poller.unread_unfinished(sys.exception())
-        if self._group is not None:
-            await self._group.unsubscribe()
-        if self._group is None or not self._group.is_subscribed:
-            self._set_assignment([])
+        await self.__core.unsubscribe()
 
     async def commit(self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata] | None = None) -> None:
         """Commit offsets for the group.
@@ -338,15 +244,10 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             KafkaError: The coordinator rejected an offset.
             ValueError: The consumer has no group.
         """
-        group = self._require_group()
+        self.__core.require_group()
         if self._running_call.is_in_replay:  # the offset of a letter's record would move the group back
             return
-        wanted = None if offsets is None else with_metadata(offsets)
-        if wanted is None:
-            self._collector.acknowledge()
-        for partition, committed in (wanted or {}).items():
-            self._collector.acknowledge_before(partition, committed.offset)
-        await group.commits.commit(wanted)
+        await self.__core.commit(None if offsets is None else with_metadata(offsets))
 
     def group_metadata(self) -> GroupMetadata:
         """Identify this consumer for `Producer.send_offsets_to_transaction`.
@@ -359,7 +260,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         """
         if self._running_call.is_in_replay:
             raise ValueError("a handler of `replay` cannot commit offsets, since that would move the group back")
-        commits = self._require_group().commits
+        commits = self.__core.require_group().commits
         commits.leave_to_transactions()
         return commits.metadata()
 
@@ -372,16 +273,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             KafkaError: The offsets could not be fetched.
             ValueError: The consumer has no group.
         """
-        group = self._require_group()
-        states = dict(self._subscription.states)
-        committed = await group.committed(list(states)) if states else {}
-        self._check_seek(states.values())
-        group.commits.note_own_start()
-        for partition, state in states.items():
-            self._collector.forget(state)
-            group.start_at(state, committed.get(partition))
-            state.finished_list = NO_FINISHED_LIST
-        self._fetcher.kick_soon()
+        await self.__core.seek_to_committed()
 
     async def committed(self, *partitions: Partitions) -> Mapping[TopicPartition, OffsetAndMetadata]:
         """Fetch the group's committed offsets, waiting for pending transactional commits.
@@ -397,31 +289,9 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             ValueError: The consumer has no group.
         """
         wanted = flatten_partitions(partitions)
-        return await self._require_group().committed_for_application(wanted) if wanted or not partitions else {}
-
-    @property
-    def _group(self) -> GroupConsumer | None:
-        return self._poller.group
-
-    def _require_group(self) -> GroupConsumer:
-        if self._poller.group is None:
-            if self._group_settings is None:
-                raise ValueError("this consumer has no group; give it one: Consumer(..., group=...)")
-            from ottla.client.consumer.group_consumer import (
-                GroupConsumer,  # imported lazily: many consumers have no group
-            )
-
-            self._poller.group = GroupConsumer(
-                self._cluster,
-                self._group_settings,
-                self._subscription,
-                set_assignment=self._set_assignment,
-                kick=self._fetcher.kick_soon,
-                wake=self._poller.wake,
-                reset=self._reset,
-            )
-            self._fetcher.offsets.before_reset = self._poller.group.keep_required_records
-        return self._poller.group
+        if partitions and not wanted:  # an empty list means no partition, but no argument means all
+            return {}
+        return await self.__core.require_group().committed_for_application(wanted)
 
     # ---- positions
 
@@ -436,19 +306,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             NotAssigned: The partition is not assigned.
             OffsetOutOfRange: The offset is negative.
         """
-        self._cluster.check_loop()
-        target = offset if isinstance(offset, OffsetAndMetadata) else OffsetAndMetadata(offset)
-        if target.offset < 0:
-            raise OffsetOutOfRange(f"{partition}: offset {target.offset} is negative")
-        state = self._subscription.state(partition)
-        self._check_seek([state])
-        self._before_seek(state)
-        if state.topic_id not in (ZERO_TOPIC_ID, topic_id_of(self._cluster, partition.topic)):
-            state.epochs.clear()  # they belong to a deleted topic
-        state.seek(target.offset, target.leader_epoch)
-        if not state.is_pinned:
-            state.topic_id = ZERO_TOPIC_ID  # the offset is meant for the current topic of that name
-        self._fetcher.kick_soon()
+        self.__core.seek(partition, offset)
 
     def seek_to_beginning(self, *partitions: Partitions) -> None:
         """Seek to the first record.
@@ -459,7 +317,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             NotAssigned: A partition is not assigned.
         """
-        self._seek_to_time(partitions, EARLIEST_TIMESTAMP)
+        self.__core.seek_to_time(partitions, EARLIEST_TIMESTAMP)
 
     def seek_to_end(self, *partitions: Partitions) -> None:
         """Seek past the last record.
@@ -473,7 +331,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             NotAssigned: A partition is not assigned.
         """
-        self._seek_to_time(partitions, LATEST_TIMESTAMP)
+        self.__core.seek_to_time(partitions, LATEST_TIMESTAMP)
 
     def seek_to_time(self, timestamp_ms: int, *partitions: Partitions) -> None:
         """Seek to the first record at or after a time, or to the end if there is none.
@@ -488,25 +346,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             NotAssigned: A partition is not assigned.
         """
         warn_of_doubtful_time([timestamp_ms])
-        self._seek_to_time(partitions, timestamp_ms)
-
-    def _seek_to_time(self, partitions: Sequence[Partitions], timestamp_ms: int) -> None:
-        self._cluster.check_loop()
-        states = self._subscription.chosen_to("seek", partitions)
-        self._check_seek(states)
-        for state in states:
-            self._before_seek(state)
-            state.seek_to_time(timestamp_ms)
-        self._fetcher.kick_soon()
-
-    def _check_seek(self, states: Iterable[PartitionState]) -> None:
-        if self._running_call.source is not None:
-            self._running_call.source.windows.check_seek(states)
-
-    def _before_seek(self, state: PartitionState) -> None:
-        self._collector.forget(state)
-        if self._group is not None:
-            self._group.commits.note_seek(state.partition)
+        self.__core.seek_to_time(partitions, timestamp_ms)
 
     @hot_path
     async def position(self, partition: TopicPartition) -> int:
@@ -522,19 +362,10 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             NotAssigned: The partition is not assigned.
             KafkaError: The lookup failed.
         """
-        self._collector.recall()
-        while not (state := self._subscription.state(partition)).has_position:
-            check_position(state)
-            self._check_open()
-            self._fetcher.kick_soon()
-            self._buffer.raise_error_of(partition)
-            await self._poller.wait_for_change(None)
-        return self._reported_position(state)
-
-    def _reported_position(self, state: PartitionState) -> int:
-        """Programs store the position to resume from it, so it must not include what `process` has only read ahead."""
-        source = self._running_call.source
-        return state.position if source is None else source.windows.position(state)
+        position = self.__core.known_position(partition)
+        if position is None:
+            position = await self.__core.wait_for_position(partition)
+        return position
 
     @hot_path
     def known_position(self, partition: TopicPartition) -> int | None:
@@ -549,9 +380,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             NotAssigned: The partition is not assigned.
         """
-        self._collector.recall()
-        state = self._subscription.state(partition)
-        return self._reported_position(state) if state.has_position else None
+        return self.__core.known_position(partition)
 
     async def beginning_offsets(self, partitions: Iterable[TopicPartition]) -> Mapping[TopicPartition, int]:
         """Look up log start offsets.
@@ -596,12 +425,12 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             KafkaError: A lookup failed.
         """
         warn_of_doubtful_time(timestamps_ms.values())
-        results = await require_offsets(self._cluster, timestamps_ms, self._settings.isolation_level)
+        results = await require_offsets(self._cluster, timestamps_ms, self.__core.settings.isolation_level)
         return {partition: result if result.offset >= 0 else None for partition, result in results.items()}
 
     async def _offsets_at(self, partitions: Iterable[TopicPartition], timestamp_ms: int) -> dict[TopicPartition, int]:
         requested = dict.fromkeys(partitions, timestamp_ms)
-        results = await require_offsets(self._cluster, requested, self._settings.isolation_level)
+        results = await require_offsets(self._cluster, requested, self.__core.settings.isolation_level)
         return {partition: result.offset for partition, result in results.items()}
 
     # ---- pausing and lag
@@ -615,12 +444,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             NotAssigned: A partition is not assigned.
         """
-        for state in self._subscription.chosen_to("pause", partitions):
-            state.is_paused = True
-            self._collector.park(state)
-            if self._running_call.source is not None:
-                self._running_call.source.pause(state)
-        self._fetcher.on_drained()
+        self.__core.pause(partitions)
 
     def resume(self, *partitions: Partitions) -> None:
         """Resume paused partitions.
@@ -631,18 +455,12 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             NotAssigned: A partition is not assigned.
         """
-        for state in self._subscription.chosen(partitions):
-            state.is_paused = False
-            if self._running_call.source is not None:
-                self._running_call.source.windows.resume(state)
-        self._fetcher.kick_soon()
-        self._buffer.wake()
+        self.__core.resume(partitions)
 
     @property
     def paused(self) -> Sequence[TopicPartition]:
         """The paused partitions."""
-        held = () if self._running_call.source is None else self._running_call.source.windows.held
-        return [one.partition for one in self._subscription.states.values() if one.is_paused and one not in held]
+        return self.__core.paused()
 
     @hot_path
     def high_watermark(self, partition: TopicPartition) -> int | None:
@@ -676,11 +494,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             NotAssigned: The partition is not assigned.
         """
-        self._collector.recall()
-        state = self._subscription.state(partition)
-        lag = state.stable_lag if self._settings.isolation_level is IsolationLevel.READ_COMMITTED else state.lag
-        source = self._running_call.source
-        return lag if lag is None or source is None else lag + source.windows.pending(state)[0]
+        return self.__core.lag(partition)
 
     def status(self) -> ConsumerStatus:
         """Describe the consumer for a health check or for metrics, without sending a request.
@@ -690,40 +504,31 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             progress in each partition.
         """
         self._cluster.check_loop()
-        group, now = self._group, asyncio.get_running_loop().time()
+        core, now = self.__core, asyncio.get_running_loop().time()
 
         def since(time: float | None) -> float | None:
             return None if time is None else now - time
 
         partitions = {}
-        for partition, state in self._subscription.states.items():
-            pending = (
-                (0, 0.0) if self._running_call.source is None else self._running_call.source.windows.pending(state)
-            )
+        for partition, state in core.subscription.states.items():
+            pending_records, oldest_pending_seconds = core.progress.pending(state)
             lag = None if is_unreadable(state) else self.lag(partition)
-            partitions[partition] = ConsumerPartitionStatus(lag, *pending)
-        committed = None if group is None else since(group.commits.committed_at)
-        if group is None or not group.is_subscribed:
-            membership, contact = "none", since(self._fetcher.responded_at)
+            partitions[partition] = ConsumerPartitionStatus(lag, pending_records, oldest_pending_seconds)
+        group = core.group
+        if group is not None and group.is_subscribed:
+            membership, seconds_since_contact = group.standing, group.lease.seconds_since_renewal
         else:
-            membership, contact = group.standing, group.lease.seconds_since_renewal
+            membership, seconds_since_contact = "none", since(core.fetcher.responded_at)
         return ConsumerStatus(
-            membership, contact, committed, partitions, self._problems(now), self._running_call.letters.total
+            membership=membership,
+            seconds_since_contact=seconds_since_contact,
+            seconds_since_commit=None if group is None else since(group.commits.committed_at),
+            partitions=partitions,
+            problems=self._running_call.problems(now),
+            dead_letters=self._running_call.letters.total,
         )
 
-    def _problems(self, now: float) -> dict[str, str]:
-        if (failure := self._running_call.describe_error()) is not None:
-            return {"stopped": failure}
-        if self._poller.is_closed:
-            return {"stopped": "the consumer is closed"}
-        source = self._running_call.source
-        found = find_problems(self._subscription, self._group, () if source is None else source.windows.held, now)
-        if source is not None:
-            found |= source.problems()
-        found["dead_letters"] = self._running_call.letters.describe_run(now)
-        return {kind: sentence for kind, sentence in found.items() if sentence is not None}
-
-    # ---- records
+    # ---- workers
 
     async def process(
         self,
@@ -890,62 +695,22 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             raise outcome
         return outcome
 
-    def _assemble_worker(self, options: ProcessOptions) -> PartitionSource:
-        from ottla.client.worker.assembly import Host, assemble_for_partitions
-        from ottla.client.worker.partitions.windows import ConsumerParts
-
-        if options.producer is not None and options.receipts is None:  # a replay's transactions have no offsets
-            self._check_stage_producer(options.producer)
-        if self._group_settings is not None:
-            self._require_group()
-        return assemble_for_partitions(
-            options,
-            Host(_group_id_of(self), self._letter_producer, self._running_call.letters, self._cluster.api_timeout_ms),
-            self,
-            ConsumerParts(self._poller, self._subscription, self._collector, self._fetcher),
-            deserializers=self._deserializers,
-            max_bytes=self._settings.max_buffered_bytes,
-        )
-
-    def _check_stage_producer(self, producer: Producer) -> None:
-        """Raise `ValueError` unless this consumer and the producer can share the transactions of `transform`."""
-        from ottla.client.producer.outputs import check_transactional, cluster_id_of
-
-        check_transactional(producer)
-        if self._settings.isolation_level is not IsolationLevel.READ_COMMITTED:
-            raise ValueError(
-                'isolation_level is "read_uncommitted", so `transform` would also copy aborted records; '
-                'use Consumer(..., isolation_level="read_committed")'
-            )
-        self._require_group()
-        own, other = self._cluster.cluster_id, cluster_id_of(producer)
-        if own and other and own != other:
-            raise ValueError(
-                f"the consumer reads cluster {own} and the producer writes to {other}, "
-                "but a transaction cannot span two"
-            )
-
-    def _assemble_replay(self, options: ProcessOptions) -> Replay:
-        from ottla.client.worker.replay import Replay
-
-        return Replay(options, _group_id_of(self), self._letter_reader, self._letter_producer)
-
-    def _letter_producer(self, *, settings: ProducerSettings) -> Producer:
-        return Producer(self._bootstrap, settings=settings, cluster=self._cluster.settings, clock=self._clock)
-
     def _letter_reader(self, isolation_level: IsolationLevel) -> Reader:
         """Return a consumer like this one that has no group, creates no topic, and starts at the beginning."""
         from ottla.client.worker.replay import Reader
 
+        core = self.__core
         consumer = Consumer(
-            self._bootstrap,
-            settings=_with_overrides(self._settings, "earliest", isolation_level),
-            key_deserializer=self._given_deserializers[0],
-            value_deserializer=self._given_deserializers[1],
-            cluster=replace(self._cluster.settings, allow_auto_create_topics=False),
-            clock=self._clock,
+            core.bootstrap,
+            settings=_with_overrides(core.settings, "earliest", isolation_level),
+            key_deserializer=core.key_deserializer,
+            value_deserializer=core.value_deserializer,
+            cluster=replace(core.cluster.settings, allow_auto_create_topics=False),
+            clock=core.clock,
         )
         return Reader(consumer, consumer._running_call)
+
+    # ---- polls
 
     @hot_path
     async def next_batch(
@@ -998,12 +763,13 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         poller = self._poller
         if deserialize and poller.preparations is not None:
             return await poller.poll(poller.take_record, timeout_ms)
+        # The fast path: a record that is already buffered is returned without the cost of a second coroutine.
         if current_task(poller.loop) is not poller.reader:
             poller.set_reader()
-        self._collector.last_returned = None
+        self._collector.last_returned = None  # asking for a record shows that the previous one is finished
         if not poller.is_closed and (poller.group is None or poller.group.try_poll()):
             record = self._collector.take_without_yielding(deserialize)
-            if record is not None:  # a buffered record needs no second coroutine
+            if record is not None:
                 return record
         return await poller.poll(partial(self._collector.take_record, deserialize), timeout_ms)
 
@@ -1040,13 +806,14 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
 
     async def __anext__(self) -> ConsumerRecord[ReadKeyT, ReadValueT]:
         """Iterate over records until the consumer is closed. Raises the errors of `next_record`."""
+        # This repeats the fast path of `next_record`, because a shared helper would cost a call per record.
         poller = self._poller
         if current_task(poller.loop) is not poller.reader:
             poller.set_reader()
         self._collector.last_returned = None
         if poller.preparations is None and not poller.is_closed and (poller.group is None or poller.group.try_poll()):
             record = self._collector.take_without_yielding()
-            if record is not None:  # as in `next_record`; a shared helper would cost a call per record
+            if record is not None:
                 return record
         record = await poller.poll(poller.take_record, None, ends_on_close=True)
         if record is None:
@@ -1057,39 +824,30 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
 async def partitions_of_topics(consumer: Consumer, topics: Iterable[Topics]) -> list[TopicPartition]:
     """Look up the partitions of several topics with one request."""
     names = flatten_topics(topics)
-    await consumer._cluster.load_topics(names)
+    await core_of(consumer).cluster.load_topics(names)
     return [partition for topic in names for partition in await consumer.partitions_of(topic)]
 
 
 async def open_transactions(consumer: Consumer) -> dict[TopicPartition, int]:
     """Return the offsets at which open transactions keep the consumer from reading on in its partitions."""
-    if consumer._settings.isolation_level is not IsolationLevel.READ_COMMITTED:
+    core = core_of(consumer)
+    if core.settings.isolation_level is not IsolationLevel.READ_COMMITTED:
         return {}
     latest = dict.fromkeys(consumer.assignment, LATEST_TIMESTAMP)
     # In this order, a record that is written between the lookups is not taken for a transaction.
-    written = await require_offsets(consumer._cluster, latest, IsolationLevel.READ_UNCOMMITTED)
+    written = await require_offsets(core.cluster, latest, IsolationLevel.READ_UNCOMMITTED)
     stable = await consumer.end_offsets(list(latest))
     return {partition: offset for partition, offset in stable.items() if offset < written[partition].offset}
 
 
-def _group_id_of(consumer: Consumer) -> str | None:
-    """Return the id of the group. A property would keep a subclass from setting its own `_group_id`."""
-    return None if consumer._group_settings is None else consumer._group_settings.group_id
+def core_of(consumer: Consumer) -> ConsumerCore:
+    """Return the inside of a consumer, on which the blocking consumer and the command line build."""
+    return consumer._running_call.core
 
 
-def running_call_of(consumer: Consumer) -> RunningCall[PartitionSource]:
+def running_call_of(consumer: Consumer) -> ConsumerCalls:
     """Return the object through which the blocking consumer runs and stops its handlers."""
     return consumer._running_call
-
-
-def poller_of(consumer: Consumer) -> Poller:
-    """Return the lower-level polls on which the blocking consumer and the command line build."""
-    return consumer._poller
-
-
-def hold_position(consumer: Consumer) -> None:
-    """Keep the last record out of commits until the next poll. Call this if a deserializer that you run fails."""
-    consumer._collector.hold_position()
 
 
 def _with_overrides(

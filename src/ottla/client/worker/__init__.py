@@ -7,8 +7,8 @@
 | Runner | Calls the handler, and asks `on_error` | Tasks and threads: `runner.py`, `attempts.py` |
 | Completion | Makes finished records permanent | A commit, a transaction, a receipt or an acknowledgement |
 
-`assembly.py` builds the parts, and `running_call.py` ties them to a consumer. This is the life of one record under
-`DeadLetters(topic, max_attempts=2)`; `schedule.py` has the table of its states.
+`assembly.py` builds the parts. `running_call.py` and `consumer_calls.py` tie them to a consumer. This is the life of
+one record under `DeadLetters(topic, max_attempts=2)`; `schedule.py` has the table of its states.
 
 1. The source reads the record. `Schedule.add` wraps it in a `Job`, and appends that to its partition's *window*. The
    job is blocked while an earlier record of its *lane*, by default its key, is unfinished. Then it is ready.

@@ -16,7 +16,7 @@ from ottla.cli.commands.consume.selecting import RecordSelector
 from ottla.cli.commands.consume.standalone import ReadRange
 from ottla.cli.common.formats import Writer
 from ottla.cli.common.output import DONE, count_text, describe_error, no_topic, say, warn
-from ottla.client.consumer.consumer import Consumer, poller_of
+from ottla.client.consumer.consumer import Consumer, core_of
 from ottla.client.consumer.fetch_settings import FetchSettings
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.group.membership import GroupSettings, RebalanceListener
@@ -91,7 +91,7 @@ class GroupReader(RebalanceListener):
         self._write = write
         self._selector = selector
         self._limit = wanted.count
-        poller = poller_of(self._consumer)
+        poller = core_of(self._consumer).poller
         self._backlog = poller.open_backlog(self._consumer, wanted.until_ms) if wanted.is_bounded else None
         self._is_quiet = is_quiet
         self._printer = Printer()

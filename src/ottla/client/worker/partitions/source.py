@@ -6,7 +6,7 @@
 * `Watch` logs what is stuck.
 
 The worker drives the source from start to stop. The consumer's group asks it what to commit, and has it wait for the
-handlers of revoked partitions.
+handlers of revoked partitions. The consumer asks it how far the handlers have got.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ END_LOOKUP_SECONDS: Final = 5.0
 
 
 class PartitionSource:
-    """A `Source` for the worker, and a `HandlerProgress` for the group."""
+    """A `Source` for the worker, a `HandlerProgress` for the group, and a `ProgressTracker` for the consumer."""
 
     def __init__(
         self,
@@ -186,18 +186,32 @@ class PartitionSource:
         states = self._subscription.states
         await self._drain({self.windows.of(states[partition]) for partition in partitions}, max_seconds)
 
-    # ---- called by the consumer
+    # ---- called by the consumer, as `ProgressTracker` documents
+
+    @property
+    def held(self) -> Collection[PartitionState]:
+        return self.windows.held
+
+    def position(self, state: PartitionState) -> int:
+        return self.windows.position(state)
+
+    def pending(self, state: PartitionState) -> tuple[int, float]:
+        return self.windows.pending(state)
+
+    def check_seek(self, states: Iterable[PartitionState]) -> None:
+        self.windows.check_seek(states)
 
     def drop(self, states: Collection[PartitionState]) -> None:
-        """Forget partitions that are about to leave the assignment."""
         self._completion.note_dropped(states)
         self.windows.drop(states)
 
     def pause(self, state: PartitionState) -> None:
         self.windows.pause(state, is_at_end=self._backlog is not None and self._backlog.is_holding(state))
 
+    def resume(self, state: PartitionState) -> None:
+        self.windows.resume(state)
+
     def problems(self) -> dict[str, str | None]:
-        """Return a sentence, or None, for each kind of problem that only a worker can have."""
         return {
             "registry": self._completion.describe_registry_outage() or self._reader.registry.describe_outage(),
             "handler": self.worker.describe_failing(self.windows.by_state.values()),
