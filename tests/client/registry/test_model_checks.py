@@ -1,4 +1,4 @@
-"""No instance loses its fields or breaks its schema in silence, and a correct one draws no warning."""
+"""Instances that have lost their fields or break their schema are reported, and a correct one draws no warning."""
 
 import json
 from decimal import Decimal
@@ -9,7 +9,6 @@ from typing import Annotated, Any, Literal
 import pytest
 from jsonschema import Draft202012Validator
 from pydantic import (
-    AliasPath,
     BaseModel,
     Field,
     PlainSerializer,
@@ -142,15 +141,46 @@ def test_a_record_may_be_empty_on_purpose(caplog):
     assert not caplog.messages
 
 
-def test_a_later_record_that_breaks_the_schema_is_sent_with_one_warning(caplog):
+def test_the_first_record_of_each_class_is_checked_against_the_schema(caplog):
     order = holder(list[Line])(row=[Line(count=1)])
     writer = ModelWriter(type(order))
     writer.as_json(order)
-    assert not caplog.messages
     order.row[0].count = -77
-    assert writer.as_json(order) == writer.as_json(order) == b'{"row":[{"count":-77}]}'
+    writer.as_json(order)
+    assert not caplog.messages
+    special = create_model("Special", __base__=type(order)).model_construct(row=order.row)
+    assert writer.as_json(special) == writer.as_json(special) == b'{"row":[{"count":-77}]}'
     assert_one_warning(caplog, "Holder.row[0].count: Input should be greater than 0")
     assert "77" not in caplog.messages[0]
+
+
+def test_a_later_record_with_an_inner_tag_that_its_schema_lacks_draws_one_warning(caplog):
+    difference = create_model("Difference", __base__=Sum, kind=(Literal["difference"], "difference"))
+    model = holder(Sum)
+    writer = ModelWriter(model)
+    for term in (Sum(), difference(), difference()):
+        writer.as_json(model(row=term))
+    assert_one_warning(caplog, "a Difference has the kind 'difference'")
+
+
+@pytest.mark.parametrize("is_wrapped", [False, True])
+@pytest.mark.parametrize("model", [Row, create_model("Row", id=(int, 0))], ids=["two fields", "one field"])
+def test_a_later_row_that_has_lost_all_its_fields_is_refused(encoder, model, is_wrapped):
+    row = model()
+    value = RootModel[model](row) if is_wrapped else row
+    encode = encoder(type(value))
+    encode(value)
+    without(row, *model.model_fields)
+    vars(row)["_sa_instance_state"] = None  # SQLAlchemy's entry survives a commit
+    with pytest.raises(InvalidValue, match="Row has lost all its fields"):
+        encode(value)
+
+
+def test_a_later_row_that_has_lost_some_fields_draws_a_warning(encoder, caplog):
+    encode = encoder(Row)
+    encode(Row())
+    encode(without(Row(), "id"))
+    assert_one_warning(caplog, "which it has lost: id")
 
 
 TYPES = [int, float, str, bool, Any, Decimal, Row, Line, Row | Line, Sum, int | str | None, Literal["a", "b"]]
@@ -201,39 +231,22 @@ def test_a_deferred_model_may_use_another_model_twice():
     assert ModelReader(model).from_json(None, ModelWriter(model).as_json(data)) == model(**data)
 
 
-class Discreet(Row):
+class Shipment(BaseModel):
+    order_id: int = Field(alias="orderId")
+
     def model_dump_json(self, **options):
-        return super().model_dump_json(**options, exclude={"name"})
+        return super().model_dump_json(**{"by_alias": True, **options})
 
 
-@pytest.mark.parametrize(("model", "value"), [(Discreet, {}), (Row, Discreet()), (holder(Discreet), {"row": {}})])
-def test_an_overridden_dump_draws_one_warning(model, value, caplog):
-    writer = ModelWriter(model)
-    for _ in range(2):
-        writer.warn_of_declarations(SchemaType.JSON)
-        assert b"name" in writer.as_json(value)
-    assert_one_warning(caplog, "Discreet overrides model_dump_json")
+class Document(BaseModel):
+    id: int = Field(alias="_id")
+    public_id: int = Field(alias="id")
 
 
-class User(BaseModel):
-    login: str = Field(alias="name")
-    name: str | None = Field(None, alias="displayName")
-
-
-@pytest.mark.parametrize(
-    "use",
-    [
-        lambda: ModelReader(holder(list[User])),
-        lambda: ModelWriter(User).as_json({"name": "ann"}),
-        lambda: ModelWriter(create_model("User", __base__=User, name=(str, ""))).warn_of_declarations(SchemaType.AVRO),
-    ],
-    ids=["read", "dict", "written twice"],
-)
-def test_an_alias_that_is_another_fields_name_draws_one_warning(use, caplog):
-    use()
-    assert_one_warning(caplog, "in User, 'name' is both the name of a field and the alias of the field 'login'")
-
-
-def test_an_alias_may_lead_into_another_field(caplog):
-    ModelReader(create_model("Flat", row=(Row, ...), id=(int, Field(validation_alias=AliasPath("row", "id")))))
+@pytest.mark.parametrize("value", [Shipment(orderId=7), Document(_id=1, id=2)], ids=["override", "aliases"])
+def test_a_model_that_is_read_back_unchanged_draws_no_warning(value, caplog):
+    writer, reader = ModelWriter(type(value)), ModelReader(type(value))
+    writer.warn_of_twins()
+    for given in (value, value.model_dump(by_alias=True)):
+        assert reader.from_json(None, writer.as_json(given)) == value
     assert not caplog.messages

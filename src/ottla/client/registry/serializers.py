@@ -102,12 +102,15 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
 
     With a Pydantic model, `send` validates a dict. In an instance it refuses a field of the wrong type (also a default,
     as in `note: str = None`), a float that is NaN or infinite, and a subclass that adds fields. It also refuses an
-    instance that has lost all its fields, as a SQLModel row does at a commit. An instance that breaks the derived
-    schema in another way, as after an assignment, is sent with one warning. That check runs no validators, and skips
-    formats, the items of fixed tuples, keywords added by hand, and recursion in a schema with an untagged union.
+    instance that has lost all its fields, as a SQLModel row does at a commit.
+
+    The first record of each class is also checked against the derived schema, and is sent with a warning if it breaks
+    that schema. Later records are trusted, so give a model `validate_assignment` if your program changes its instances.
+    The check runs no validators, and skips formats, the items of fixed tuples, keywords added by hand, and recursion in
+    a schema with an untagged union.
 
     A `SecretStr` is written as asterisks, and a field of a nested model's subclass is left out. An overridden
-    `model_dump_json` is not called, and draws a warning.
+    `model_dump_json` is not called, so hide a field with `Field(exclude=True)` or a `model_serializer`.
 
     A custom serializer needs a return annotation, or the schema allows any value in its place. A model with a `Json`
     field, or with a computed field and `extra="forbid"` or `"allow"`, is written without its computed fields. Other
@@ -279,8 +282,8 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
         return last, await self._id_of(subject, last)
 
     async def _encoder(self, subject: str, schema: Schema) -> Callable[[Any], bytes]:
-        if self._writer is not None:
-            self._writer.warn_of_declarations(schema.type)
+        if self._writer is not None and schema.type is SchemaType.JSON:
+            self._writer.warn_of_twins()
         if self._writer is not None and self._version is None and not self._writer.may_break_schema:
             return self._writer.as_json
         parsed = await self._registry.parse(schema, subject=subject)
@@ -347,7 +350,8 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
     `into` finds each field by its alias or its name. Avro and Protobuf records are validated as the Python values that
     they decode to, so a strict model needs `Field(strict=False)` on an enum, for example. A model is refused if its
     `serialization_alias` is not also a name that it reads, or if it sets `ser_json_bytes` without the same
-    `val_json_bytes`. A field whose alias is another field's name draws a warning.
+    `val_json_bytes`. If a field's name is another field's alias, a record that lacks the first field's own alias
+    gives both fields the same value.
 
     Args:
         registry: The registry's client, in either form.

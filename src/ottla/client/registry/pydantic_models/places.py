@@ -282,6 +282,7 @@ class Model:
         schema: Its core schema, with its validators.
         fields: Its fields, under each of their keys.
         attributes: The names of its fields in Python.
+        written_count: How many of its fields each record has.
         is_guarded: Whether one of the program's validators runs before its fields are validated.
     """
 
@@ -298,6 +299,7 @@ class Model:
             part = part["schema"]
         self.fields = {key: field for field in fields_of(part) for key in field.keys}
         self.attributes = {field.attribute for field in self.fields.values()}
+        self.written_count = len({field.attribute for field in self.fields.values() if not field.is_excluded})
         self._computed = {each.get("alias") or each["property_name"] for each in part.get("computed_fields", ())}
 
     @cached_property

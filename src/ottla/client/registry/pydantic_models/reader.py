@@ -6,7 +6,7 @@ import codecs
 from typing import Any
 
 from ottla.client.registry.pydantic_models.analysis import analysed
-from ottla.client.registry.pydantic_models.declarations import alias_clashes, check_aliases, check_bytes
+from ottla.client.registry.pydantic_models.declarations import check_aliases, check_bytes
 from ottla.client.registry.pydantic_models.model_types import models_of
 from ottla.inputs.doubts import Doubts
 from ottla.schemas.json_text import shortened
@@ -28,8 +28,6 @@ class ModelReader:
         for model in models_of(annotation):
             check_aliases(model)
             check_bytes(model)
-        for problem in alias_clashes(outline.schema):
-            self._doubts.report(problem)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return ModelReader, (self._annotation,)  # an `Outline` cannot be pickled

@@ -97,7 +97,7 @@ class RecordMaker:
         """Convert the dump of a model or dataclass to a `ModelRecord` that has its names."""
         key = place, type(source)
         model, attributes = self._templates.get(key) or self._templates.setdefault(key, _template(source, place))
-        if model is not None and len(dumped) < len(model.attributes):  # the encoder would fill in defaults
+        if model is not None and len(dumped) < model.written_count:  # the encoder would fill in defaults
             self._checks.warn_if_incomplete(model, source)
         record = ModelRecord(dumped)
         vars(record).update(attributes)

@@ -1,7 +1,7 @@
-"""Checks a payload against the JSON Schema of its model, quickly enough to run for every record.
+"""Checks a payload against the JSON Schema of its model.
 
 Pydantic writes an instance without validating it, so an assignment or a subclass can break the schema. The jsonschema
-library would make writing ten times slower. So the keywords that Pydantic generates are translated for its own
+library is optional and slow to import. So the keywords that Pydantic generates are translated for Pydantic's own
 validator, and none of the program's code runs. Other keywords are ignored, and `oneOf` counts as `anyOf`: the check
 may miss a fault, but must not report a valid record.
 """
