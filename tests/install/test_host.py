@@ -492,7 +492,7 @@ def test_a_host_of_0_10_0_gets_the_checks_through_the_upgrade_steps(tmp_path, wi
         host.run("systemctl start ottla-backup; systemctl stop ottla; rm -r /var/lib/ottla")
         host.run("mv /srv/stale /var/lib/ottla; systemctl start ottla; systemctl start ottla-backup")
 
-        assert "docs/upgrading.md#a-host-of-0100" in host.run("contrib/install 2>&1")
+        assert "CHANGELOG.md#a-host-of-0100" in host.run("contrib/install 2>&1")
         assert "different copies" in host.run("ottla host snapshots --alert 2>&1")
         host.run("systemctl stop ottla; rm -r /var/lib/ottla")
         _, good, stale = (one["id"] for one in snapshots(host))
@@ -501,8 +501,8 @@ def test_a_host_of_0_10_0_gets_the_checks_through_the_upgrade_steps(tmp_path, wi
         assert orders(host) == {"after-the-restore"}
 
         assert count_trials(host) == 0  # the mail server refuses the greeting `localhost`
-        follow(host, *commands("../upgrading.md", "test_a_host_of_0_10_0_gets_the_checks_through_the_upgrade_steps"))
-        assert "upgrading.md" not in host.run("contrib/install 2>&1")
+        follow(host, *commands("../../CHANGELOG.md", "test_a_host_of_0_10_0_gets_the_checks_through_the_upgrade_steps"))
+        assert "#a-host-of-0100" not in host.run("contrib/install 2>&1")
         check_that_a_bad_renewal_is_refused(host)
         wait_until(lambda: count_trials(host), "the trial alert", seconds=ALERT_SECONDS)
 
@@ -649,7 +649,7 @@ def test_a_disk_below_the_private_directory_is_moved_by_hand(old_host):
     assert "Assertion failed" in host.attempt("systemctl restart ottla").stderr
     host.run("cp /root/0.7.0/contrib/ottla.service /etc/systemd/system; systemctl daemon-reload; systemctl start ottla")
 
-    host.run(*commands("../upgrading.md", "test_a_disk_below_the_private_directory_is_moved_by_hand"))
+    host.run(*commands("../../CHANGELOG.md", "test_a_disk_below_the_private_directory_is_moved_by_hand"))
     host.run("mountpoint /var/lib/ottla")
     check_data_directory(host)
     assert (version(host), orders(host, login="")) == (__version__, {"old"})
