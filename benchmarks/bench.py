@@ -25,7 +25,7 @@ from benchmarks.client_loops import measure_beside_busy_threads, measure_loops
 from benchmarks.client_partitions import measure_partitions
 from benchmarks.defaults import default_loads
 from benchmarks.growth import growth_loads
-from benchmarks.java import JavaProgram
+from benchmarks.java import DefaultProducer
 from benchmarks.loads import DURABLE_LOADS, PROTOCOL_LOADS, warm_up_jvm
 from benchmarks.memory import measure_memory
 from benchmarks.producer_ids import measure_producer_ids
@@ -92,7 +92,7 @@ class Bench(ExitStack):
         return self._compare(DURABLE_LOADS, (FLUSHING_KAFKA, "ottla"))
 
     def defaults(self) -> list[Sheet]:
-        with JavaProgram("DefaultProducer.java") as java:
+        with DefaultProducer() as java:
             return self._compare(default_loads(java), (DURABLE_FLOOR, KAFKA, FLUSHING_KAFKA, "ottla-os", "ottla"))
 
     def builds(self) -> list[Sheet]:
@@ -100,7 +100,7 @@ class Bench(ExitStack):
         with (
             started(SYSTEMS[PURE]) as pure,
             started(SYSTEMS["ottla"]) as compiled,
-            JavaProgram("DefaultProducer.java") as java,
+            DefaultProducer() as java,
         ):
             return self._compare_targets(default_loads(java), {PURE: pure, COMPILED: compiled})
 

@@ -10,12 +10,11 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from benchmarks.java import JavaProgram
+from benchmarks.java import DefaultProducer
 from benchmarks.loads import plural, touch_memory
 from benchmarks.rounds import Load, Run, Sample
 from benchmarks.target import Target
 
-RECORDS_PER_MB: Final = 1000
 MIN_SECONDS: Final = 3.0
 """Shorter samples would consist mostly of the final sync."""
 
@@ -29,23 +28,35 @@ def _disk_writes() -> int | None:
 
 
 @contextmanager
-def _produce(java: JavaProgram, partitions: int, megabytes_per_second: int, target: Target) -> Iterator[Run]:
+def _burst(java: DefaultProducer, partitions: int, target: Target) -> Iterator[Run]:
     topic = target.create_topic(f"defaults-{partitions}", partitions)
-    rate = megabytes_per_second * RECORDS_PER_MB
 
     def run(seconds: float) -> Sample:
-        before = _disk_writes()
-        records, elapsed, median_ms, p99_ms = java.call(target.address, topic, rate, max(seconds, MIN_SECONDS))
-        figures = {"p50 ms": median_ms, "p99 ms": p99_ms}
-        if before is not None and (after := _disk_writes()) is not None:
-            figures["disk writes per second"] = (after - before) / elapsed
-        return Sample(records / RECORDS_PER_MB, elapsed, figures if rate else {})
+        os.sync()
+        sent = java.send_unlimited(target.address, topic, max(seconds, MIN_SECONDS))
+        os.sync()
+        return Sample(sent.megabytes, sent.seconds)
 
     yield run
 
 
-def default_loads(java: JavaProgram) -> Iterator[Load]:
+@contextmanager
+def _paced(java: DefaultProducer, partitions: int, megabytes_per_second: int, target: Target) -> Iterator[Run]:
+    topic = target.create_topic(f"defaults-{partitions}", partitions)
+
+    def run(seconds: float) -> Sample:
+        before = _disk_writes()
+        paced = java.send_paced(target.address, topic, megabytes_per_second, max(seconds, MIN_SECONDS))
+        figures = {"p50 ms": paced.median_ms, "p99 ms": paced.p99_ms}
+        if before is not None and (after := _disk_writes()) is not None:
+            figures["disk writes per second"] = (after - before) / paced.sent.seconds
+        return Sample(paced.sent.megabytes, paced.sent.seconds, figures)
+
+    yield run
+
+
+def default_loads(java: DefaultProducer) -> Iterator[Load]:
     for partitions in (1, 12, 200):
         name = f"unlimited to {plural(partitions, 'partition')}"
-        yield Load(name, "MB", partial(_produce, java, partitions, 0), touch_memory)
-    yield Load("5 MB/s to 12 partitions", "MB", partial(_produce, java, 12, 5), has_fixed_rate=True)
+        yield Load(name, "MB", partial(_burst, java, partitions), touch_memory)
+    yield Load("5 MB/s to 12 partitions", "MB", partial(_paced, java, 12, 5), has_fixed_rate=True)

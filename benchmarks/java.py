@@ -6,9 +6,13 @@ import subprocess
 from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
+from typing import Final, NamedTuple
 
 from benchmarks.systems import kafka_home
 from benchmarks.target import LoadFailed
+
+RECORDS_PER_MB: Final = 1000
+BURST_MEGABYTES: Final = 300
 
 
 class JavaProgram(ExitStack):
@@ -35,3 +39,37 @@ class JavaProgram(ExitStack):
                 return [float(word) for word in line.split()[1:]]
         self._process = None
         raise LoadFailed("the Java client exited")
+
+
+class Sent(NamedTuple):
+    megabytes: float
+    seconds: float
+
+    @property
+    def megabytes_per_second(self) -> float:
+        return self.megabytes / self.seconds
+
+
+class Paced(NamedTuple):
+    """The result of a load with a fixed rate. Latencies run from `send` to the acknowledgement."""
+
+    sent: Sent
+    median_ms: float
+    p99_ms: float
+    p99_ms_by_second: Sequence[float]
+
+
+class DefaultProducer(JavaProgram):
+    """Kafka's Java producer with default settings. It sends keyed records of 1,000 bytes."""
+
+    def __init__(self) -> None:
+        super().__init__("DefaultProducer.java")
+
+    def send_unlimited(self, address: str, topic: str, seconds: float, max_megabytes: int = BURST_MEGABYTES) -> Sent:
+        records, elapsed = self.call(address, topic, 0, seconds, max_megabytes * RECORDS_PER_MB)
+        return Sent(records / RECORDS_PER_MB, elapsed)
+
+    def send_paced(self, address: str, topic: str, megabytes_per_second: int, seconds: float) -> Paced:
+        rate = megabytes_per_second * RECORDS_PER_MB
+        records, elapsed, median_ms, p99_ms, *by_second = self.call(address, topic, rate, seconds, int(rate * seconds))
+        return Paced(Sent(records / RECORDS_PER_MB, elapsed), median_ms, p99_ms, by_second)

@@ -19,6 +19,7 @@ from benchmarks import bench
 from benchmarks.report import PAGES, ROOT, progress, write_origin
 
 COMMANDS: Final = {
+    "sustained": "sustained",
     "handlers": "handlers --rounds 1",
     "stages": "stages",
     "queues": "queues",
@@ -36,6 +37,8 @@ COMMANDS: Final = {
     "testing": "testing --tests 200",
     "cluster-s3": "cluster.defaults --rounds 1",
     "cluster-database": "cluster.defaults --store database --rounds 1",
+    "cluster-latency": "cluster.latency",
+    "cluster-scale": "cluster.scale",
     "cluster-replay": "cluster.replay",
     "cluster": "cluster --without-kafka",
     "cluster-age": "cluster.age --days 30",

@@ -1,13 +1,13 @@
-"""One cluster broker against one Kafka broker, with default settings and the default Java producer.
+"""Bursts and a replay on one cluster broker and one Kafka broker, with default settings and the default Java producer.
 
 python -m benchmarks.cluster.defaults [--rounds 3] [--store s3|database] [--write]
 
-The database responds after 1 ms and the store after 30 ms. The paced loads follow the unlimited ones at once, so their
-latency includes the sealing and packing of that burst.
+The database responds after 1 ms and the store after 30 ms. `benchmarks.sustained` measures longer loads, and
+`benchmarks.cluster.latency` paced ones.
 
-With the database as the store, the targets are 0.25, 0.2 and 0.35 of Kafka's throughput to 1, 12 and 200 partitions,
-three times its median latency and four times its p99. A second table compares the unlimited loads with bare INSERTs
-over the same link. They run one at a time, and each holds as much as the producer can have in flight.
+With the database as the store, the targets are 0.25, 0.2 and 0.35 of Kafka's throughput to 1, 12 and 200 partitions.
+A second table compares the bursts with bare INSERTs over the same link. They run one at a time, and each holds as much
+as the producer can have in flight.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 from benchmarks.cluster.bare import insert_rate
 from benchmarks.cluster.delay import delayed
-from benchmarks.java import JavaProgram
+from benchmarks.java import DefaultProducer
 from benchmarks.loads import plural, touch_memory
 from benchmarks.report import HEADINGS, KAFKA, RATIOS, Cells, Sheet, format_table, progress, publish
 from benchmarks.systems import SYSTEMS, System
@@ -36,6 +36,8 @@ from tests.cluster.services import Postgres, isolated_seaweedfs
 
 DATABASE_SECONDS: Final = 0.001
 STORE_SECONDS: Final = 0.03
+STORES: Final = {"s3": "Cluster with an object store", "database": "Cluster on the database alone"}
+"""With the headings of their columns."""
 SAMPLE_SECONDS: Final = 3
 PARTITIONS: Final = (1, 12, 200)
 REPLAY_RECORDS: Final = 40_000
@@ -52,6 +54,7 @@ class Cluster(NamedTuple):
     system: System
     database: str
     store: str
+    postgres: Postgres
 
 
 def start_services(stack: ExitStack, store: str) -> Cluster:
@@ -61,19 +64,22 @@ def start_services(stack: ExitStack, store: str) -> Cluster:
         seaweedfs = stack.enter_context(isolated_seaweedfs())
         store = stack.enter_context(delayed(seaweedfs.create_store(), seaweedfs.port, STORE_SECONDS))
     flags, ottla = [f"-oottla.cluster.database={database}", f"-oottla.cluster.store={store}"], SYSTEMS["ottla"]
-    return Cluster(replace(ottla, command=lambda data, port: [*ottla.command(data, port), *flags]), database, store)
+    system = replace(ottla, command=lambda data, port: [*ottla.command(data, port), *flags])
+    return Cluster(system, database, store, postgres)
 
 
-def produce(java: JavaProgram, target: Target, partitions: int, megabytes_per_second: int) -> dict[str, float]:
-    topic, name = target.create_topic(f"p{partitions}", partitions), plural(partitions, "partition")
+def warm_up_kafka(java: DefaultProducer, kafka: Target) -> None:
+    """Get the code of both JVMs compiled. Until then they take several times as much CPU."""
+    java.send_paced(kafka.address, kafka.create_topic("p200", 200), 5, 20)
+    burst(java, kafka, 12)
+
+
+def burst(java: DefaultProducer, target: Target, partitions: int) -> float:
+    """Return the MB/s of a short unlimited load."""
+    topic = target.create_topic(f"p{partitions}", partitions)
     os.sync()
-    if not megabytes_per_second:
-        touch_memory()
-    records, seconds, median_ms, p99_ms = java.call(target.address, topic, megabytes_per_second * 1000, SAMPLE_SECONDS)
-    if megabytes_per_second:
-        load = f"{megabytes_per_second} MB/s to {name}"
-        return {f"{load}, p50 ms": median_ms, f"{load}, p99 ms": p99_ms}
-    return {unlimited_row(partitions): records / 1000 / seconds}
+    touch_memory()
+    return java.send_unlimited(target.address, topic, SAMPLE_SECONDS).megabytes_per_second
 
 
 def unlimited_row(partitions: int) -> str:
@@ -126,16 +132,15 @@ def measure(stack: ExitStack, rounds: int, store: str) -> str:
     cluster = start_services(stack, store)
     systems = {"kafka": SYSTEMS["kafka"], "ottla": cluster.system}
     targets = {name: stack.enter_context(started(system)) for name, system in systems.items()}
-    java = stack.enter_context(JavaProgram("DefaultProducer.java"))
-    for name, target in targets.items():  # the JVMs must compile first
-        java.call(target.address, target.create_topic("p200", 200), 5000, 20 if name == "kafka" else 2)
-        produce(java, target, 12, 0)
+    java = stack.enter_context(DefaultProducer())
+    warm_up_kafka(java, targets["kafka"])
+    burst(java, targets["ottla"], 12)
     cells: dict[str, dict[str, list[float]]] = {name: defaultdict(list) for name in systems}
-    for rate, partitions in ((rate, count) for rate in (0, 5) for count in PARTITIONS for _ in range(rounds)):
-        for name, target in targets.items():
-            for row, value in produce(java, target, partitions, rate).items():
-                progress(f"{name}: {row} {value:.1f}")
-                cells[name][row].append(value)
+    for partitions in PARTITIONS:
+        for name, target in [*targets.items()] * rounds:
+            rate = burst(java, target, partitions)
+            progress(f"{name}: {unlimited_row(partitions)} {rate:.1f}")
+            cells[name][unlimited_row(partitions)].append(rate)
     for target in targets.values():
         write_replayed(target)
     time.sleep(5)  # for sealing
@@ -154,7 +159,7 @@ def measure(stack: ExitStack, rounds: int, store: str) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--store", choices=("s3", "database"), default="s3")
+    parser.add_argument("--store", choices=STORES, default="s3")
     parser.add_argument("--write", action="store_true", help="replace the published tables")
     arguments = parser.parse_args()
     mark = "cluster defaults" if arguments.store == "s3" else "database store defaults"

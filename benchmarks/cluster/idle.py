@@ -36,6 +36,14 @@ def read_counters(port: int) -> dict[str, int]:
     return {"sent": total("bytes_acked"), "received": total("bytes_received"), "headers": packets * HEADER_BYTES}
 
 
+def measure_monthly_gigabytes(port: int, brokers: int, seconds: float) -> dict[str, float]:
+    """Watch the connections to this port for a while, and return each broker's share of them in 30 days."""
+    before = read_counters(port)
+    time.sleep(seconds)
+    after = read_counters(port)
+    return {name: (after[name] - before[name]) / seconds / brokers * MONTH_SECONDS / 1e9 for name in after}
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--brokers", type=int, default=3)
@@ -53,12 +61,9 @@ def main() -> None:
             node.source = arguments.source
         with cluster:
             time.sleep(SETTLING_SECONDS)
-            before = read_counters(postgres.port)
-            time.sleep(arguments.seconds)
-            after = read_counters(postgres.port)
-    for name in after:
-        per_second = (after[name] - before[name]) / arguments.seconds / arguments.brokers
-        print(f"{name}: {per_second * MONTH_SECONDS / 1e9:.1f} GB per broker in 30 days")
+            traffic = measure_monthly_gigabytes(postgres.port, arguments.brokers, arguments.seconds)
+    for name, gigabytes in traffic.items():
+        print(f"{name}: {gigabytes:.1f} GB per broker in 30 days")
 
 
 if __name__ == "__main__":

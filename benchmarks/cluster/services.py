@@ -22,6 +22,12 @@ from tests.cluster.services import Postgres, SeaweedFS
 _DATABASE_COUNTERS: Final = "select sum(ottla.last_commit(id, seq)), pg_current_wal_lsn() - '0/0' from ottla.lease"
 
 
+def count_commits(postgres: Postgres, database_url: str) -> tuple[float, float]:
+    """Return how many commits the brokers have made so far, and how many bytes PostgreSQL has logged."""
+    commits, wal_bytes = map(float, postgres.sql(_DATABASE_COUNTERS, database_url).split("|"))
+    return commits, wal_bytes
+
+
 class Services:
     def __init__(self, postgres: Postgres, seaweedfs: SeaweedFS) -> None:
         self._postgres = postgres
@@ -65,7 +71,7 @@ class Services:
         return cpu | {"seconds": time.perf_counter()}
 
     def _counters(self) -> dict[str, float]:
-        commits, wal_bytes = map(float, self._postgres.sql(_DATABASE_COUNTERS, self._url).split("|"))
+        commits, wal_bytes = count_commits(self._postgres, self._url)
         with closing(HTTPConnection("127.0.0.1", self._seaweedfs.metrics_port, timeout=30)) as connection:
             connection.request("GET", "/metrics")
             text = connection.getresponse().read().decode()
