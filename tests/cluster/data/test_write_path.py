@@ -81,17 +81,33 @@ async def test_markers_keep_an_inline_budget_that_records_cannot_use(cluster):
     assert await cluster.sql("select array_agg(object_key is null order by seq) from wal") == [False, True]
 
 
+async def commit_slowly_with_more_in_flight(node, partitions):
+    """Commit one batch, while one more arrives for each of these partitions."""
+    async with node.log.leadership.writer._lock:
+        first = node.append(b"first")
+        await asyncio.sleep(1)  # a slow commit, half of which the committer may wait afterwards
+        for partition in partitions:
+            node.append(b"in flight", partition)
+    await durable(first)
+    await asyncio.sleep(0.01)  # the round trip after which the acknowledged producer sends again
+
+
 @on_loop
-async def test_requests_in_flight_do_not_stay_split_over_two_commits(cluster):
+async def test_the_requests_of_a_blocked_producer_do_not_stay_split_over_two_commits(cluster):
     cluster.limits["max_refill_seconds"] = 60
     node = await cluster.start(TP)
-    async with node.log.leadership.writer._lock:
-        first = node.append(b"0")
-        await asyncio.sleep(1)  # a slow commit, half of which the committer may wait afterwards
-        node.append(b"1")
-    await durable(first)
-    await node.write(b"2")
+    await commit_slowly_with_more_in_flight(node, [TP] * 4)
+    await node.write(b"refill")
     assert node.log.confirmed_seq == 2
+
+
+@on_loop
+async def test_a_commit_does_not_wait_for_a_producer_that_is_not_blocked(cluster):
+    cluster.limits["max_refill_seconds"] = 60
+    node = await cluster.start(TP, OTHER)
+    await commit_slowly_with_more_in_flight(node, [TP, OTHER])
+    await node.write(b"next")
+    assert node.log.confirmed_seq == 3
 
 
 @on_loop
