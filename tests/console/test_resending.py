@@ -83,7 +83,8 @@ def test_finished_letters_and_receipts_are_named_before_they_are_sent(ottla_brok
             for query, counts in (("", ["2", "1"]), ("q=17&in=value", ["2"]), ("q=still", [])):
                 preview = await submit(client, f"/topics/dead/resend?{query}", target="t")
                 assert re.findall(r"(?:already finished|Receipts of a replay): (\d)", preview.text) == counts
-            for offset, notes in enumerate([["finished this"], ["finished this"], [], ["the receipt"], []]):
+            notes_by_offset = {0: ["finished this"], 1: ["finished this"], 2: [], 4: ["the receipt"], 6: []}
+            for offset, notes in notes_by_offset.items():  # the replay's marks are at 3 and 5
                 page = await client.get(f"/topics/dead/records/0/{offset}/resend")
                 assert re.findall("finished this|the receipt", page.text) == notes
 

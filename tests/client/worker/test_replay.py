@@ -313,10 +313,12 @@ async def test_a_stop_at_any_moment_repeats_no_letter(script):
 
 @staged
 async def test_a_stop_in_an_outage_waits_for_a_receipt_only_until_the_drain_timeout(script):
+    def begin_outage(_):
+        script.stage.network.is_silent = lambda _, api_key: api_key == ApiKey.PRODUCE
+
     await reject(script, 2)
-    script.stage.network.is_silent = lambda _, api_key: api_key == ApiKey.PRODUCE
     consumer = member()
-    task = asyncio.create_task(consumer.replay(Handler(), POLICY, drain_timeout_ms=5000))
+    task = asyncio.create_task(consumer.replay(begin_outage, POLICY, drain_timeout_ms=5000))
     await asyncio.sleep(3)
     async with asyncio.timeout(6):
         await consumer.close()

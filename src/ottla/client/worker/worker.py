@@ -79,6 +79,7 @@ class Worker:
         self.options = options
         self.throttle = throttle
         self.dead_letters = dead_letters
+        self.has_abandoned_handlers = False
         self._loop = asyncio.get_running_loop()
         self._post = self._loop.call_soon_threadsafe if options.uses_threads else self._loop.call_soon
         self.schedule = new_schedule(self.notify)
@@ -234,7 +235,9 @@ class Worker:
 
     def abandon(self, windows: Iterable[JobWindow]) -> None:
         """Let nothing more of these windows start or finish, and cancel their handlers if that is possible."""
-        self._runner.interrupt(self.schedule.abandon(set(windows)))
+        running = self.schedule.abandon(set(windows))
+        self.has_abandoned_handlers |= bool(running)
+        self._runner.interrupt(running)
         self._progress.set()
 
     def report_outage(self, error: Exception) -> None:

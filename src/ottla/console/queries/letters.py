@@ -33,7 +33,8 @@ class Replayed:
     def add(self, partition: TopicPartition, record: Record, *, is_match: bool) -> None:
         """Take a partition's next record. A receipt finishes its letters even if it is no match itself."""
         if (finished := _finished_by(record)) is not None:
-            self.receipts += is_match
+            is_mark = not finished  # a replay's mark has the form of a receipt, but names no letter
+            self.receipts += is_match and not is_mark
             self.letters += self._unfinished.pop(hash((partition, finished)), 0)
         elif is_match and is_letter(record):
             self._unfinished[hash((partition, letter_id(record)))] += 1

@@ -1,0 +1,161 @@
+"""Finds the dead letter that kills a replay, so that the next replay can handle the other letters first.
+
+A letter may end the process, for example by using up its memory, or hang until a supervisor kills the process. Every
+replay would begin with that letter and die there. A dead process reports nothing, so a replay stores a *mark* in the
+dead-letter topic before it takes a risk, and the next replay reads which mark was the last:
+
+| Last mark | What the earlier replay was doing | What the next replay does |
+|---|---|---|
+| `idle` | It has ended, or no handler was running | It runs as usual |
+| `started` | It was running letters, perhaps many at once | It *searches*: it runs letters alone, and marks each |
+| A letter's id | It was running only that letter, now a *suspect* | It runs the suspect after all other letters |
+
+A suspect is only postponed. It gets no receipt until its handler has finished, so a wrong suspicion loses nothing.
+Later letters of its key do overtake it. That is why one death makes no suspect: a replay may be killed for any reason.
+
+A usual replay stores two marks, however many letters it runs. Marking each letter would grow the topic without bound,
+because the letters that are still bad run in every replay.
+
+A mark looks like the receipt of no letter, so earlier releases and `process` skip it. All marks go to one partition,
+which keeps them in order. A replay that cannot store a mark goes on without marks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from dataclasses import replace
+from typing import Final
+
+from ottla.client.consumer.records import ConsumerRecord
+from ottla.client.producer.producer import Producer
+from ottla.client.runtime.logs import client_logger
+from ottla.client.worker.attempts import current_work
+from ottla.client.worker.batched import Batched
+from ottla.client.worker.jobs import Job
+from ottla.client.worker.letters import letter_format
+from ottla.client.worker.options import ProcessOptions
+from ottla.client.worker.retries import raise_if_retry
+from ottla.errors import KafkaError
+from ottla.system.timeouts import timeout_after
+
+_log = client_logger("ottla.client.consumer.replay")
+
+MARK: Final = letter_format.HEADER_PREFIX + "mark"
+MARK_GROUP: Final = MARK + ".group"
+"""With the group header of a letter, other groups' workers would warn that they handle a foreign letter."""
+STARTED: Final = b"started"
+IDLE: Final = b"idle"
+MARK_PARTITION: Final = 0
+MARK_SECONDS: Final = 5.0
+"""How long a mark may delay a replay, or its stop."""
+
+
+class MarkHistory:
+    """What the marks of one group say about its earlier replays. No I/O."""
+
+    def __init__(self, group_id: str | None) -> None:
+        self.suspects: list[bytes] = []
+        """The ids of the letters in which a replay has died. The one that was tried longest ago comes first."""
+        self.needs_search = False
+        """Whether the last replay has died, other than in a letter that was a suspect already."""
+        self._group_id = group_id
+        self._last_mark = IDLE
+
+    def read(self, record: ConsumerRecord) -> None:
+        """Take the next record of the topic, which may be a mark."""
+        mark = dict(record.headers).get(MARK)
+        if mark is None or letter_format.header_text(record, MARK_GROUP) != self._group_id:
+            return
+        # Each replay begins with `started`. Any other mark shows that the same replay has survived its previous letter.
+        if mark != STARTED and self._last_mark in self.suspects:
+            self.suspects.remove(self._last_mark)
+        self._last_mark = mark
+        self.needs_search = mark != IDLE and mark not in self.suspects
+        if mark in self.suspects:
+            self.suspects.remove(mark)
+        if mark not in (STARTED, IDLE):
+            self.suspects.append(mark)
+
+
+class MarkWriter:
+    """Stores the marks of one replay."""
+
+    def __init__(self, producer: Producer, topic: str, group_id: str | None) -> None:
+        self._producer = producer
+        self._topic = topic
+        self._group_headers = [] if group_id is None else [(MARK_GROUP, group_id.encode())]
+        self._last_mark = IDLE
+        self._has_failed = False
+
+    async def store(self, mark: bytes) -> None:
+        """Store `STARTED`, `IDLE` or a letter's id, and wait for the acknowledgement."""
+        if self._has_failed or mark == self._last_mark:
+            return
+        self._last_mark = mark
+        headers = [(letter_format.REPLAYED, b""), (MARK, mark), *self._group_headers]
+        try:
+            async with timeout_after(MARK_SECONDS):
+                await self._producer.send_and_wait(
+                    self._topic, b"", key=mark, partition=MARK_PARTITION, headers=headers
+                )
+        except (KafkaError, TimeoutError) as error:
+            self._has_failed = True
+            message = "the replay cannot mark its progress in %s, so a letter that kills it will not be found: %r"
+            _log.info(message, self._topic, error)
+
+
+class MarkedCalls:
+    """Runs each letter alone, and stores its mark first. `options` are those for the worker that does so."""
+
+    def __init__(self, options: ProcessOptions, marks: MarkWriter) -> None:
+        self._function = options.function
+        self._decode = options.decode
+        self._is_batched = isinstance(options.handler, Batched)
+        self._marks = marks
+        self._loop = asyncio.get_running_loop()
+        if isinstance(options.handler, Batched):
+            options = options._replace(handler=replace(options.handler, max_records=1))
+        options = options.with_function(self._call_on_thread if options.uses_threads else self._call)
+        # A deserializer can kill the process too, so the worker must not run it before the mark is stored.
+        self.options = options._replace(concurrency=1, decode=lambda fields, _: fields)
+
+    async def _call(self, _: object) -> object:
+        """The handler for the asyncio consumer."""
+        (job,) = current_work().jobs
+        await self._mark_start(job)
+        try:
+            result = self._decode_and_call(job)
+            if inspect.isawaitable(result):
+                result = await result
+            raise_if_retry(result)
+        except Exception:
+            await self._marks.store(IDLE)  # or a kill during the wait for its retry would make the letter a suspect
+            raise
+        return result
+
+    def _call_on_thread(self, _: object) -> object:
+        """The handler for the blocking consumer."""
+        (job,) = current_work().jobs
+        asyncio.run_coroutine_threadsafe(self._mark_start(job), self._loop).result()
+        try:
+            result = self._decode_and_call(job)
+            raise_if_retry(result)
+        except Exception:
+            asyncio.run_coroutine_threadsafe(self._marks.store(IDLE), self._loop).result()
+            raise
+        return result
+
+    async def _mark_start(self, job: Job) -> None:
+        """Mark a letter's first attempt. The retries in a long outage would fill the topic with marks."""
+        if job.attempts == 1:
+            await self._marks.store(letter_format.letter_id(job.record))
+
+    def _decode_and_call(self, job: Job) -> object:
+        functions = job.intake.deserializers
+        try:
+            letter = job.record if functions is None else self._decode(job.fields, functions)
+        except Exception as error:
+            vars(error)["consumer_record"] = job.record  # by which `DeadLetters` knows a deserializer's error
+            raise
+        return self._function([letter] if self._is_batched else letter)

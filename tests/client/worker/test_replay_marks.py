@@ -1,0 +1,221 @@
+"""A letter that kills or hangs a replay is found and postponed, and never lost."""
+
+import asyncio
+import subprocess
+import sys
+from contextlib import AsyncExitStack
+
+import pytest
+
+from ottla.client import Batched, Consumer, DeadLetters, Producer, ProducerSettings
+from ottla.client.worker import replay as replay_module
+from ottla.protocol.apis import ApiKey
+from tests.client.worker.processing import dead_letters
+from tests.simulation.applications.network import PLAIN_ADDRESS
+from tests.simulation.applications.process import Bug
+from tests.simulation.applications.scripted import staged
+
+
+class BadOrder(Exception):
+    pass
+
+
+def letter_headers(offset, group="g"):
+    facts = {"origin": f"t-0@{offset}", "timestamp": "5", "group": group, "error": "BadOrder"}
+    return {f"ottla.dead.{name}": text for name, text in facts.items()}
+
+
+async def store_letters(script, count, *, key=b"same", group="g"):
+    async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
+        for offset in range(count):
+            await producer.send("dead", b"%d" % offset, key=key, headers=letter_headers(offset, group))
+
+
+class Program:
+    """Replays as a scheduled job does. A replay that reaches one of `killers` ends without a further request."""
+
+    def __init__(self, killers=(), *, group="g", is_batched=False, is_stage=False, **options):
+        self.killers, self.errors = set(killers), {}
+        self.finished, self.calls = [], []
+        self._group, self._is_stage, self._options = group, is_stage, options
+        self._handler = Batched(self._handle, max_records=4) if is_batched else lambda one: self._handle([one], False)
+
+    async def _handle(self, records, is_batch=True):
+        offsets = [record.offset for record in records]
+        self.calls.append(offsets)
+        await asyncio.sleep(0.2)
+        if self.killers.intersection(offsets):
+            self.is_stuck.set()
+            await asyncio.Future()
+        for offset in self.errors.keys() & offsets:
+            raise self.errors[offset]
+        self.finished += offsets
+        return [None] * len(records) if is_batch else None
+
+    async def run(self, *, is_stopped=False, seconds=100):
+        """Return the replay's result, or None if it was killed."""
+        self.is_stuck, loop = asyncio.Event(), asyncio.get_running_loop()
+        async with AsyncExitStack() as stack:
+            options = dict(self._options)
+            if self._is_stage:
+                producer = Producer(PLAIN_ADDRESS, settings=ProducerSettings(transactional_id="replay"), clock=loop)
+                options["producer"] = await stack.enter_async_context(producer)
+            consumer = await stack.enter_async_context(Consumer(PLAIN_ADDRESS, group=self._group, clock=loop))
+            policy = DeadLetters("dead", bad=BadOrder)
+            task = asyncio.create_task(consumer.replay(self._handler, policy, drain_timeout_ms=1000, **options))
+            stuck = asyncio.create_task(self.is_stuck.wait())
+            await asyncio.wait([task, stuck], timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
+            stuck.cancel()
+            if is_stopped:
+                await consumer.close()
+            else:
+                task.cancel()
+            await asyncio.wait([task])
+            return None if task.cancelled() else task.result()
+
+
+def suspects_in(script):
+    return {one.split("dead letter ")[1].split()[0] for one in script.warnings if "earlier replay died" in one}
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"concurrency": 4, "order": "none"}, {"is_batched": True}, {"is_stage": True, "is_batched": True}],
+    ids=str,
+)
+@staged
+async def test_each_further_replay_gets_past_one_more_killing_letter(script, options):
+    await store_letters(script, 8)
+    program = Program({0, 3, 4}, **options)
+    assert [await program.run() for _ in range(5)] == [None] * 5
+    assert set(program.finished) == {1, 2, 5, 6, 7}
+    assert suspects_in(script) == {"dead-0@0", "dead-0@3", "dead-0@4"}
+    program.killers.clear()
+    assert [await program.run(), await program.run()] == [(3, 0), (0, 0)]
+
+
+@staged
+async def test_a_letter_that_hangs_until_each_stop_is_postponed(script):
+    await store_letters(script, 3)
+    program = Program({0})
+    for _ in range(3):
+        await program.run(is_stopped=True)
+    assert (program.finished, suspects_in(script)) == ([1, 2], {"dead-0@0"})
+
+
+@staged
+async def test_one_kill_keeps_the_order_and_blames_no_letter(script):
+    await store_letters(script, 4)
+    program = Program({1})
+    await program.run()
+    program.killers.clear()
+    assert (await program.run(), program.finished, script.warnings) == ((3, 0), [0, 1, 2, 3], [])
+
+
+@staged
+async def test_kills_while_a_letter_waits_for_its_retry_keep_the_order(script):
+    await store_letters(script, 3)
+    program = Program()
+    program.errors[0] = Bug()
+    for _ in range(3):
+        await program.run(seconds=3)
+    program.errors.clear()
+    assert (await program.run(), program.finished, suspects_in(script)) == ((3, 0), [0, 1, 2], set())
+
+
+@staged
+async def test_a_wrongly_suspected_letter_gets_its_turn_beside_one_that_always_kills(script):
+    await store_letters(script, 3)
+    program = Program({0, 1})
+    for _ in range(3):
+        await program.run()
+    program.killers.remove(1)
+    for _ in range(2):
+        await program.run()
+    assert program.finished == [2, 1]
+
+
+@staged
+async def test_a_suspect_that_turns_out_to_be_bad_is_no_suspect_any_more(script):
+    await store_letters(script, 1)
+    program = Program({0})
+    for _ in range(2):
+        await program.run()
+    program.killers, program.errors = set(), {0: BadOrder()}
+    assert await program.run() == (0, 1)
+    script.warnings.clear()
+    assert (await program.run(), suspects_in(script)) == ((0, 1), set())
+
+
+@staged
+async def test_a_search_ends_early_and_repeats_no_bad_letter(script, monkeypatch):
+    monkeypatch.setattr(replay_module, "SEARCH_MARGIN", 0)
+    await store_letters(script, 9)
+    program = Program({0}, is_batched=True)
+    await program.run()
+    program.killers, program.errors, program.calls = set(), {0: BadOrder()}, []
+    assert await program.run() == (8, 1)
+    assert program.calls[:5] == [[0], [1], [2], [3], [4]]
+    assert max(map(len, program.calls)) > 1
+    assert [offset for call in program.calls for offset in call] == list(range(9))
+
+
+@staged
+async def test_a_letter_that_awaits_its_retry_at_the_end_of_a_search_blocks_no_other(script, monkeypatch):
+    monkeypatch.setattr(replay_module, "SEARCH_MARGIN", 0)
+    await store_letters(script, 4, key=None)
+    program = Program({0}, order="none")
+    await program.run()
+    program.killers, program.errors = set(), {0: Bug()}
+    script.loop.call_later(10, program.errors.clear)
+    assert (await program.run(), program.finished) == ((4, 0), [1, 2, 3, 0])
+
+
+@staged
+async def test_neither_a_clean_stop_nor_another_groups_death_causes_a_search(script):
+    for group in ("mail", "g"):
+        await store_letters(script, 12, group=group)
+    program = Program(is_batched=True)
+    assert (await program.run(is_stopped=True, seconds=0.2)).finished < 12
+    await Program({0}, group="mail").run()
+    await program.run()
+    assert (program.finished, len(program.calls[-1]) > 1) == (list(range(12)), True)
+
+
+@staged
+async def test_a_replay_stores_two_marks_and_none_if_all_letters_are_finished(script):
+    await store_letters(script, 5)
+    for _ in range(2):
+        await Program().run()
+        assert len(await dead_letters()) == 5 + 5 + 2
+
+
+@staged
+async def test_a_replay_that_cannot_store_its_marks_still_tries_its_letters(script):
+    await store_letters(script, 1)
+    script.stage.network.is_silent = lambda _, api_key: api_key == ApiKey.PRODUCE
+    program = Program()
+    program.errors[0] = BadOrder()
+    assert await program.run(seconds=8) == (0, 1)
+
+
+REPLAY = """
+import os, sys
+from ottla.client import DeadLetters, sync
+
+def decode(data):
+    return os._exit(137) if data == b"huge" else int(data)
+
+with sync.Consumer(sys.argv[1], group="g", value_deserializer=decode) as consumer:
+    consumer.replay(lambda record: print(record.value, flush=True), DeadLetters("dead"))
+"""
+
+
+def test_a_letter_that_kills_the_process_in_its_deserializer_is_found(ottla_broker):
+    for offset, value in enumerate(["huge", "no number", "2"]):
+        ottla_broker.produce("dead", value, headers=letter_headers(offset))
+    command = [sys.executable, "-c", REPLAY, ottla_broker.address]
+    runs = [subprocess.run(command, capture_output=True, text=True, timeout=60, check=False) for _ in range(3)]
+    assert [(run.returncode, run.stdout) for run in runs] == [(137, ""), (137, ""), (137, "2\n")]
+    assert "dead letter dead-0@0 (record 't-0@0')" in runs[-1].stderr
+    assert "dead-0@1 is still bad" in runs[-1].stderr
