@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class FetchSettings:
-    """Fetch settings, with the names and defaults of Kafka's consumer.
+    """Fetch settings. Most have the names and defaults of Kafka's consumer.
 
     Attributes:
         fetch_min_bytes: The broker waits for this much data before responding.

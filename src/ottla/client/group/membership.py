@@ -56,7 +56,7 @@ Partitions = Mapping[TopicPartition, TopicId]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupSettings:
-    """Group settings, with the names and defaults of Kafka's consumer.
+    """Group settings. Most have the names and defaults of Kafka's consumer.
 
     Attributes:
         group_id: The group's name.

@@ -16,7 +16,7 @@ TOOL_CALL_TIMEOUT_MS: Final = 120_000
 
 @dataclass(frozen=True, slots=True)
 class ClusterSettings:
-    """Connection, retry and metadata settings, with the names and defaults of Kafka's clients.
+    """Connection, retry and metadata settings. Most have the names and defaults of Kafka's clients.
 
     Attributes:
         connection: Client id, timeouts and security.

@@ -68,7 +68,7 @@ _log = client_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class ProducerSettings:
-    """Producer settings, named as in Kafka.
+    """Producer settings. Most are named as in Kafka.
 
     Attributes:
         acks: 0, 1 or "all", as a number or as text.

@@ -1,18 +1,17 @@
 """Blocking versions of the producer, consumer and admin client.
 
     with Producer("localhost:9092") as producer:
-        producer.send("orders", "value")
+        producer.send_and_wait("orders", "value")
 
-    with Consumer("localhost:9092", auto_offset_reset="earliest") as consumer:
-        consumer.assign_topics("orders")
-        for record in consumer:
-            print(record.value)
+    with Consumer("localhost:9092", group="printers", auto_offset_reset="earliest") as consumer:
+        consumer.subscribe("orders")
+        consumer.process(print, stop_on_signal=True)
 
 Threads may share a client; each process needs its own, which a `LazyProducer` makes on first use.
 
 Network I/O runs on one background event loop. Serializers, deserializers, partitioners, iterables and plain listener
 methods run on the calling thread, so they may block or use any client. Switching threads costs more than a record, so
-use `enqueue` instead of `send` for throughput.
+use `enqueue` instead of `send_and_wait` for throughput.
 """
 
 from typing import TYPE_CHECKING
