@@ -1,7 +1,52 @@
-"""The classic group protocol: JoinGroup, SyncGroup, Heartbeat and LeaveGroup, with assignment by the group leader.
+"""A member of a classic group, which uses JoinGroup, SyncGroup, Heartbeat and LeaveGroup.
 
-Eager members revoke all partitions before rejoining. Cooperative members (KIP-429) revoke only those that move, and
-then rejoin so that these can be reassigned.
+A classic group works in *generations*. When a member comes or goes, the coordinator starts a *rebalance*: every member
+must join again, and one of them, the *leader*, computes the assignment of the next generation. Two things can go wrong:
+
+* If a member gives up a partition before it has committed its work, the next owner repeats that work. So a partition
+  is given up only during a poll, when the application has finished its records. `gate.py` arranges that.
+* That poll may be minutes away, and a member without heartbeats is removed after one session timeout. So heartbeats
+  have a task of their own, and go on while the rebalance waits for the application.
+
+The member is in one of four states:
+
+                     SyncGroup succeeds
+    start --> JOINING ----------------> SYNCED
+               ^   ^                      |
+               |   |                      | the group is rebalancing, or
+               |   | an eager member has  | this member needs a rebalance
+               |   | revoked everything   v
+               |   +----------------- PREPARING
+               |
+               | a poll has dropped the partitions
+               |
+            REMOVED <-- from any state: the coordinator rejects the member, or the application stops polling
+
+| State | Shown by | Heartbeats |
+|---|---|---|
+| JOINING | `_synced_identity` is None | None are needed, since a waiting JoinGroup keeps the session alive |
+| SYNCED | `_synced_identity` is set | Yes |
+| PREPARING | The same, while `_follow_assignments` is between its wait and the next join | Yes |
+| REMOVED | `removal`, in the base class, is set | No |
+
+`GroupMembership.run` starts the three tasks of this class, and cancels them when the member is removed.
+`_follow_assignments` walks through the first three states. `_send_heartbeats` keeps the session alive, and sets
+`_must_rejoin` when it learns that a rebalance is due. `_support_lease` matters only while a worker runs.
+
+This is one rebalance, in which member A owns partitions 0 and 1, and member B arrives:
+
+1. B sends JoinGroup. The coordinator holds that request, and answers A's next heartbeat with `RebalanceInProgress`.
+2. A's heartbeat task sets `_must_rejoin`, which wakes `_follow_assignments`.
+3. A submits the revocation of both partitions to the gate. The application's next poll runs it: the positions are
+   committed, and `on_revoked` is called.
+4. A sends JoinGroup. The coordinator answers both members, and names the new generation and its leader.
+5. Both members send SyncGroup, in which the leader includes the assignment. A gets partition 0, and B partition 1.
+6. Each member fetches the committed offset of its partition, and submits the assignment to the gate. The next poll
+   calls `on_assigned`, and reading goes on from that offset.
+
+That is an *eager* rebalance. A *cooperative* member (KIP-429) skips step 3, and reads on during the rebalance. The
+leader then gives partition 1 to nobody, because A still owns it. A revokes that partition in step 6 and joins again,
+and the second rebalance gives the partition to B.
 """
 
 from __future__ import annotations
@@ -13,19 +58,23 @@ from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
 
 from ottla.client.errors import raise_error
-from ottla.client.group.assignors import ASSIGNORS, SubscribedMember, is_cooperative
+from ottla.client.group.assignors import ASSIGNORS, is_cooperative
+from ottla.client.group.classic_format import (
+    PROTOCOL_TYPE,
+    decode_assignment,
+    decode_subscription,
+    encode_assignment,
+    encode_subscription,
+)
 from ottla.client.group.coordinator import GROUP_CHANNEL, CoordinatorLink
 from ottla.client.group.gate import PollGate
+from ottla.client.group.join_refusals import explain_refusal
 from ottla.client.group.membership import Assigner, GroupMembership, GroupSettings, race
 from ottla.client.group.offsets import MemberIdentity, topic_id_of
 from ottla.client.network.connection import Connection
-from ottla.client.network.metadata import by_topic
 from ottla.config.values import INT32_MAX
 from ottla.errors import (
-    GroupMaxSizeReached,
     IllegalGeneration,
-    InconsistentGroupProtocol,
-    InvalidSessionTimeout,
     KafkaError,
     MemberIdRequired,
     RebalanceInProgress,
@@ -34,38 +83,13 @@ from ottla.errors import (
 )
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
-from ottla.protocol.internal.consumer_protocol import (
-    ConsumerProtocolAssignment,
-    ConsumerProtocolAssignmentTopicPartition,
-    ConsumerProtocolSubscription,
-    ConsumerProtocolSubscriptionTopicPartition,
-)
-from ottla.protocol.internal.framing import decode_versioned, encode_versioned
-from ottla.protocol.messages.describe_groups import (
-    DescribedGroup,
-    DescribedGroupMember,
-    DescribeGroupsRequest,
-    DescribeGroupsResponse,
-)
+from ottla.protocol.messages.describe_groups import DescribeGroupsRequest, DescribeGroupsResponse
 from ottla.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse
-from ottla.protocol.messages.join_group import (
-    JoinGroupRequest,
-    JoinGroupRequestProtocol,
-    JoinGroupResponse,
-    JoinGroupResponseMember,
-)
+from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
 from ottla.protocol.messages.leave_group import LeaveGroupRequest
 from ottla.protocol.messages.leave_group import MemberIdentity as LeavingMember
-from ottla.protocol.messages.sync_group import (
-    SyncGroupRequest,
-    SyncGroupRequestAssignment,
-    SyncGroupResponse,
-)
-from ottla.protocol.primitives import DecodeError
+from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse
 
-PROTOCOL_TYPE: Final = "consumer"
-SUBSCRIPTION_VERSION: Final = 3
-ASSIGNMENT_VERSION: Final = 3
 NO_GENERATION: Final = -1
 JOIN_GRACE_MS: Final = 5_000
 """Added to the rebalance timeout, for which the coordinator may hold a JoinGroup."""
@@ -74,6 +98,7 @@ HELD_JOIN_SECONDS: Final = 1.0
 LONG_JOIN_SECONDS: Final = 10.0
 """A coordinator that holds a JoinGroup this long is working. It is more than a group's initial rebalance delay."""
 SEVERAL_MEMBERS_FROM: Final = 3
+"""The first version of LeaveGroup that takes a list of members."""
 MIN_PATTERN_SECONDS: Final = 0.1
 
 
@@ -85,7 +110,7 @@ class TopicShape(NamedTuple):
 
 
 class ClassicMembership(GroupMembership):
-    """A member of a classic group."""
+    """One subscription's membership of a classic group."""
 
     def __init__(
         self,
@@ -100,15 +125,20 @@ class ClassicMembership(GroupMembership):
         self._is_cooperative = is_cooperative(settings.assignors)
         self._member_id = ""
         self._generation_id = NO_GENERATION
-        self._synced: MemberIdentity | None = None
-        """The identity for heartbeats. None while joining, when the coordinator itself keeps the session alive."""
+        self._synced_identity: MemberIdentity | None = None
+        """The identity with which the last SyncGroup has succeeded, or None while the member is joining.
+
+        A join may begin during any `await` of the heartbeat task. So that task keeps this object, and after each wait
+        checks that it is still the current one.
+        """
         self._must_rejoin = asyncio.Event()
-        self._assigned_topics: dict[str, TopicShape | None] = {}
+        """Set when a rebalance is due. A successful join clears it, since that join has served all earlier reasons."""
+        self._shapes_at_assignment: dict[str, TopicShape | None] = {}
         """On the leader, the group's topics as of the assignment; None for one that did not exist."""
         self._may_have_orphans = False
-        """On the leader, whether a partition may be left without an owner."""
-        self._subscribed = self._topics
-        """With the topics that matched the pattern at the last join."""
+        """On the leader, whether there may be an *orphan*: a partition that has no owner and would not get one."""
+        self._joined_topics = self._topics
+        """The topics of the last JoinGroup: the subscribed names, and those that matched the pattern at that time."""
         self._is_first_join = True
         self._lease.set_timeouts(settings.session_timeout_ms, self._rebalance_timeout_ms)
 
@@ -116,8 +146,50 @@ class ClassicMembership(GroupMembership):
     def _identity(self) -> MemberIdentity:
         return MemberIdentity(self._member_id, self._generation_id, self._settings.group_instance_id)
 
+    @property
+    def _heartbeat_seconds(self) -> float:
+        return max(1, self._settings.heartbeat_interval_ms) / 1000
+
+    @property
+    def _rebalance_timeout_ms(self) -> int:
+        """The poll interval plus one heartbeat interval, which it can take to learn of a rebalance."""
+        return min(self._settings.max_poll_interval_ms + self._settings.heartbeat_interval_ms, INT32_MAX)
+
+    @property
+    def _join_timeout_ms(self) -> int:
+        return self._rebalance_timeout_ms + JOIN_GRACE_MS
+
+    # ---- the life of a member
+
+    async def _follow_assignments(self) -> None:
+        while True:
+            # PREPARING
+            if not self._is_cooperative and self._assigner.owned:
+                await self._gate.submit(self._revoke_all)
+
+            # JOINING
+            assigned = await self._rebalance()
+
+            # SYNCED. If the next rebalance is due before a poll has taken this assignment, it is withdrawn.
+            await race(self._apply_assignment(assigned), self._must_rejoin.wait())
+            await self._wait_until_rebalance_is_due()
+
+            # PREPARING. A change that a poll has begun is not withdrawn. Wait for its end, because the member must
+            # know which partitions it owns before it joins.
+            await self._gate.wait_idle()
+
+    async def _revoke_all(self) -> None:
+        await self._assigner.revoke(list(self._assigner.owned))
+
+    async def _wait_until_rebalance_is_due(self) -> None:
+        if self._pattern is None:
+            await race(self._must_rejoin.wait())
+        else:
+            await race(self._must_rejoin.wait(), self._watch_pattern())
+
     def _reset(self, removal: KafkaError) -> None:
-        self._generation_id, self._synced = NO_GENERATION, None
+        self._generation_id = NO_GENERATION
+        self._synced_identity = None
         if isinstance(removal, UnknownMemberId):
             self._member_id = ""
 
@@ -127,178 +199,95 @@ class ClassicMembership(GroupMembership):
         connection = await self._link.connection()  # a JoinGroup may be blocking the group's channel
         version = connection.version_for(ApiKey.LEAVE_GROUP)
         reason = "the consumer is being closed" if is_closing else "max.poll.interval.ms has passed without a poll"
-        request = (
-            LeaveGroupRequest(
-                group_id=self._link.key, members=[LeavingMember(member_id=self._member_id, reason=reason)]
-            )
-            if version >= SEVERAL_MEMBERS_FROM
-            else LeaveGroupRequest(group_id=self._link.key, member_id=self._member_id)
-        )
+        if version >= SEVERAL_MEMBERS_FROM:
+            member = LeavingMember(member_id=self._member_id, reason=reason)
+            request = LeaveGroupRequest(group_id=self._link.key, members=[member])
+        else:
+            request = LeaveGroupRequest(group_id=self._link.key, member_id=self._member_id)
         await connection.send(ApiKey.LEAVE_GROUP, request, version)
         self._member_id = ""
 
-    # ---- heartbeats
-
-    async def _send_heartbeats(self) -> None:
-        attempt = 0
-        while True:
-            if not attempt:
-                await asyncio.sleep(max(1, self._settings.heartbeat_interval_ms) / 1000)
-            identity = self._synced
-            try:
-                if identity is not None:
-                    await self._heartbeat(identity)
-                    self._forget_outage()
-                    if self._may_have_orphans:
-                        await self._find_orphans(identity)
-                attempt = 0
-            except KafkaError as error:
-                if self._synced is not identity:
-                    attempt = 0  # the response is about an earlier generation
-                elif isinstance(error, RebalanceInProgress):
-                    attempt = 0
-                    self._must_rejoin.set()
-                else:
-                    attempt += 1
-                    await self._back_off(error, attempt)
-
-    async def _heartbeat(self, identity: MemberIdentity) -> None:
-        self._watch_topics()
-        connection = await self._link.connection(GROUP_CHANNEL)
-        if self._synced is identity:  # behind a JoinGroup it would time out and close the connection
-            await self._renew_lease(connection, identity)
-
-    async def _renew_lease(self, connection: Connection, identity: MemberIdentity) -> None:
-        """Send one heartbeat, and raise its error."""
-        request = HeartbeatRequest(
-            group_id=self._link.key,
-            generation_id=identity.epoch,
-            member_id=identity.member_id,
-            group_instance_id=identity.instance_id,
-        )
-        # The successor of a frozen coordinator waits for the member for only one session.
-        timeout_ms = min(connection.request_timeout_ms, self._settings.session_timeout_ms)
-        sent_at = self._lease.now()
-        response = await connection.call(ApiKey.HEARTBEAT, request, HeartbeatResponse, timeout_ms)
-        error = error_for_code(response.error_code)
-        if error is None or isinstance(error, RebalanceInProgress):
-            self._lease.renew(sent_at, is_rebalancing=error is not None)
-        if error is not None:
-            raise error
-
-    async def _support_lease(self) -> None:
-        """Send heartbeats on another connection while joining, since a held JoinGroup looks the same as a lost one.
-
-        A cooperative member thus works on through a rebalance that lasts longer than its session.
-        """
-        while True:
-            await asyncio.sleep(max(1, self._settings.heartbeat_interval_ms) / 1000)
-            if self._synced is None and self._generation_id != NO_GENERATION and self._lease.is_watched.is_set():
-                with suppress(KafkaError):  # the JoinGroup gets the same error
-                    await self._renew_lease(await self._link.connection(), self._identity)
-
-    def _watch_topics(self) -> None:
-        """Rebalance when a topic changes. The leader looks for missing topics with every heartbeat."""
-        shapes, owned = self._shapes(self._assigned_topics), self._assigner.owned
-        is_replaced = any(
-            topic_id_of(self._link.cluster, one.topic) not in (owned[one], ZERO_TOPIC_ID) for one in owned
-        )
-        if is_replaced or shapes != self._assigned_topics:
-            self._must_rejoin.set()
-        elif None in shapes.values():
-            self._link.cluster.refresh_soon()
-
-    async def _find_orphans(self, identity: MemberIdentity) -> None:
-        """Rebalance if a partition is neither assigned nor about to be revoked.
-
-        A static member restarts without a rebalance. Its previous run may have been about to start one, because it had
-        revoked a partition or, as the leader, had seen a topic grow. That partition would stay without an owner.
-        """
-        request = DescribeGroupsRequest(groups=[self._link.key])
-        connection = await self._link.connection(GROUP_CHANNEL)
-        if self._synced is not identity:
-            return
-        (group,) = (await connection.call(ApiKey.DESCRIBE_GROUPS, request, DescribeGroupsResponse)).groups
-        if self._synced is not identity or group.group_state != "Stable":
-            return
-        unassigned = set(self._all_partitions())
-        unassigned.difference_update(*(_decode_assignment(row.member_assignment) for row in group.members))
-        self._may_have_orphans = bool(unassigned)
-        if unassigned.difference(*(_read_member(row, row.member_metadata).owned for row in group.members)):
-            self._must_rejoin.set()
-
-    def possible_orphans(self) -> Sequence[TopicPartition]:
-        return self._all_partitions() if self._may_have_orphans else ()
-
-    def _all_partitions(self) -> list[TopicPartition]:
-        shapes = self._assigned_topics.items()
-        return [TopicPartition(name, number) for name, shape in shapes if shape for number in range(shape.partitions)]
-
-    def _shapes(self, names: Iterable[str]) -> dict[str, TopicShape | None]:
-        topics = {name: self._link.cluster.topics.get(name) for name in names}
-        return {name: topic and TopicShape(topic.topic_id, len(topic.partitions)) for name, topic in topics.items()}
-
-    # ---- a rebalance
-
-    async def _follow_assignments(self) -> None:
-        while True:
-            if not self._is_cooperative and self._assigner.owned:
-                await self._gate.submit(lambda: self._assigner.revoke(list(self._assigner.owned)))
-            assigned = await self._rebalance()
-            await race(self._apply(assigned), self._must_rejoin.wait())
-            await race(self._must_rejoin.wait(), *([] if self._pattern is None else [self._watch_pattern()]))
-            await self._gate.wait_idle()
-
-    async def _watch_pattern(self) -> None:
-        """Return once other topics match."""
-        while True:
-            await asyncio.sleep(max(self._link.cluster.settings.metadata_max_age_ms / 1000, MIN_PATTERN_SECONDS))
-            with suppress(KafkaError):  # heartbeats report an outage
-                if await self._matching_topics() != self._subscribed:
-                    return
-
-    async def _matching_topics(self) -> list[str]:
-        """Return the subscribed names and those that match the pattern, which excludes internal topics."""
-        if self._pattern is None:
-            return self._topics
-        rows = (await self._link.cluster.ask_metadata(None)).topics
-        names = (row.name for row in rows if row.name is not None and not row.is_internal)
-        return sorted({*self._topics, *filter(re.compile(self._pattern).fullmatch, names)})
+    # ---- joining
 
     async def _rebalance(self) -> list[TopicPartition]:
         """Join the next generation and return the assignment."""
-        self._synced = None
+        self._synced_identity = None
         attempt = 0
         while True:
             try:
-                self._subscribed = await self._matching_topics()
-                self._link.cluster.want(self._subscribed)
-                assigned = await self._sync(await self._join())
+                self._joined_topics = await self._matching_topics()
+                self._link.cluster.want(self._joined_topics)
+                joined = await self._join()
+                assigned = await self._sync(joined)
             except RebalanceInProgress:
-                continue
+                continue  # the next rebalance has begun before this one has ended
             except KafkaError as error:
                 attempt += 1
                 await self._back_off(error, attempt)
-            else:
-                if self._is_inherited(assigned):
-                    continue
-                self._synced = self._identity
+                continue
+            is_inherited = self._is_first_join and self._may_be_inherited(assigned)
+            self._is_first_join = False
+            if not is_inherited:
+                self._synced_identity = self._identity
                 self._forget_outage()
                 self._must_rejoin.clear()
                 return assigned
 
-    def _is_inherited(self, assigned: Sequence[TopicPartition]) -> bool:
-        """Return whether this assignment may belong to an earlier subscription, so that the member must join again.
+    def _may_be_inherited(self, assigned: Sequence[TopicPartition]) -> bool:
+        """Return whether a first assignment may belong to an earlier subscription, so that the member must join again.
 
         The coordinator gives a restarted static member its stored assignment, even if its topics have changed.
         """
-        is_first, self._is_first_join = self._is_first_join, False
-        is_foreign = not {partition.topic for partition in assigned}.issubset(self._subscribed)
-        return is_first and self._settings.group_instance_id is not None and (is_foreign or self.has_changed_topics)
+        if self._settings.group_instance_id is None:
+            return False
+        assigned_topics = {partition.topic for partition in assigned}
+        return self.has_changed_topics or not assigned_topics.issubset(self._joined_topics)
+
+    async def _join(self) -> JoinGroupResponse:
+        """Send JoinGroup, and wait until the coordinator has heard from all members and begins a generation."""
+        while True:
+            connection = await self._link.connection(GROUP_CHANNEL)
+            kept = self._assigner.owned if self._is_cooperative else ()
+            subscription = encode_subscription(self._joined_topics, kept, self._generation_id)
+            request = JoinGroupRequest(
+                group_id=self._link.key,
+                session_timeout_ms=self._settings.session_timeout_ms,
+                rebalance_timeout_ms=self._rebalance_timeout_ms,
+                member_id=self._member_id,
+                group_instance_id=self._settings.group_instance_id,
+                protocol_type=PROTOCOL_TYPE,
+                protocols=[
+                    JoinGroupRequestProtocol(name=name, metadata=subscription) for name in self._settings.assignors
+                ],
+            )
+            with self._ending_outage_if_held(), self._watching_brokers():
+                response = await connection.call(ApiKey.JOIN_GROUP, request, JoinGroupResponse, self._join_timeout_ms)
+            error = error_for_code(response.error_code)
+            if isinstance(error, MemberIdRequired):  # a new member first gets its id, and then joins with it
+                self._member_id = response.member_id
+                continue
+            if error is not None:
+                raise await explain_refusal(error, self._settings, connection)
+
+            # The coordinator does not remove a static member that misses a rebalance. Another member may have owned
+            # this member's partitions in the missed generation, so this member's positions can be outdated.
+            has_missed_generation = response.generation_id > self._generation_id + 1
+            if has_missed_generation and self._assigner.owned and self._settings.group_instance_id is not None:
+                raise IllegalGeneration(
+                    "a rebalance ended without this static member, and may have moved its partitions"
+                )
+            self._member_id = response.member_id
+            self._generation_id = response.generation_id
+            if self._assigner.owned:  # a cooperative member commits its partitions in the new generation
+                self._assigner.identity = self._identity
+            return response
 
     async def _sync(self, joined: JoinGroupResponse) -> list[TopicPartition]:
-        self._assigned_topics, self._may_have_orphans = {}, False
-        assignments = await self._assign(joined) if joined.leader == self._member_id else []
+        """Send SyncGroup, and wait until the coordinator has this member's assignment from the leader."""
+        self._shapes_at_assignment = {}
+        self._may_have_orphans = False
+        is_leader = joined.leader == self._member_id
+        assignments = await self._assign_as_leader(joined) if is_leader else []
         connection = await self._link.connection(GROUP_CHANNEL)
         request = SyncGroupRequest(
             group_id=self._link.key,
@@ -314,88 +303,29 @@ class ClassicMembership(GroupMembership):
             response = await connection.call(ApiKey.SYNC_GROUP, request, SyncGroupResponse, self._join_timeout_ms)
         raise_error(response.error_code)
         self._lease.renew(sent_at)
-        return _decode_assignment(response.assignment)
+        return decode_assignment(response.assignment)
 
-    @property
-    def _rebalance_timeout_ms(self) -> int:
-        """Return the poll interval plus one heartbeat interval, which it can take to learn of a rebalance."""
-        return min(self._settings.max_poll_interval_ms + self._settings.heartbeat_interval_ms, INT32_MAX)
+    async def _assign_as_leader(self, joined: JoinGroupResponse) -> list[SyncGroupRequestAssignment]:
+        """Compute the assignments of all members, and remember the topics on which they are based."""
+        members = {row.member_id: decode_subscription(row, row.metadata) for row in joined.members}
+        wanted = sorted({topic for member in members.values() for topic in member.topics})
+        self._link.cluster.want(wanted)
+        await self._link.cluster.refresh()
+        shapes = self._shapes_at_assignment = self._current_shapes(wanted)
+        if joined.skip_assignment:  # a static leader has restarted, and the group keeps its assignment (KIP-814)
+            self._may_have_orphans = True
+            return []
+        counts = {name: shape.partitions for name, shape in shapes.items() if shape is not None}
+        assigned = ASSIGNORS[joined.protocol_name or ""](members, counts)
 
-    @property
-    def _join_timeout_ms(self) -> int:
-        return self._rebalance_timeout_ms + JOIN_GRACE_MS
-
-    async def _join(self) -> JoinGroupResponse:
-        while True:
-            connection = await self._link.connection(GROUP_CHANNEL)
-            request = JoinGroupRequest(
-                group_id=self._link.key,
-                session_timeout_ms=self._settings.session_timeout_ms,
-                rebalance_timeout_ms=self._rebalance_timeout_ms,
-                member_id=self._member_id,
-                group_instance_id=self._settings.group_instance_id,
-                protocol_type=PROTOCOL_TYPE,
-                protocols=[
-                    JoinGroupRequestProtocol(name=name, metadata=self._subscription())
-                    for name in self._settings.assignors
-                ],
-            )
-            with self._ending_outage_if_held(), self._watching_brokers():
-                response = await connection.call(ApiKey.JOIN_GROUP, request, JoinGroupResponse, self._join_timeout_ms)
-            error = error_for_code(response.error_code)
-            if isinstance(error, MemberIdRequired):
-                self._member_id = response.member_id
-                continue
-            if error is not None:
-                raise await self._explained(error, connection)
-            has_missed_one = response.generation_id > self._generation_id + 1
-            if has_missed_one and self._assigner.owned and self._settings.group_instance_id is not None:
-                raise IllegalGeneration(
-                    "a rebalance ended without this static member, and may have moved its partitions"
-                )
-            self._member_id, self._generation_id = response.member_id, response.generation_id
-            if self._assigner.owned:  # a cooperative member commits its partitions in the new generation
-                self._assigner.identity = self._identity
-            return response
-
-    async def _explained(self, error: KafkaError, connection: Connection) -> KafkaError:
-        """Add the settings at fault to the refusal of a JoinGroup, whose response has no room for a message."""
-        refusal = f"cannot join group {self._link.key!r}"
-        if isinstance(error, InvalidSessionTimeout):
-            return InvalidSessionTimeout(
-                f"{refusal}: session_timeout_ms is {self._settings.session_timeout_ms}; choose a value between the "
-                "broker's group.min.session.timeout.ms and group.max.session.timeout.ms"
-            )
-        if isinstance(error, GroupMaxSizeReached):
-            return GroupMaxSizeReached(
-                f"{refusal}: it is full; see the broker's group.max.size or group.consumer.max.size"
-            )
-        if isinstance(error, InconsistentGroupProtocol):
-            return InconsistentGroupProtocol(f"{refusal}: {await self._describe_mismatch(connection)}")
-        return error
-
-    async def _describe_mismatch(self, connection: Connection) -> str:
-        """Say what the group's members use, if the coordinator tells, and what this member offers."""
-        group = DescribedGroup()
-        with suppress(KafkaError):
-            request = DescribeGroupsRequest(groups=[self._link.key])
-            response = await connection.call(ApiKey.DESCRIBE_GROUPS, request, DescribeGroupsResponse)
-            group = next(iter(response.groups), group)
-        if group.protocol_type not in ("", PROTOCOL_TYPE):
-            return f"its members are no consumers, but of the type {group.protocol_type!r}; choose another group id"
-        offered = f"this member offers the assignors {', '.join(self._settings.assignors)}"
-        remedy = "GroupSettings.assignors (partition.assignment.strategy)"
-        if group.protocol_data in ASSIGNORS:
-            return f"{offered}, and the group uses {group.protocol_data}; add that to {remedy}"
-        if group.protocol_data:
-            return (
-                f"{offered}, and the group uses {group.protocol_data!r}, which this client lacks; "
-                f"first give the other members one of the {remedy}"
-            )
-        return (
-            f"{offered}, and the group's members share none of them, or it is no consumer group; "
-            f"add theirs to {remedy}, such as roundrobin for aiokafka"
-        )
+        # A cooperative assignor leaves out the partitions that their owners must first revoke.
+        is_partial = sum(map(len, assigned.values())) < sum(counts.values())
+        has_static_member = any(member.instance_id for member in members.values())
+        self._may_have_orphans = is_partial and has_static_member
+        return [
+            SyncGroupRequestAssignment(member_id=member_id, assignment=encode_assignment(partitions))
+            for member_id, partitions in assigned.items()
+        ]
 
     @contextmanager
     def _ending_outage_if_held(self) -> Iterator[None]:
@@ -436,45 +366,22 @@ class ClassicMembership(GroupMembership):
         finally:
             timer.cancel()
 
-    def _subscription(self) -> bytes:
-        owned = self._assigner.owned if self._is_cooperative else ()
-        subscription = ConsumerProtocolSubscription(
-            topics=list(self._subscribed),
-            owned_partitions=[
-                ConsumerProtocolSubscriptionTopicPartition(topic=topic, partitions=numbers)
-                for topic, numbers in by_topic(sorted(owned)).items()
-            ],
-            generation_id=self._generation_id,
-        )
-        return encode_versioned(subscription, SUBSCRIPTION_VERSION)
+    # ---- applying an assignment
 
-    async def _assign(self, joined: JoinGroupResponse) -> list[SyncGroupRequestAssignment]:
-        """Assign for all members, as the leader. A restarted static leader only resumes watching the topics."""
-        members = {row.member_id: _read_member(row, row.metadata) for row in joined.members}
-        wanted = sorted({topic for member in members.values() for topic in member.topics})
-        self._link.cluster.want(wanted)
-        await self._link.cluster.refresh()
-        self._assigned_topics = self._shapes(wanted)
-        if joined.skip_assignment:
-            self._may_have_orphans = True
-            return []
-        counts = {name: shape.partitions for name, shape in self._assigned_topics.items() if shape is not None}
-        assigned = ASSIGNORS[joined.protocol_name or ""](members, counts)
-        is_partial = sum(map(len, assigned.values())) < sum(counts.values())
-        self._may_have_orphans = is_partial and any(member.instance_id for member in members.values())
-        return [
-            SyncGroupRequestAssignment(member_id=member_id, assignment=_encode_assignment(partitions))
-            for member_id, partitions in assigned.items()
-        ]
-
-    async def _apply(self, assigned: Sequence[TopicPartition]) -> None:
+    async def _apply_assignment(self, assigned: Sequence[TopicPartition]) -> None:
+        """Have the next poll revoke the partitions that this member has lost, and add the new ones."""
         owned, cluster = self._assigner.owned, self._link.cluster
-        if not owned.keys() >= set(assigned):
+        if any(partition not in owned for partition in assigned):
             await self._retry(cluster.refresh)  # the leader may know of a newer topic
-        target = {partition: topic_id_of(cluster, partition.topic) for partition in assigned}
-        revoked = sorted(partition for partition, _ in owned.items() - target.items())
-        # A partition whose topic was replaced returns with the next rebalance, which looks up its id and offset again.
-        added = {partition: target[partition] for partition in sorted(target.keys() - owned.keys())}
+        topic_ids = {partition: topic_id_of(cluster, partition.topic) for partition in assigned}
+
+        # A partition whose topic was deleted and created again has a new topic id. It is revoked, but not added, since
+        # its offset would be fetched here, before the revocation has committed. It returns with the next rebalance.
+        revoked = sorted(partition for partition, topic_id in owned.items() if topic_ids.get(partition) != topic_id)
+        added = {partition: topic_ids[partition] for partition in sorted(topic_ids) if partition not in owned}
+
+        # An open transaction delays this lookup, and the application may have to return from its poll to end that
+        # transaction. So the lookup must not run in the gate.
         committed = await self._fetch_committed(list(added))
 
         async def change() -> None:
@@ -486,32 +393,148 @@ class ClassicMembership(GroupMembership):
 
         await self._gate.submit(change)
 
+    # ---- heartbeats
 
-def _read_member(row: JoinGroupResponseMember | DescribedGroupMember, metadata: bytes) -> SubscribedMember:
-    """Decode a member's subscription. Raises `InconsistentGroupProtocol` if it is malformed."""
-    try:
-        subscription = decode_versioned(ConsumerProtocolSubscription, metadata)
-    except DecodeError as error:
-        raise InconsistentGroupProtocol(
-            f"the subscription of member {row.member_id} cannot be read: {error}"
-        ) from error
-    owned = [TopicPartition(one.topic, number) for one in subscription.owned_partitions for number in one.partitions]
-    return SubscribedMember(subscription.topics, row.group_instance_id, owned, subscription.generation_id)
+    async def _send_heartbeats(self) -> None:
+        failures = 0
+        while True:
+            if not failures:  # after a failure, `_back_off` has waited
+                await asyncio.sleep(self._heartbeat_seconds)
+            identity = self._synced_identity
+            try:
+                if identity is not None:
+                    self._watch_topics()
+                    await self._heartbeat(identity)
+                    self._forget_outage()
+                    if self._may_have_orphans:
+                        await self._find_orphans(identity)
+                failures = 0
+            except KafkaError as error:
+                if self._synced_identity is not identity:
+                    # The member has begun to join since it sent the request. The error is about the old generation,
+                    # and acting on it could drop the partitions of the new one.
+                    failures = 0
+                elif isinstance(error, RebalanceInProgress):
+                    failures = 0
+                    self._must_rejoin.set()
+                else:
+                    failures += 1
+                    await self._back_off(error, failures)
 
+    async def _heartbeat(self, identity: MemberIdentity) -> None:
+        connection = await self._link.connection(GROUP_CHANNEL)
+        # A join may have begun during that wait. The coordinator handles one request of a connection at a time, so a
+        # heartbeat behind the JoinGroup would time out. That would close the connection, and fail the JoinGroup.
+        if self._synced_identity is identity:
+            await self._renew_lease(connection, identity)
 
-def _encode_assignment(partitions: Iterable[TopicPartition]) -> bytes:
-    topics = [
-        ConsumerProtocolAssignmentTopicPartition(topic=topic, partitions=numbers)
-        for topic, numbers in by_topic(sorted(partitions)).items()
-    ]
-    return encode_versioned(ConsumerProtocolAssignment(assigned_partitions=topics), ASSIGNMENT_VERSION)
+    async def _renew_lease(self, connection: Connection, identity: MemberIdentity) -> None:
+        """Send one heartbeat, and raise its error."""
+        request = HeartbeatRequest(
+            group_id=self._link.key,
+            generation_id=identity.epoch,
+            member_id=identity.member_id,
+            group_instance_id=identity.instance_id,
+        )
+        # The successor of a frozen coordinator waits for the member for only one session.
+        timeout_ms = min(connection.request_timeout_ms, self._settings.session_timeout_ms)
+        sent_at = self._lease.now()
+        response = await connection.call(ApiKey.HEARTBEAT, request, HeartbeatResponse, timeout_ms)
+        error = error_for_code(response.error_code)
+        if error is None or isinstance(error, RebalanceInProgress):
+            self._lease.renew(sent_at, is_rebalancing=error is not None)
+        if error is not None:
+            raise error
 
+    async def _support_lease(self) -> None:
+        """Send heartbeats on another connection while the member is joining, if a worker depends on its lease.
 
-def _decode_assignment(data: bytes) -> list[TopicPartition]:
-    if not data:
-        return []
-    try:
-        assigned = decode_versioned(ConsumerProtocolAssignment, data).assigned_partitions
-    except DecodeError as error:
-        raise InconsistentGroupProtocol(f"the group leader's assignment cannot be read: {error}") from error
-    return [TopicPartition(topic.topic, number) for topic in assigned for number in topic.partitions]
+        A worker starts no record once its lease has ended (`lease.py`). A JoinGroup that the coordinator holds looks
+        the same as a lost one, so it cannot renew the lease. With these heartbeats, a cooperative member's worker goes
+        on through a rebalance that lasts longer than the session.
+        """
+        while True:
+            await asyncio.sleep(self._heartbeat_seconds)
+            is_rejoining = self._synced_identity is None and self._generation_id != NO_GENERATION
+            if is_rejoining and self._lease.is_watched.is_set():
+                with suppress(KafkaError):  # the JoinGroup gets the same error
+                    await self._renew_lease(await self._link.connection(), self._identity)
+
+    # ---- rebalances that this member starts
+    # The coordinator of a classic group does not watch the topics, so the members must notice their changes.
+
+    def _watch_topics(self) -> None:
+        """Rebalance if an owned topic was replaced or, on the leader, if any of the group's topics has changed."""
+        shapes = self._current_shapes(self._shapes_at_assignment)
+        if shapes != self._shapes_at_assignment or self._owns_replaced_topic():
+            self._must_rejoin.set()
+        elif None in shapes.values():  # look for the missing topics with every heartbeat
+            self._link.cluster.refresh_soon()
+
+    def _owns_replaced_topic(self) -> bool:
+        """Return whether the topic of an owned partition was deleted and created again."""
+        for partition, owned_id in self._assigner.owned.items():
+            current_id = topic_id_of(self._link.cluster, partition.topic)
+            if current_id not in (owned_id, ZERO_TOPIC_ID):
+                return True
+        return False
+
+    def _current_shapes(self, names: Iterable[str]) -> dict[str, TopicShape | None]:
+        shapes: dict[str, TopicShape | None] = {}
+        for name in names:
+            topic = self._link.cluster.topics.get(name)
+            shapes[name] = None if topic is None else TopicShape(topic.topic_id, len(topic.partitions))
+        return shapes
+
+    async def _watch_pattern(self) -> None:
+        """Return once the pattern matches other topics than at the last join."""
+        while True:
+            await asyncio.sleep(max(self._link.cluster.settings.metadata_max_age_ms / 1000, MIN_PATTERN_SECONDS))
+            with suppress(KafkaError):  # heartbeats report an outage
+                if await self._matching_topics() != self._joined_topics:
+                    return
+
+    async def _matching_topics(self) -> list[str]:
+        """Return the subscribed names and those that match the pattern, which excludes internal topics."""
+        if self._pattern is None:
+            return self._topics
+        rows = (await self._link.cluster.ask_metadata(None)).topics
+        names = (row.name for row in rows if row.name is not None and not row.is_internal)
+        return sorted({*self._topics, *filter(re.compile(self._pattern).fullmatch, names)})
+
+    async def _find_orphans(self, identity: MemberIdentity) -> None:
+        """Rebalance if a partition is neither assigned nor about to be revoked.
+
+        A static member restarts without a rebalance. Its previous run may have been about to start one, because it had
+        revoked a partition or, as the leader, had seen a topic grow. That partition would stay without an owner.
+        """
+        request = DescribeGroupsRequest(groups=[self._link.key])
+        connection = await self._link.connection(GROUP_CHANNEL)
+        if self._synced_identity is not identity:  # as in `_heartbeat`
+            return
+        (group,) = (await connection.call(ApiKey.DESCRIBE_GROUPS, request, DescribeGroupsResponse)).groups
+        if self._synced_identity is not identity or group.group_state != "Stable":
+            return  # a rebalance is already under way
+        unassigned = set(self._all_partitions())
+        for member in group.members:
+            unassigned.difference_update(decode_assignment(member.member_assignment))
+        self._may_have_orphans = bool(unassigned)
+
+        # A member that joined while it owned an unassigned partition will revoke it, and then start a rebalance itself.
+        being_revoked: set[TopicPartition] = set()
+        for member in group.members:
+            being_revoked.update(decode_subscription(member, member.member_metadata).owned)
+        if unassigned - being_revoked:
+            self._must_rejoin.set()
+
+    def possible_orphans(self) -> Sequence[TopicPartition]:
+        return self._all_partitions() if self._may_have_orphans else ()
+
+    def _all_partitions(self) -> list[TopicPartition]:
+        """Return the partitions of all the group's topics, as of the assignment. Only the leader knows them."""
+        return [
+            TopicPartition(name, number)
+            for name, shape in self._shapes_at_assignment.items()
+            if shape is not None
+            for number in range(shape.partitions)
+        ]
