@@ -10,6 +10,7 @@ for brokers and client metrics. An unknown name may be set on a broker and delet
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from typing import Final, NamedTuple
@@ -19,11 +20,15 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.broker_settings import broker_setting
 from ottla.config.client_metrics_settings import validate_client_metrics_configs
 from ottla.config.group_settings import validate_group_configs
+from ottla.config.required_groups import check_group_count, stored_form
 from ottla.config.resource_type import ResourceType
 from ottla.config.setting import LIST, Setting
-from ottla.config.topic_settings import FORMAT, MIRROR, TOPIC_SETTINGS, validate_topic_configs
+from ottla.config.topic_settings import FORMAT, MIRROR, REQUIRED_GROUPS, TOPIC_SETTINGS, validate_topic_configs
 from ottla.config.values import JAVA_BLANKS
 from ottla.errors import InvalidConfig, InvalidRequest
+
+MAX_VALUE_BYTES: Final = 32_767
+"""The longest string of the protocol and the metadata log. Only APPEND can produce a longer value."""
 
 _NODE_ID: Final = r"[+-]?[0-9]{1,10}"
 
@@ -92,7 +97,7 @@ def replace_all(
     for name, value in values:
         if value is None:
             raise InvalidRequest(f"{name} needs a value")
-        result[name] = value
+        result[name] = _value_to_store(resource.type, name, value, current.get(name))
     return {name: value for name, value in result.items() if value != current.get(name)}
 
 
@@ -100,6 +105,9 @@ def check_values(
     resource: AlteredResource, current: Mapping[str, str], changes: Mapping[str, str | None], broker: BrokerConfig
 ) -> None:
     """Validate the resource's complete config after `changes`. Raises `InvalidConfig` or `InvalidRequest`."""
+    for name, text in changes.items():
+        if text is not None and len(text.encode(errors="replace")) > MAX_VALUE_BYTES:
+            raise InvalidConfig(f"{name}: the value would be longer than {MAX_VALUE_BYTES} bytes")
     values = _merged(current, changes)
     if resource.type is ResourceType.BROKER:
         check_broker_changes({name: text for name, text in changes.items() if text is not None}, resource.name, broker)
@@ -107,6 +115,7 @@ def check_values(
         raise InvalidRequest("the resource has no name")
     elif resource.type is ResourceType.TOPIC:
         validate_topic_configs(values)
+        check_group_count(current.get(REQUIRED_GROUPS), changes.get(REQUIRED_GROUPS))
         if FORMAT in changes:
             raise InvalidConfig(f"{FORMAT}: the format cannot be changed after the topic is created")
         if MIRROR in changes:
@@ -144,23 +153,41 @@ def _list_setting(resource_type: ResourceType, name: str) -> Setting | None:
 
 
 def _apply(resource_type: ResourceType, change: ConfigChange, old: str | None) -> str | None:
-    if change.operation is ConfigOperation.SET:
-        return change.value
-    if change.operation is ConfigOperation.DELETE:
+    if change.operation is ConfigOperation.DELETE or change.value is None:
         return None
+    value = _value_to_store(resource_type, change.name, change.value, old)
+    if change.operation is ConfigOperation.SET:
+        return value
     setting = _list_setting(resource_type, change.name)
     if setting is None:
         verb = "append to" if change.operation is ConfigOperation.APPEND else "subtract from"
         raise InvalidConfig(f"cannot {verb} {change.name}: it is not a list")
     # For an unset list Kafka starts from its default, ignoring the broker's synonyms.
     text = old if old is not None else setting.format(setting.effective_default)
-    parts = _parts(text or "")
-    for part in _parts(change.value or ""):
-        if change.operation is ConfigOperation.APPEND and part not in parts:
-            parts.append(part)
-        elif change.operation is ConfigOperation.SUBTRACT and part in parts:
-            parts.remove(part)
-    return ",".join(parts)
+    combine = _appended if change.operation is ConfigOperation.APPEND else _subtracted
+    return ",".join(combine(_parts(text or ""), _parts(value)))
+
+
+def _value_to_store(resource_type: ResourceType, name: str, value: str, old: str | None) -> str:
+    """AlterConfigs sends every value again, also to change another one. So a value that is stored stays as it is."""
+    return stored_form(name, value) if resource_type is ResourceType.TOPIC and value != old else value
+
+
+def _appended(parts: list[str], added: list[str]) -> list[str]:
+    present = set(parts)
+    return parts + [part for part in dict.fromkeys(added) if part not in present]
+
+
+def _subtracted(parts: list[str], removed: list[str]) -> list[str]:
+    """As in Kafka, each item of `removed` removes only its first occurrence."""
+    to_remove = Counter(removed)
+    remaining = []
+    for part in parts:
+        if to_remove[part]:
+            to_remove[part] -= 1
+        else:
+            remaining.append(part)
+    return remaining
 
 
 def _parts(text: str) -> list[str]:

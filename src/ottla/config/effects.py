@@ -47,8 +47,18 @@ def similar_setting(name: str, min_similarity: float = 0.85) -> str | None:
     return next(map(meant.get, difflib.get_close_matches(name.lower(), meant, n=1, cutoff=min_similarity)), None)
 
 
+def misplaced_setting(name: str) -> str | None:
+    """Return the warning for a topic's setting that was given to a broker, if brokers have no default for it."""
+    setting = TOPIC_SETTINGS.get(name)
+    if setting is None or setting.synonyms or is_known_setting(name):
+        return None
+    return f"{name} is a setting of topics and has no effect on a broker; set it on each topic"
+
+
 def unknown_setting(name: str) -> str:
     """Return the warning for a key that is not a setting."""
+    if misplaced := misplaced_setting(name):
+        return misplaced
     if similar := similar_setting(name):
         return f"{name} is not a setting and has no effect; did you mean {similar}?"
     return STRAY_LINE if may_be_secret(name) else f"{name} is not a setting and has no effect"

@@ -7,6 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.broker_settings import BROKER_SETTINGS
+from ottla.config.required_groups import GroupIds
 from ottla.config.setting import Setting
 from ottla.config.topic_settings import JAFKA_FORMAT, KAFKA_FORMAT, TOPIC_SETTINGS
 from ottla.config.values import INT64_MAX, ConfigError, Value
@@ -85,6 +86,7 @@ class LogConfig(NamedTuple):
                 value = _inherited(setting, broker, dynamic)
             values[field] = value
         values["cleanup_policy"] = frozenset(values["cleanup_policy"])
+        values["ottla_required_groups"] = GroupIds(values["ottla_required_groups"])
         values["message_timestamp_type"] = TIMESTAMP_TYPES[values["message_timestamp_type"]]
         if values["ottla_mirror"]:  # it follows the source's log start instead, so it outlives a lost source
             values["retention_ms"] = values["retention_bytes"] = -1

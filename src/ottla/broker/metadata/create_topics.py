@@ -18,7 +18,9 @@ from ottla.broker.metadata.placement import Candidates, check_assignment, new_pa
 from ottla.broker.metadata.records import ClearElrRecord, ConfigRecord, MetadataRecord, TopicRecord
 from ottla.broker.metadata.topic_names import DirectoryNames, check_topic_name
 from ottla.broker.runtime.time_slices import Steps
+from ottla.config.required_groups import check_group_count, stored_form
 from ottla.config.resource_type import ResourceType
+from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import (
     InvalidConfig,
     InvalidPartitions,
@@ -183,8 +185,9 @@ def _new_configs(topic: TopicSpec, check_configs: Callable[[Mapping[str, str]], 
     for key, value in topic.configs:
         if value is None:
             raise InvalidConfig(f"The setting {key} has no value.")
-        configs[key] = value  # the last one wins, as in Kafka
+        configs[key] = stored_form(key, value)  # the last one wins, as in Kafka
     check_configs(configs)
+    check_group_count(None, configs.get(REQUIRED_GROUPS))
     return configs
 
 

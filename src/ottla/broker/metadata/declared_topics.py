@@ -22,7 +22,8 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.declared_topics import DECLARED_TOPICS, DeclaredTopic, parse_declared_topics
-from ottla.config.topic_settings import TOPIC_SETTINGS
+from ottla.config.required_groups import describe_misspelling, looks_misspelled, parse_groups, stored_form
+from ottla.config.topic_settings import REQUIRED_GROUPS, TOPIC_SETTINGS
 from ottla.config.values import ConfigError, Value
 from ottla.errors import KafkaError, TopicAlreadyExists
 
@@ -69,6 +70,8 @@ def _create(metadata: MetadataController, topics: Sequence[TopicSpec]) -> Steps[
         for name, result in results.items():
             if isinstance(result, TopicCreation):
                 _log.info("declared topic created", extra={"topic": name, "partitions": result.num_partitions})
+                for group_id in filter(looks_misspelled, parse_groups(result.configs.get(REQUIRED_GROUPS))):
+                    _log.warning("in the declared topic %s, %s", name, describe_misspelling(group_id))
             elif not isinstance(result, TopicAlreadyExists):  # another broker was first
                 raise ConfigError(f"cannot create the declared topic {name}: {result.message}")
     if view.is_clustered:
@@ -103,7 +106,7 @@ def _differences(metadata: MetadataController, topic: DeclaredTopic, existing: T
     if topic.configs:
         actual = {entry.name: entry.value for entry in metadata.describe_topic_configs(existing.configs)}
         for name, text in topic.configs.items():
-            if _comparable(name, actual.get(name)) != _comparable(name, text):
+            if _comparable(name, actual.get(name)) != _comparable(name, stored_form(name, text)):
                 yield f"{name} is {actual.get(name)}, not {text}"
 
 

@@ -13,9 +13,10 @@ from typing import Final, NamedTuple
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
 from ottla.client.admin.sizes import leader_sizes, partitions_of
-from ottla.client.admin.topic_settings import parse_groups, required_in, source_in, topic_settings
+from ottla.client.admin.topic_settings import required_in, source_in, topic_settings
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.requests.list_offsets import available_offsets
+from ottla.config.required_groups import parse_groups, stored_form
 from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.errors import KafkaError
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
@@ -53,6 +54,10 @@ class Retention(NamedTuple):
         age_ms, size_bytes = (_UNLIMITED if limit < 0 else limit for limit in limits)
         return cls(age_ms, size_bytes, "compact" in policy, frozenset(required_groups))
 
+    @property
+    def has_no_time_limit(self) -> bool:
+        return self.age_ms == _UNLIMITED
+
 
 async def topics_losing_records(
     admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None], now_ms: int
@@ -64,7 +69,7 @@ async def topics_losing_records(
     if resource.type not in (ResourceType.TOPIC, ResourceType.BROKER) or not any(map(can_delete_records, changes)):
         return []
     try:
-        topics = await _topics_of(admin, resource)
+        topics = await topics_of(admin, resource)
         settings = await topic_settings(admin, [topic.name for topic in topics], [*_DEFAULTS, MIRROR, REQUIRED_GROUPS])
         if len(settings) < len(topics):
             return None
@@ -72,7 +77,7 @@ async def topics_losing_records(
         for topic in topics:
             entries = settings[topic.name]
             if source_in(entries) is None:  # a mirror follows its source
-                alike[_retention(entries, resource, {}), _retention(entries, resource, changes)].append(topic)
+                alike[retention_after(entries, resource, {}), retention_after(entries, resource, changes)].append(topic)
         losing: list[TopicPartition] = []
         for (old, new), group in alike.items():
             losing += await _partitions_losing_records(admin, group, old, new, now_ms)
@@ -83,27 +88,37 @@ async def topics_losing_records(
     return sorted({partition.topic for partition in losing})
 
 
-async def _topics_of(admin: Admin, resource: ConfigResource) -> Sequence[TopicInfo]:
+async def topics_of(admin: Admin, resource: ConfigResource) -> Sequence[TopicInfo]:
+    """Return the topics that the settings of a topic or a broker can affect."""
     if resource.type is ResourceType.BROKER:
         return await admin.list_topics()
     found = (await admin.describe_topics([resource.name])).values()
     return [topic for topic in found if isinstance(topic, TopicInfo)]
 
 
-def _retention(
+def retention_after(
     entries: Mapping[str, ConfigEntry], resource: ConfigResource, changes: Mapping[str, str | None]
 ) -> Retention:
-    values = {name: _value_after(entries[name], resource, changes) for name in _DEFAULTS if name in entries}
-    groups = parse_groups(changes[REQUIRED_GROUPS]) if REQUIRED_GROUPS in changes else required_in(entries)
+    """Return what a topic with these settings keeps once the resource is changed. Raises as `Retention.of`."""
+    prefix = "" if resource.type is ResourceType.TOPIC else "log."
+    listed = [name for name in _DEFAULTS if name in entries]
+    values = {name: value_after(entries[name], resource, changes, prefix + name) for name in listed}
+    groups = required_in(entries)
+    if resource.type is ResourceType.TOPIC and REQUIRED_GROUPS in changes:
+        groups = parse_groups(stored_form(REQUIRED_GROUPS, changes[REQUIRED_GROUPS] or ""))
     return Retention.of(_DEFAULTS | {name: value for name, value in values.items() if value is not None}, groups)
 
 
-def _value_after(entry: ConfigEntry, resource: ConfigResource, changes: Mapping[str, str | None]) -> str | None:
-    """Return a topic's value once the change has replaced one of the sources that it falls back to."""
+def value_after(
+    entry: ConfigEntry, resource: ConfigResource, changes: Mapping[str, str | None], changed_name: str
+) -> str | None:
+    """Return a setting's value once the change has replaced one of the sources that it falls back to.
+
+    `changed_name` is what the resource calls the setting, such as `log.retention.ms` for a topic's `retention.ms`.
+    """
     if resource.type is ResourceType.TOPIC:
-        changed_name, changed_source = entry.name, ConfigSource.TOPIC
+        changed_source = ConfigSource.TOPIC
     else:
-        changed_name = f"log.{entry.name}"
         changed_source = ConfigSource.BROKER if resource.name else ConfigSource.CLUSTER
     if changed_name not in changes:
         return entry.value

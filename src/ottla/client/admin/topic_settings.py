@@ -7,7 +7,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
 from ottla.config.mirror_mark import MirrorMark
-from ottla.config.topic_settings import MIRROR, OTTLA_TOPIC_SETTINGS, REQUIRED_GROUPS
+from ottla.config.required_groups import parse_groups
+from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.config.values import ConfigError
 from ottla.errors import KafkaError, UnsupportedVersion
 
@@ -21,12 +22,6 @@ async def topic_settings(
     except UnsupportedVersion:
         return {}
     return {resource.name: entries for resource, entries in results.items() if not isinstance(entries, KafkaError)}
-
-
-def parse_groups(text: str | None) -> list[str]:
-    """Return the group ids in a value of `ottla.required.groups`. An invalid value has none."""
-    names = OTTLA_TOPIC_SETTINGS[REQUIRED_GROUPS].parse_stored(text or "")
-    return list(names) if isinstance(names, tuple) else []
 
 
 def required_in(settings: Mapping[str, ConfigEntry]) -> list[str]:

@@ -10,7 +10,6 @@ from functools import partial
 from typing import Final
 
 from ottla.client.admin.configs import ResourceType
-from ottla.client.admin.topic_settings import parse_groups
 from ottla.client.consumer.offset_fetcher import NO_RETRY
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.offsets import fetch_committed
@@ -18,6 +17,7 @@ from ottla.client.network.connection import Connection
 from ottla.client.requests.leaders import call_leaders
 from ottla.client.requests.list_offsets import list_offsets
 from ottla.client.runtime.logs import client_logger
+from ottla.config.required_groups import parse_groups
 from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import KafkaError, error_for_code
 from ottla.model import EARLIEST_TIMESTAMP, TopicPartition

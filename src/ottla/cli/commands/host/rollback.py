@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 from ottla.cli.commands.host.machine import SETTINGS, Machine
-from ottla.client.admin.topic_settings import parse_groups
+from ottla.config.required_groups import parse_groups
 from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.engines.expected_logs import read_metadata
 from ottla.storage.fs.read_only import read_only_filesystem
