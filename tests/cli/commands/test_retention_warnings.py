@@ -43,9 +43,6 @@ def create(broker, name, settings, ages_in_days):
         ("retention.ms=-1", [9], "topics alter t --unset retention.ms", True),
         ("retention.ms=-1", [3], "configs unset topic t retention.ms", False),
         ("ottla.required.groups=a", [3], f"configs set topic t retention.ms={DAY_MS}", False),
-        ("ottla.required.groups=a", [9], "configs unset topic t ottla.required.groups", True),
-        ("ottla.required.groups=a", [3], "configs unset topic t ottla.required.groups", False),
-        ("ottla.required.groups=a,b", [9], "configs set topic t ottla.required.groups=b", False),
         ("", [0, 0], "configs set topic t retention.bytes=1100000", True),
         ("", [0], "configs set topic t retention.bytes=1100000", False),
         ("", [0], "configs set topic t cleanup.policy=compact", True),
@@ -62,6 +59,16 @@ def test_a_change_warns_if_it_deletes_records(ottla_broker, ottla, settings, age
     result = ottla(command)
     assert result.code == 0
     assert "deleted permanently. There are such records in t " in result.err if warns else not result.err
+
+
+@pytest.mark.parametrize(("value", "age_in_days", "warns"), [("", 9, True), ("", 3, False), ("b", 9, False)])
+def test_dropping_a_required_group_warns_of_records_that_expire_now(
+    ottla_broker, capsys, monkeypatch, value, age_in_days, warns
+):
+    create(ottla_broker, "t", "ottla.required.groups=a,b", [age_in_days])
+    line = f"configs set topic t ottla.required.groups={value} -b {ottla_broker.address}"
+    result = Ottla(capsys, monkeypatch)(*line.split())
+    assert (result.code, "There are such records in t " in result.err) == (0, warns)
 
 
 def test_unsetting_a_broker_default_warns_for_the_topics_that_followed_it(ottla_broker, ottla):

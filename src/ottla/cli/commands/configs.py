@@ -8,7 +8,7 @@ from typing import Final
 
 import click
 
-from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option, parse_settings
+from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option, parse_setting
 from ottla.cli.common.output import (
     DONE,
     Refused,
@@ -23,10 +23,12 @@ from ottla.cli.common.output import (
 from ottla.cli.common.safety import force_option, unless_forced
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
+from ottla.client.admin.impact import impact_of_settings
 from ottla.client.admin.retention import DELETION_WARNING, topics_losing_records
-from ottla.client.admin.rules import check_retention, check_topic_settings
+from ottla.client.admin.rules import check_group_names, check_retention, check_topic_settings, collect_settings
+from ottla.client.admin.size_limits import CLUSTER_CAP, CLUSTER_STORE, SINGLE_CAP
 from ottla.clock import SystemClock
-from ottla.config.effects import is_known_setting, similar_setting
+from ottla.config.effects import is_known_setting, misplaced_setting, similar_setting
 from ottla.errors import KafkaError
 from ottla.inputs.doubts import doubt
 
@@ -42,9 +44,6 @@ _DYNAMIC_SOURCES: Final = (
 )
 """Sources of dynamic values, which can be unset."""
 
-_SINGLE_CAP: Final = "ottla.log.max.total.bytes"
-_CLUSTER_CAP: Final = "ottla.cluster.max.total.bytes"
-_STORE: Final = "ottla.cluster.store"
 _MAX_NAMED: Final = 5
 _REMEDY: Final = "to keep them, undo this change at once; --force confirms it"
 _KIND: Final = click.Choice(["topic", "broker", "group", "logger"])
@@ -147,7 +146,8 @@ def _value_text(entry: ConfigEntry) -> str | None:
 @bootstrap_option
 def set_(kind: str, name: str, settings: tuple[str, ...], force: bool, as_json: bool, bootstrap: str) -> None:
     """Change the given settings and keep all others."""
-    _alter(bootstrap, resource_of(kind, name), parse_settings(settings), force=force, as_json=as_json)
+    resource = resource_of(kind, name)
+    _alter(bootstrap, resource, collect_settings(map(parse_setting, settings)), force=force, as_json=as_json)
 
 
 @configs.command(epilog=examples("ottla configs unset topic orders retention.ms"))
@@ -192,16 +192,19 @@ def _alter(
     if resource.type is ResourceType.TOPIC:
         with unless_forced(force):
             check_topic_settings(resource.name, changes)
-    knows_of_deletion = force or check_retention(changes)
     for name, value in changes.items() if resource.type is ResourceType.BROKER else ():
-        if value is not None and not is_known_setting(name) and (meant := similar_setting(name)):
+        if value is None or is_known_setting(name):
+            continue
+        if misplaced := misplaced_setting(name):
+            doubt(misplaced)
+        elif meant := similar_setting(name):
             doubt(f"{name} is no broker setting, so it would have no effect; did you mean {meant}?")
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             await check_are_set(admin, resource, [key for key, value in changes.items() if value is None])
-            if not knows_of_deletion:
-                await warn_of_deletion(admin, resource, changes)
+            if not force:
+                await check_change(admin, resource, changes)
             results = await admin.alter_configs({resource: changes})
             if resource.type is ResourceType.BROKER and not any(results.values()):
                 await _warn_of_ignored_cap(admin, changes)
@@ -210,7 +213,20 @@ def _alter(
     run(work())
 
 
-async def warn_of_deletion(admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None]) -> None:
+async def check_change(admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None]) -> None:
+    """Report the likely mistakes in a change of settings, and the records that it deletes.
+
+    A strict command stops at the first doubt, and --force then confirms all of them. So harm to groups comes first.
+    """
+    if resource.type is ResourceType.TOPIC:
+        await check_group_names(admin, resource.name, changes)
+    (await impact_of_settings(admin, resource, changes)).check()
+    has_warned = check_retention(changes)
+    if not has_warned:
+        await _warn_of_deletion(admin, resource, changes)
+
+
+async def _warn_of_deletion(admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None]) -> None:
     """This is no doubt, which would stop strict scripts that lower a limit in order to delete records."""
     topics = await topics_losing_records(admin, resource, changes, SystemClock().wall_ms())
     if topics is None:
@@ -223,16 +239,16 @@ async def warn_of_deletion(admin: Admin, resource: ConfigResource, changes: Mapp
 
 async def _warn_of_ignored_cap(admin: Admin, changes: Mapping[str, str | None]) -> None:
     """Both kinds of broker accept both caps, but each applies only its own."""
-    caps = {name for name in (_SINGLE_CAP, _CLUSTER_CAP) if changes.get(name) not in (None, "-1")}
+    caps = {name for name in (SINGLE_CAP, CLUSTER_CAP) if changes.get(name) not in (None, "-1")}
     if not caps:
         return
     from ottla.config.broker_config import CLUSTER_CAP_ON_SINGLE, SINGLE_CAP_IN_CLUSTER
 
     with suppress(KafkaError, Refused):  # the change was made, and the user may not be allowed to read settings
         for broker in (await admin.describe_cluster()).brokers[:1]:
-            store = (await describe(admin, ConfigResource.broker(broker.node_id), [_STORE])).get(_STORE)
+            store = (await describe(admin, ConfigResource.broker(broker.node_id), [CLUSTER_STORE])).get(CLUSTER_STORE)
             is_cluster = store is not None and bool(store.value)
-            if (_SINGLE_CAP if is_cluster else _CLUSTER_CAP) in caps:
+            if (SINGLE_CAP if is_cluster else CLUSTER_CAP) in caps:
                 warn(SINGLE_CAP_IN_CLUSTER if is_cluster else CLUSTER_CAP_ON_SINGLE)
 
 

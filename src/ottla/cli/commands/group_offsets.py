@@ -20,8 +20,10 @@ from ottla.cli.common.options import (
     position_of,
 )
 from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, report_changes, run, say
+from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, GroupDescription
+from ottla.client.admin.impact import impact_of_forgetting
 from ottla.client.admin.offset_reset import (
     PlannedOffset,
     ResetRefused,
@@ -153,10 +155,17 @@ def _print_changes(
 @topic_option
 @partition_option
 @dry_run_option
+@force_option
 @json_option
 @bootstrap_option
 def forget(
-    name: str, topics: tuple[str, ...], partitions: tuple[int, ...], dry_run: bool, as_json: bool, bootstrap: str
+    name: str,
+    topics: tuple[str, ...],
+    partitions: tuple[int, ...],
+    dry_run: bool,
+    force: bool,
+    as_json: bool,
+    bootstrap: str,
 ) -> None:
     """Delete a group's committed offsets, for all topics or the given ones.
 
@@ -181,6 +190,8 @@ def forget(
                 raise Refused(f"group {name!r} has no committed offsets{' for these partitions' if committed else ''}")
             for topic in set(topics) - {one.topic for one in chosen}:
                 doubt(f"group {name!r} has no offsets to forget in {topic!r}; see `ottla groups describe`")
+            if not force:
+                (await impact_of_forgetting(admin, name, chosen)).check(is_dry_run=dry_run)
             results: Mapping[TopicPartition, KafkaError | None]
             if dry_run:
                 await require_api(admin, ApiKey.DELETE_SHARE_GROUP_OFFSETS if is_share else ApiKey.OFFSET_DELETE)

@@ -23,8 +23,10 @@ from ottla.cli.common.output import (
     say,
     warn,
 )
+from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, STATES, STREAMS, TYPES, GroupDescription, MemberDescription, PartitionLag
+from ottla.client.admin.impact import impact_of_deleting
 from ottla.client.admin.lag import count_uncommitted, total_lag
 from ottla.client.admin.topic_settings import required_in, topic_settings
 from ottla.client.admin.unread import count_missed, may_be_markers
@@ -364,13 +366,16 @@ async def _get(admin: Admin, name: str) -> GroupDescription:
 
 @groups.command(epilog=examples("ottla groups delete billing"))
 @click.argument("names", nargs=-1, required=True, metavar="GROUP...")
+@force_option
 @json_option
 @bootstrap_option
-def delete(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
+def delete(names: tuple[str, ...], force: bool, as_json: bool, bootstrap: str) -> None:
     """Delete empty groups and their offsets."""
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
+            if not force:
+                (await impact_of_deleting(admin, names)).check()
             results = await admin.groups.delete(names)
         return report_changes(results, "deleted", as_json=as_json)
 

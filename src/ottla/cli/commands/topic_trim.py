@@ -17,7 +17,9 @@ from ottla.cli.common.options import (
     position_of,
 )
 from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, run, say
+from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
+from ottla.client.admin.impact import impact_of_trim
 from ottla.client.admin.rules import trim_refusal
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.requests.positions import TRIM, Anchor, check_one_offset, resolve
@@ -43,13 +45,16 @@ from ottla.protocol.apis import ApiKey
 )
 @partition_option
 @click.option("-n", "--dry-run", is_flag=True, help="Show the new beginning offsets without deleting anything.")
+@force_option
 @json_option
 @bootstrap_option
-def trim(name: str, before: str, partitions: tuple[int, ...], dry_run: bool, as_json: bool, bootstrap: str) -> None:
+def trim(
+    name: str, before: str, partitions: tuple[int, ...], dry_run: bool, force: bool, as_json: bool, bootstrap: str
+) -> None:
     """Permanently delete the records before an offset or a time.
 
     Nothing is deleted if the offset is past the end of any selected partition. A time in the future
-    is a likely mistake; see --strict.
+    is a likely mistake, and so is deleting records that a required group has not read; see --strict.
     """
     position = position_of(before, TRIM, "--before")
 
@@ -69,6 +74,8 @@ def trim(name: str, before: str, partitions: tuple[int, ...], dry_run: bool, as_
             targets = {key: one.offset for key, one in (await resolve(position, logs, admin.list_offsets)).items()}
             moves = {key: range(logs[key].start, offset) for key, offset in targets.items()}
             check_one_offset(position, moves, names_topics=True, names_partitions=bool(partitions))
+            if not force:
+                (await impact_of_trim(admin, name, targets)).check(is_dry_run=dry_run)
             results = await _trim(admin, topic, targets, dry_run=dry_run)
         rows = [
             (

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import click
 
-from ottla.cli.commands.configs import check_are_set, warn_of_deletion
+from ottla.cli.commands.configs import check_are_set, check_change
 from ottla.cli.commands.erase.command import erase
 from ottla.cli.commands.topic_trim import trim
 from ottla.cli.common.options import (
@@ -17,7 +17,7 @@ from ottla.cli.common.options import (
     examples,
     format_time,
     json_option,
-    parse_settings,
+    parse_setting,
     position_of,
     topic_config_options,
 )
@@ -37,7 +37,14 @@ from ottla.cli.common.output import (
 from ottla.cli.common.safety import check_names, force_option, unless_forced
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin, CreatedTopic, NewTopic
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
-from ottla.client.admin.rules import check_new_topic, check_not_internal, check_retention, check_topic_settings
+from ottla.client.admin.rules import (
+    check_group_names,
+    check_new_topic,
+    check_not_internal,
+    check_retention,
+    check_topic_settings,
+    collect_settings,
+)
 from ottla.client.admin.sizes import topic_sizes
 from ottla.client.admin.topic_settings import required_in
 from ottla.client.admin.unread import RequiredGroup, measure_required
@@ -45,6 +52,7 @@ from ottla.client.network.metadata import TopicInfo
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.client.requests.positions import Anchor, Use
 from ottla.errors import KafkaError, TopicAlreadyExists, UnsupportedVersion
+from ottla.inputs.doubts import doubt
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition, format_uuid
 
 
@@ -99,7 +107,7 @@ def create(
     bootstrap: str,
 ) -> None:
     """Create topics."""
-    settings = parse_settings(configs)
+    settings = collect_settings(map(parse_setting, configs))
     with unless_forced(force):
         for name in names:
             check_new_topic(name, settings)
@@ -112,6 +120,8 @@ def create(
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
+            if not force:
+                await check_group_names(admin, names[0], settings)
             results = await admin.create_topics(wanted, validate_only=validate_only)
         if if_not_exists:
             for name in [name for name, row in results.items() if isinstance(row, TopicAlreadyExists)]:
@@ -334,19 +344,21 @@ def alter(
     name: str, configs: tuple[str, ...], unset: tuple[str, ...], force: bool, as_json: bool, bootstrap: str
 ) -> None:
     """Change settings of a topic."""
-    changes: dict[str, str | None] = {**parse_settings(configs), **dict.fromkeys(unset)}
+    settings = collect_settings(map(parse_setting, configs))
+    if both := sorted(settings.keys() & unset):
+        doubt(f"{both[0]} is both set and unset, so it gets its default")
+    changes: dict[str, str | None] = {**settings, **dict.fromkeys(unset)}
     if not changes:
         raise click.UsageError("nothing to change; give -c KEY=VALUE or -u KEY")
     with unless_forced(force):
         check_topic_settings(name, changes)
-    knows_of_deletion = force or check_retention(changes)
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
             resource = ConfigResource.topic(name)
             await check_are_set(admin, resource, unset)
-            if not knows_of_deletion:
-                await warn_of_deletion(admin, resource, changes)
+            if not force:
+                await check_change(admin, resource, changes)
             results = await admin.alter_configs({resource: changes})
         return report_changes({row.name: result for row, result in results.items()}, "altered", as_json=as_json)
 

@@ -410,13 +410,15 @@ def producer_settings(*, allow_transactions: bool = False, **defaults: Any) -> P
 
 def parse_settings(pairs: Iterable[str]) -> dict[str, str]:
     """Return KEY=VALUE pairs as a dict. Raises `click.BadParameter`."""
-    settings: dict[str, str] = {}
-    for pair in pairs:
-        key, equals, value = pair.partition("=")
-        if not key or not equals:
-            raise click.BadParameter(f"expected KEY=VALUE, got {without_value(pair)!r}")
-        settings[key.strip()] = value
-    return settings
+    return dict(map(parse_setting, pairs))
+
+
+def parse_setting(pair: str) -> tuple[str, str]:
+    """Split KEY=VALUE. Raises `click.BadParameter`."""
+    key, equals, value = pair.partition("=")
+    if not key or not equals:
+        raise click.BadParameter(f"expected KEY=VALUE, got {without_value(pair)!r}")
+    return key.strip(), value
 
 
 def parse_headers(pairs: Iterable[str]) -> tuple[tuple[str, bytes | None], ...]:

@@ -121,13 +121,13 @@ class Arguments:
         text = self.text(name)
         return None if text is None else _parse_integer(text, f"Cannot parse argument '{text}' of option {name}")
 
-    def configs(self) -> dict[str, str]:
+    def configs(self) -> list[tuple[str, str]]:
         pairs = [[part.strip() for part in text.split("=")] for text in self._values.get("config", ())]
         if not all(len(pair) == 2 and pair[1] for pair in pairs):
             raise Refused(
                 'requirement failed: Invalid topic config: all configs to be added must be in the format "key=val".'
             )
-        return {pair[0]: pair[1] for pair in pairs}
+        return [(name, value) for name, value in pairs]
 
     def assignment(self) -> list[list[int]]:
         """Return the replicas of each partition; an empty list without the option."""

@@ -26,6 +26,7 @@ from ottla.cli.kafka_topics.arguments import USAGE, Arguments, InvalidCommandLin
 from ottla.cli.kafka_topics.describe import print_topics
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin, NewTopic
 from ottla.client.admin.controller import ask_controller, only
+from ottla.client.admin.rules import check_group_names, collect_settings
 from ottla.client.config.profiles import read_profile
 from ottla.client.config.properties import ClientProperties
 from ottla.client.errors import ClusterUnreachable, ConnectionLost, raise_error
@@ -35,6 +36,7 @@ from ottla.client.network.metadata import TopicInfo
 from ottla.config.properties import read_properties
 from ottla.config.topic_settings import validate_topic_configs
 from ottla.errors import KafkaError, TopicAlreadyExists
+from ottla.inputs.doubts import Doubts
 from ottla.model import ZERO_TOPIC_ID, parse_uuid
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.create_partitions import (
@@ -89,7 +91,8 @@ def _new_admin(arguments: Arguments) -> Admin:
 async def _execute(admin: Admin, action: str, arguments: Arguments) -> int:
     actions = {"create": _create, "list": _list, "describe": _describe, "alter": _alter, "delete": _delete}
     try:
-        await actions[action](admin, arguments)
+        with Doubts(warn).applied():  # Kafka's tool stops at none of them
+            await actions[action](admin, arguments)
     except (KafkaError, Refused, ValueError) as error:
         print_line(f"Error while executing topic command : {error}")
         if isinstance(error, KafkaError):
@@ -118,7 +121,7 @@ async def _connect(admin: Admin) -> None:
 async def _create(admin: Admin, arguments: Arguments) -> None:
     name = arguments.text("topic") or ""
     partitions, factor = arguments.integer("partitions"), arguments.integer("replication-factor")
-    assignment, configs = arguments.assignment(), arguments.configs()
+    assignment, configs = arguments.assignment(), collect_settings(arguments.configs())
     validate_topic_configs(configs)  # even if the topic exists
     if "." in name or "_" in name:
         print_line(
@@ -130,6 +133,7 @@ async def _create(admin: Admin, arguments: Arguments) -> None:
     if partitions is not None and partitions < 1:
         raise Refused("The partitions must be greater than 0")
     await _connect(admin)
+    await check_group_names(admin, name, configs)
     topic = NewTopic(name, partitions or BROKER_DEFAULT, factor or BROKER_DEFAULT, configs, dict(enumerate(assignment)))
     try:
         only(await admin.create_topics([topic]))

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -14,9 +14,10 @@ from ottla.acls import Acl, Permission
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.controller import only
-from ottla.client.admin.topic_settings import source_in, topic_settings
+from ottla.client.admin.topic_settings import required_groups, source_in, topic_settings
 from ottla.client.network.metadata import TopicInfo
-from ottla.config.topic_settings import MIRROR
+from ottla.config.required_groups import describe_misspelling, looks_misspelled, parse_groups, stored_form
+from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.errors import InvalidTopicException, InvalidTxnState, KafkaError, PolicyViolation
 from ottla.inputs.doubts import doubt
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
@@ -27,9 +28,11 @@ from ottla.security.acl_checks import (
     principal_problem,
     user_problem,
 )
+from ottla.system.timeouts import timeout_after
 
 MAX_PASSWORD_BYTES: Final = 4096
 ONGOING: Final = "Ongoing"
+_LOOKUP_SECONDS: Final = 5.0
 
 _INTERNAL_STATE: Final = {
     OFFSETS_TOPIC: "committed offsets",
@@ -127,6 +130,34 @@ def check_topic_settings(topic: str, changes: Mapping[str, str | None]) -> None:
     for name, value in required.items():
         if name in changes and (changes[name] or "").strip() != value:
             check_not_internal(topic, f"without {name}={value},")
+
+
+def collect_settings(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
+    """Return the settings that a person has typed, and doubt a name with two different values. The last one counts."""
+    settings: dict[str, str] = {}
+    for name, text in pairs:
+        value = stored_form(name, text)  # a broker up to 0.11.0 would take the brackets as part of the names
+        if settings.get(name, value) != value:
+            doubt(f"{name} is given twice, and only the last value counts; write a list as one value, with commas")
+        settings[name] = value
+    return settings
+
+
+async def check_group_names(admin: Admin, topic: str, settings: Mapping[str, str | None]) -> None:
+    """Doubt a required group whose name looks like a list in another spelling, since the real groups are left out.
+
+    Such a name is accepted if the topic already requires it, or if the group exists.
+    """
+    names = list(filter(looks_misspelled, parse_groups(settings.get(REQUIRED_GROUPS))))
+    if not names:
+        return
+    known: set[str] = set()
+    with suppress(KafkaError, TimeoutError):
+        async with timeout_after(_LOOKUP_SECONDS):
+            known.update(await required_groups(admin, topic))
+            known.update(group.group_id for group in await admin.groups.list_groups())
+    if unknown := [name for name in names if name not in known]:
+        doubt(describe_misspelling(unknown[0]), option="if that name is meant, add --force")
 
 
 def check_retention(settings: Mapping[str, str | None]) -> bool:

@@ -8,6 +8,7 @@ from starlette.responses import Response
 
 from ottla.client.admin.controller import only
 from ottla.client.admin.groups import SHARE, GroupDescription
+from ottla.client.admin.impact import impact_of_deleting, impact_of_forgetting
 from ottla.client.admin.lag import count_uncommitted, total_lag
 from ottla.client.admin.offset_reset import PlannedOffset, ResetRefused, apply_reset, plan_reset
 from ottla.client.admin.unread import count_missed, may_be_markers
@@ -118,10 +119,11 @@ async def forget(visit: Visit) -> Response:
 
     async def submit() -> Response:
         topic = visit.text("topic")
+        chosen = [partition for partition in partitions if partition.topic == topic]
+        (await impact_of_forgetting(visit.admin, group.group_id, chosen)).check()
         if group.group_type == SHARE:
             only(await visit.admin.share_groups.delete_offsets(group.group_id, [topic]))
         else:
-            chosen = [partition for partition in partitions if partition.topic == topic]
             all_or_raise(await visit.admin.groups.delete_offsets(group.group_id, chosen))
         return visit.redirect(_home(visit), f"Deleted the offsets for {topic}.")
 
@@ -131,7 +133,10 @@ async def forget(visit: Visit) -> Response:
 
 
 async def delete(visit: Visit) -> Response:
+    impact = await impact_of_deleting(visit.admin, [visit.text("id")])
+
     async def submit() -> Response:
+        impact.check()
         only(await visit.admin.groups.delete([visit.text("id")]))
         return visit.redirect("/groups", f"Deleted group {visit.text('id')}.")
 
@@ -139,4 +144,5 @@ async def delete(visit: Visit) -> Response:
         "Its offsets are deleted permanently. Consumers that join later start at their auto.offset.reset, "
         "or at the first record of a topic that requires the group."
     )
-    return await run_form(visit, Form("Delete group", _home(visit), (), visit.text("id"), warning), submit)
+    note = f"After the deletion, {impact.text}." if impact.harms and not visit.is_post else ""
+    return await run_form(visit, Form("Delete group", _home(visit), (), visit.text("id"), warning, note), submit)

@@ -13,14 +13,17 @@ from typing import Final
 from starlette.responses import Response
 
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin
-from ottla.client.admin.configs import ConfigEntry, ConfigResource
+from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.controller import only
+from ottla.client.admin.impact import impact_of_settings
 from ottla.client.admin.retention import DELETION_WARNING, can_delete_records
 from ottla.client.admin.rules import (
+    check_group_names,
     check_new_topic,
     check_not_internal,
     check_retention,
     check_topic_settings,
+    collect_settings,
     trim_refusal,
 )
 from ottla.client.admin.sizes import partitions_of, total
@@ -28,8 +31,9 @@ from ottla.client.admin.topic_settings import mirror_source, required_groups, so
 from ottla.client.admin.unread import measure_required
 from ottla.client.network.metadata import TopicInfo
 from ottla.config.documentation import has_effect, sentence
+from ottla.config.required_groups import stored_form
 from ottla.config.setting import Scope
-from ottla.config.topic_settings import MIRROR
+from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.console.formats import UNKNOWN, duration
 from ottla.console.forms import Form, FormField, parse_pairs, run_form
 from ottla.console.problems import Rejected
@@ -132,7 +136,12 @@ async def settings(visit: Visit) -> Response:
 
 
 async def _settings_of(visit: Visit) -> dict[str, ConfigEntry]:
-    return only(await visit.admin.describe_configs([ConfigResource.topic(visit.text("topic"))]))
+    """A broker describes `ottla.required.groups` only when it is set, so it is added wherever it could be set."""
+    topic = visit.text("topic")
+    entries = only(await visit.admin.describe_configs([ConfigResource.topic(topic)]))
+    if REQUIRED_GROUPS not in entries:
+        entries[REQUIRED_GROUPS] = ConfigEntry(REQUIRED_GROUPS, None, ConfigSource.DEFAULT, False, False, ())
+    return dict(sorted(entries.items()))
 
 
 async def edit_setting(visit: Visit) -> Response:
@@ -143,8 +152,10 @@ async def edit_setting(visit: Visit) -> Response:
     back = url(f"/topics/{topic}/settings")
 
     async def submit() -> Response:
-        value = None if visit.form.get("reset") else visit.text("value").strip()
+        value = None if visit.form.get("reset") else stored_form(name, visit.text("value").strip())
         check_topic_settings(topic, {name: value})
+        await check_group_names(visit.admin, topic, {name: value})
+        (await impact_of_settings(visit.admin, ConfigResource.topic(topic), {name: value})).check()
         check_retention({name: value})
         only(await visit.admin.alter_configs({ConfigResource.topic(topic): {name: value}}))
         return await _changed(visit, back, f"Saved {name}.")
@@ -162,8 +173,11 @@ async def edit_setting(visit: Visit) -> Response:
 async def create(visit: Visit) -> Response:
     async def submit() -> Response:
         name = visit.text("name").strip()
-        configs = {key: value.strip() for key, value in parse_pairs("Settings", visit.text("settings"))}
+        configs = collect_settings(
+            (key, value.strip()) for key, value in parse_pairs("Settings", visit.text("settings"))
+        )
         check_new_topic(name, configs)
+        await check_group_names(visit.admin, name, configs)
         check_retention(configs)
         await visit.admin.create_topic(
             name,

@@ -1,0 +1,218 @@
+"""Commands and the console name a required group, and count its records, before they undo its protection."""
+
+import asyncio
+import json
+
+import pytest
+
+from ottla.client import ProducerSettings, TopicPartition, sync
+from ottla.client.admin.configs import ConfigResource
+from tests.cli.harness import Ottla
+from tests.console.support import submit, text_of, visiting
+
+REQUIRED = "ottla.required.groups"
+CAP = "ottla.log.max.total.bytes"
+FIRST, SECOND = TopicPartition("t", 0), TopicPartition("t", 1)
+UNREAD = "up to 9 records of t that the required group 'g' has not read"
+REPEATED = "group 'g' would get up to 3 records of t again"
+HARMFUL = [
+    (f"configs set topic t {REQUIRED}=new", UNREAD),
+    (f"configs set topic t {REQUIRED}=", UNREAD),
+    (f"configs unset topic t {REQUIRED}", UNREAD),
+    (f"topics alter t --config {REQUIRED}=[new]", UNREAD),
+    (f"topics alter t --unset {REQUIRED}", UNREAD),
+    (
+        f"configs set topic t {REQUIRED}=g,plain",
+        "'plain' has run before, and once it is required it also gets up to 2 ",
+    ),
+    ("topics trim t --before end", UNREAD),
+    ("topics trim t --before 4 --partition 0", "up to 1 record of t that the required group 'g' has not read"),
+    ("groups delete plain g", REPEATED),
+    ("groups forget g", REPEATED),
+    (f"configs set broker default {CAP}=1100000", UNREAD),
+    (f"configs set broker 1 {CAP}=1100000", UNREAD),
+    ("configs set topic t retention.bytes=1100000", "up to 7 records of t that the required group 'g' has not read"),
+]
+
+
+@pytest.fixture
+def admin(ottla_broker, monkeypatch):
+    """The topic has 10 and 2 records of 200 KB. The required group `g` has read 3, and the group `plain` 1."""
+    monkeypatch.setattr("ottla.client.admin.impact.MAX_SECONDS", 60)
+    ottla_broker.create_topic("t", partitions=2, configs={REQUIRED: "g"})
+    for partition in [0] * 10 + [1] * 2:
+        ottla_broker.produce("t", "v" * 200_000, partition=partition)
+    with sync.Admin(ottla_broker.address) as admin:
+        admin.groups.commit("g", {FIRST: 3})
+        admin.groups.commit("plain", {FIRST: 1})
+        yield admin
+
+
+@pytest.fixture
+def ottla(ottla_broker, capsys, monkeypatch):
+    harness = Ottla(capsys, monkeypatch)
+    return lambda line, *words: harness(*line.split(), *words, "-b", ottla_broker.address)
+
+
+def state(ottla):
+    lines = ("topics describe t", "groups list", "configs get broker 1 " + CAP)
+    return [json.loads(ottla(line, "--json").out) for line in lines]
+
+
+def required(admin, topic="t"):
+    resource = ConfigResource.topic(topic)
+    return admin.describe_configs([resource])[resource][REQUIRED].value
+
+
+@pytest.mark.parametrize(("command", "harm"), HARMFUL)
+def test_a_harmful_change_stops_a_strict_command_and_is_one_warning_in_a_script(ottla, admin, command, harm):
+    before = state(ottla)
+    stopped = ottla(command, "--strict")
+    assert (stopped.code, harm in stopped.err, state(ottla)) == (1, True, before), stopped.err
+    warned = ottla(command)
+    assert (warned.code, warned.err.count(harm)) == (0, 1)
+    assert state(ottla) != before
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        f"configs set topic t {REQUIRED}=[g,new]",
+        f"configs unset topic t {REQUIRED} --force",
+        "topics trim t --before 3 --partition 0",
+        "topics trim t --before end --force",
+        "groups delete plain",
+        "groups delete g --force",
+        "groups forget plain",
+        "groups forget g --force",
+        f"configs set broker default {CAP}=9000000",
+        f"topics create u --config {REQUIRED}=a --config {REQUIRED}=[a]",
+    ],
+)
+def test_a_harmless_or_confirmed_change_is_silent(ottla, admin, command):
+    result = ottla(command, "--strict")
+    assert (result.code, result.err) == (0, "")
+
+
+def test_a_group_that_has_read_everything_can_leave_the_list(ottla, admin):
+    admin.groups.commit("g", {FIRST: 10, SECOND: 2})
+    assert ottla(f"configs set topic t {REQUIRED}=new --strict").err == ""
+
+
+def test_a_group_that_reads_only_other_topics_can_join_the_list(ottla_broker, ottla, admin):
+    ottla_broker.produce("u", "v")
+    assert ottla(f"configs set topic u {REQUIRED}=plain --strict").err == ""
+
+
+def test_a_share_groups_jobs_are_counted(ottla, admin):
+    admin.groups.delete(["g"])
+    admin.share_groups.alter_offsets("g", {FIRST: 3})
+    assert UNREAD in ottla("topics trim t --before end --strict").err
+    assert REPEATED in ottla("groups delete g --strict").err
+
+
+def test_a_marker_after_the_last_record_is_not_unread(ottla_broker, ottla, admin):
+    ottla_broker.create_topic("u", partitions=1, configs={REQUIRED: "g"})
+    settings = ProducerSettings(transactional_id="writer")
+    with sync.Producer(ottla_broker.address, settings=settings) as producer, producer.transaction():
+        producer.send("u", "v")
+    admin.groups.commit("g", {TopicPartition("u", 0): 1})
+    result = ottla("topics trim u --before end --strict")
+    assert (result.code, result.err) == (0, "")
+
+
+def test_a_dry_run_names_the_harm_without_failing(ottla, admin):
+    result = ottla("topics trim t --before end --dry-run --strict")
+    assert (result.code, UNREAD in result.err) == (0, True)
+
+
+@pytest.mark.parametrize(
+    ("api", "error", "warns"),
+    [("OffsetFetch", "GROUP_AUTHORIZATION_FAILED", True), ("DescribeConfigs", "TOPIC_AUTHORIZATION_FAILED", False)],
+)
+def test_a_missing_permission_does_not_stop_the_change(ottla_broker, ottla, admin, api, error, warns):
+    ottla_broker.faults.error(api, error, times=None)
+    result = ottla("topics trim t --before end --strict")
+    assert (result.code, "'g' has not read, which could not be counted" in result.err) == (0, warns)
+
+
+def test_an_unavailable_coordinator_does_not_stop_the_change(ottla_broker, ottla, admin, monkeypatch):
+    monkeypatch.setattr("ottla.client.admin.impact.MAX_SECONDS", 0.5)
+    ottla_broker.faults.error("OffsetFetch", "COORDINATOR_LOAD_IN_PROGRESS", times=None)
+    assert ottla("topics trim t --before end --strict").code == 0
+    assert ottla("groups delete g --strict").code == 0
+
+
+# -- Spellings
+
+
+@pytest.mark.parametrize("value", ['["a", "b"]', '"a,b"', "a;b", "a b", "a,retention.ms=1"])
+@pytest.mark.parametrize("command", ["topics create u --config", "topics alter u --config", "configs set topic u"])
+def test_a_list_in_another_spelling_is_a_doubt(ottla, command, value):
+    result = ottla(command, f"{REQUIRED}={value}", "--strict")
+    assert (result.code, "as the name of one group" in result.err) == (1, True)
+
+
+def test_an_unusual_name_is_accepted_if_the_group_exists_or_is_already_listed(ottla_broker, ottla, admin):
+    ottla_broker.create_topic("u", configs={REQUIRED: "old one"})
+    admin.groups.commit("new one", {FIRST: 0})
+    assert ottla("configs set topic u --strict", f"{REQUIRED}=old one,new one").err == ""
+
+
+@pytest.mark.parametrize(
+    ("command", "problem"),
+    [
+        (f"topics create u -c {REQUIRED}=a -c {REQUIRED}=b", "is given twice"),
+        (f"topics alter t -c {REQUIRED}=a -c {REQUIRED}=b", "is given twice"),
+        (f"configs set topic t {REQUIRED}=a {REQUIRED}=b", "is given twice"),
+        (f"topics alter t -c {REQUIRED}=a -u {REQUIRED}", "is both set and unset"),
+        (f"configs set broker default {REQUIRED}=a", "is a setting of topics"),
+    ],
+)
+def test_a_value_that_would_be_ignored_is_a_doubt(ottla, command, problem):
+    result = ottla(command, "--strict")
+    assert (result.code, f"{REQUIRED} {problem}" in result.err) == (1, True)
+
+
+def test_the_broker_understands_brackets_and_limits_a_new_topics_list(ottla, admin):
+    admin.create_topic("u", configs={REQUIRED: "[a, b]"})
+    assert required(admin, "u") == "a,b"
+    result = ottla(f"topics create v --config {REQUIRED}={','.join(map(str, range(101)))}")
+    assert (result.code, "at most 100 groups" in result.err) == (1, True)
+
+
+# -- The Console
+
+
+@pytest.fixture
+def press(ottla_broker):
+    async def send(path, **fields):
+        async with visiting(ottla_broker.address) as client:
+            return await submit(client, path, pressed="", **fields)
+
+    return lambda path, **fields: asyncio.run(send(path, **fields))
+
+
+@pytest.mark.parametrize(
+    ("path", "fields", "harm"),
+    [
+        (f"/topics/t/settings/{REQUIRED}", {"value": "new"}, UNREAD),
+        (f"/topics/t/settings/{REQUIRED}", {"reset": "on"}, UNREAD),
+        (f"/topics/t/settings/{REQUIRED}", {"value": "g,a;b"}, "as the name of one group"),
+        ("/groups/delete?id=g", {}, REPEATED),
+        ("/groups/forget?id=g", {}, REPEATED),
+        ("/topics-create", {"name": "u", "settings": f"{REQUIRED}=a\n{REQUIRED}=b"}, "is given twice"),
+    ],
+)
+def test_a_form_stops_at_the_same_doubts(ottla, press, admin, path, fields, harm):
+    before = state(ottla)
+    stopped = press(path, **fields)
+    assert (stopped.status_code, harm in text_of(stopped.text), state(ottla)) == (400, True, before)
+    assert press(path, **fields, anyway="on").status_code == 200
+
+
+def test_the_console_requires_a_group_of_an_existing_topic(ottla_broker, press, admin):
+    ottla_broker.create_topic("u")
+    assert REQUIRED in press("/topics/u/settings/retention.ms", value="-1").text  # the list of settings follows
+    assert press(f"/topics/u/settings/{REQUIRED}", value="[a,b]").status_code == 200
+    assert required(admin, "u") == "a,b"
