@@ -6,7 +6,7 @@ from base64 import b64encode
 
 import pytest
 
-from ottla.client import Admin, Producer
+from ottla.client import Admin, ClusterSettings, Producer
 from ottla.client.config.properties import ClientProperties
 from ottla.client.errors import ConnectionLost
 from ottla.errors import IllegalSaslState, SaslAuthenticationFailed, UnsupportedSaslMechanism
@@ -179,7 +179,8 @@ async def test_the_client_explains_a_protocol_mismatch():
         with pytest.raises(UnsupportedSaslMechanism, match="to SCRAM-SHA-512"):
             await principal(running, login())
         with pytest.raises(ConnectionLost, match="require SASL"):
-            await principal(running, {})
+            async with Admin(running.address, cluster=ClusterSettings(api_timeout_ms=0)):
+                pass
     async with running_broker() as running:
         with pytest.raises(IllegalSaslState, match="does not expect SASL"):
             await principal(running, login())

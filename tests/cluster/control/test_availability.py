@@ -8,13 +8,15 @@ from unittest.mock import AsyncMock
 import pytest
 
 from ottla.cli.commands.ready import why_not_ready
+from ottla.client import Admin, ClusterSettings
+from ottla.client.errors import ConnectionLost
 from ottla.cluster.control.probes import Probes
 from ottla.cluster.errors import ClusterError, DatabaseError, StoreError
 from ottla.cluster.limits import COMMAND_LIMITS
 from ottla.cluster.store.object_store import ObjectStore
 from ottla.cluster.tools.removal import remove_broker
 from ottla.model import TopicPartition
-from tests.cluster.control.harness import LARGE, clustered, until_reported
+from tests.cluster.control.harness import LARGE, SHORT_LEASE, clustered, until_reported
 from tests.cluster.proxy import EXPIRED_TOKEN, Proxy
 from tests.support.polling import until
 from tests.support.process import started
@@ -188,3 +190,15 @@ async def test_a_partition_that_moves_during_its_load_is_not_reported_as_lost(no
     await (await nodes.admin(node)).create_topic("t", partitions=1)
     await until(lambda: node.broker.partitions_of("t")[0].load_error)
     assert "accept-loss" not in "".join(node.server.readiness_problems())
+
+
+@clustered
+async def test_a_client_that_connects_during_an_outage_of_the_database_does_not_ask_about_sasl(nodes):
+    node = await nodes.start(1, SHORT_LEASE)
+    node.proxy.cut()
+    await until(lambda: not node.lease.is_valid())
+    node.control.leadership.has_lapsed = True  # as when a peer has said that this broker is fenced
+    with pytest.raises(ConnectionLost, match=r"the broker closed the connection$"):
+        async with Admin(node.server.address, cluster=ClusterSettings(api_timeout_ms=0)):
+            pass
+    node.proxy.restore()

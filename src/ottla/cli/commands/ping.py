@@ -27,6 +27,7 @@ from ottla.client.network.dialer import open_connection
 from ottla.client.network.metadata import format_address, parse_bootstrap
 from ottla.client.network.negotiation import ExpectedBroker
 from ottla.client.network.pool import USE_BOOTSTRAP_ADVICE
+from ottla.client.network.sasl_hint import call_with_sasl_hint
 from ottla.errors import KafkaError
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
@@ -116,10 +117,11 @@ async def _ping(
     connection = await open_connection(host, port, settings)
     connected_ms = (time.perf_counter() - started) * 1000
     times_ms: list[float] = []
+    request = MetadataRequest(topics=[])
     try:
         for number in range(count):
             started = time.perf_counter()
-            response = await connection.call(ApiKey.METADATA, MetadataRequest(topics=[]), MetadataResponse)
+            response = await call_with_sasl_hint(connection, settings, ApiKey.METADATA, request, MetadataResponse)
             times_ms.append((time.perf_counter() - started) * 1000)
             if number + 1 < count:
                 await asyncio.sleep(0.01)

@@ -28,6 +28,7 @@ from ottla.client.network.metadata import (
 )
 from ottla.client.network.pool import ConnectionPool
 from ottla.client.network.retry import Reaction, reaction_to
+from ottla.client.network.sasl_hint import call_with_sasl_hint
 from ottla.client.network.time_limits import Progress, TimeLimits
 from ottla.client.runtime.logs import client_logger
 from ottla.errors import (
@@ -215,7 +216,9 @@ class Cluster:
             while True:
                 try:
                     connection = await (self.any_connection() if node_id is None else self.connection_to(node_id))
-                    response = await connection.call(api_key, request, response_type)
+                    response = await call_with_sasl_hint(
+                        connection, self.settings.connection, api_key, request, response_type
+                    )
                 except KafkaError as error:
                     self.check_generation(generation)
                     attempt += 1

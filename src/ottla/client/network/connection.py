@@ -115,6 +115,8 @@ class Connection(asyncio.BufferedProtocol):
         """The loop time until which the broker has throttled this connection."""
         self.silent_since: float | None = None
         """If a timeout has closed the connection, the loop time at which the broker's silence began."""
+        self.may_lack_login = False
+        """Whether the broker has closed the connection as a listener with SASL would; see `sasl_hint.py`."""
         self.request_timeout_ms = settings.request_timeout_ms
         self._settings = settings
         self._loop = asyncio.get_running_loop()
@@ -321,7 +323,9 @@ class Connection(asyncio.BufferedProtocol):
         if self._reason is None:
             self._reason = "the broker closed the connection" if exc is None else describe_socket_error(exc)
             if not isinstance(exc, tls.SSLError):
-                self._reason += self._security_hint()
+                self._reason += self._tls_hint()
+                has_only_greeted = self._last_response_key == ApiKey.API_VERSIONS
+                self.may_lack_login = has_only_greeted and self._settings.authenticate is None
         if self.on_lost is not None:  # first, so that the receivers find the pool without this connection
             self.on_lost(self)
         if self._reauthentication is not None:
@@ -347,17 +351,15 @@ class Connection(asyncio.BufferedProtocol):
             self._mute(throttle_time_ms / 1000)
         self._waiting.popleft().receive(response.message)  # last, because it may send the next request
 
-    def _security_hint(self) -> str:
+    def _tls_hint(self) -> str:
         """Return the likely cause of a disconnect, as a suffix for the error message, or an empty string.
 
         A broker disconnects without a message at a connection limit, or if security.protocol is wrong. A disconnect
-        before any response suggests TLS or a limit, and one right after ApiVersions suggests SASL.
+        before any response suggests TLS or a limit.
         """
         if self._last_response_key is None:
             expected = "TLS" if self._settings.ssl is None else "a client certificate"
             return f" (does it require {expected}, or have too many connections?)"
-        if self._last_response_key == ApiKey.API_VERSIONS and self._settings.authenticate is None:
-            return " (does it require SASL?)"
         return ""
 
     # ---- re-authentication (KIP-368)
