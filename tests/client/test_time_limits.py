@@ -37,10 +37,11 @@ from ottla.client.errors import (
     LockLost,
 )
 from ottla.client.producer.queueing import QueueingProducer
-from ottla.errors import KafkaError, RequestTimedOut
+from ottla.errors import KafkaError, NotController, RequestTimedOut
 from ottla.protocol.apis import ApiKey
 from tests.simulation.applications.network import GREETING, PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
+from tests.support.polling import wait_until
 from tests.support.process import started
 
 SECONDS = 7
@@ -448,3 +449,45 @@ async def test_a_client_starts_although_its_first_addresses_are_silent(script):
     with pytest.raises(ClusterUnreachable, match="no response to ApiVersions within 10 s"):
         await Admin("dead:9092", cluster=LIMITED).start()
     assert script.loop.now - began == pytest.approx(ConnectionSettings().connect_timeout_ms / 1000, abs=0.1)
+
+
+def test_a_timeout_after_retries_names_the_last_error(ottla_broker):
+    """The broker answers each request, so the message must not suggest a fault of the network."""
+    ottla_broker.create_topic("t", partitions=1)
+    ottla_broker.faults.error("Produce", "KAFKA_STORAGE_ERROR", times=None)
+    settings = ProducerSettings(transactional_id="x")
+    with ExitStack() as stack:
+        producer = sync.Producer(ottla_broker.address, settings=settings)
+        stack.callback(producer.abandon)
+        producer.begin_transaction()
+        producer.enqueue("t", b"x")
+        wait_until(lambda: len(ottla_broker.requests("Produce")) > 1)
+        producer._target._cluster.limits.api_timeout_ms = 2000
+        with pytest.raises(KafkaError, match=r"(?i)no success within 5 s \(last error, \d s ago: .*(disk|storage)"):
+            producer.commit_transaction()
+
+
+@staged
+async def test_a_full_buffer_names_the_error_that_holds_up_its_records(script):
+    await script.fill("t", 0)
+    settings = ProducerSettings(buffer_memory=1000, batch_size=0)
+    async with AsyncExitStack() as stack:
+        producer = Producer(PLAIN_ADDRESS, settings=settings, clock=script.loop)
+        stack.push_async_callback(producer.abandon)
+        await producer.start()
+        script.stage.network.is_silent = lambda _, api_key: api_key == ApiKey.PRODUCE
+        await producer.send("t", b"x" * 600)
+        with pytest.raises(BufferFull, match=r"last error: .*no response"):
+            await producer.send("t", b"x" * 600)
+
+
+@pytest.mark.parametrize("is_during_call", [False, True])
+@staged
+async def test_a_timeout_names_only_an_error_from_its_own_wait(script, is_during_call):
+    async with Admin(PLAIN_ADDRESS, cluster=LIMITED) as admin:
+        script.loop.call_later(2 if is_during_call else 0, admin.cluster.limits.note_error, NotController("moved"))
+        await asyncio.sleep(1)
+        script.stage.network.is_silent = lambda *_: True
+        expected = r"no success within 8 s \(last error, 7 s ago: moved\)" if is_during_call else "no response within 8"
+        with pytest.raises(ConnectionLost, match=expected):
+            await admin.list_topics()

@@ -270,13 +270,15 @@ class Commits:
 
     async def _auto_commit(self, partitions: Sequence[TopicPartition], seconds: float | None) -> bool:
         """Make an automatic commit within `seconds`. After a failure, log it and return False."""
+        began_at = asyncio.get_running_loop().time()
         try:
             offsets = self._automatic(partitions)
             if offsets or self.auto_commits:  # an empty commit still waits for the one that is under way
                 async with timeout_after(seconds):
                     await self._sender.send(offsets)
         except TimeoutError:
-            self._warn_uncommitted(RequestTimedOut(f"not confirmed within {seconds:.0f} s"))
+            last_error = self._cluster.limits.describe_last_error(since=began_at)
+            self._warn_uncommitted(RequestTimedOut(f"not confirmed within {seconds:.0f} s{last_error}"))
         except KafkaError as error:
             self._warn_uncommitted(error)
         else:

@@ -138,6 +138,7 @@ class CoordinatorLink:
         Without a deadline, a group member retries indefinitely and logs warnings, as Kafka's consumer does.
         """
         self.note(error)
+        self.cluster.limits.note_error(error)
         self.last_failure = outage_from(error)
         is_transient = isinstance(error, NotCoordinator | CoordinatorNotAvailable | CoordinatorLoadInProgress)
         should_warn = isinstance(error, NetworkException) or (is_transient and attempt >= LONG_ATTEMPTS)

@@ -10,6 +10,9 @@ Slow is not dead, so three kinds of time do not count towards the second limit:
 * The time for which a broker has told the client to hold its requests back, because of a quota.
 * The time in which the event loop did not run. If the application blocks the loop or the process is frozen, a plain
   timer fires at once afterwards, and would blame the broker for a call that had no chance to proceed.
+
+A call may reach that limit although the broker has answered every attempt, for example with a storage error. So each
+part of the client notes the errors that it retries, and a timeout names the last one.
 """
 
 from __future__ import annotations
@@ -91,6 +94,8 @@ class TimeLimits:
         self._lifetime = lifetime
         self._short_backoff = Backoff(SHORT_BACKOFF_MS, settings.retry_backoff_max_ms)
         self._retry_backoff = Backoff(settings.retry_backoff_ms, settings.retry_backoff_max_ms)
+        self._last_error = ""
+        self._last_error_at = -math.inf
 
     def allow_for_failover(self) -> None:
         """Retry for long enough that another broker can take over."""
@@ -123,11 +128,13 @@ class TimeLimits:
         if math.isinf(seconds):
             yield self.deadline()
             return
+        began_at = asyncio.get_running_loop().time()
         try:
             async with self.patience(seconds, progress):
                 yield self.deadline()
         except OutOfPatience:
-            raise _no_response(self._pool.awaited_addresses(), seconds) from None
+            stalled_at = began_at if progress is None else max(began_at, progress.noted_at)
+            raise _timeout(self._pool.awaited_addresses(), seconds, self.describe_last_error(stalled_at)) from None
 
     @asynccontextmanager
     async def patience(self, seconds: float, progress: Progress | None) -> AsyncIterator[None]:
@@ -147,6 +154,17 @@ class TimeLimits:
             if not timeout.expired():
                 raise
             raise OutOfPatience from None
+
+    def note_error(self, error: KafkaError) -> None:
+        """Note an error that the client may retry. `pause` does so too."""
+        self._last_error, self._last_error_at = str(error), asyncio.get_running_loop().time()
+
+    def describe_last_error(self, since: float) -> str:
+        """Return a suffix for a timeout's message, or an empty string if no error was noted since this loop time."""
+        if self._last_error_at < since:
+            return ""
+        age_seconds = asyncio.get_running_loop().time() - self._last_error_at
+        return f" (last error, {age_seconds:.0f} s ago: {self._last_error})"
 
     def describe_obstacle(self, last_error: KafkaError | None) -> str:
         """Say why a call has not ended yet. `last_error` is that of its latest attempt."""
@@ -168,11 +186,12 @@ class TimeLimits:
         if call_seconds * 1000 >= connection.request_timeout_ms:
             return None
         seconds = call_seconds + held_seconds
-        return Countdown(seconds, connection.heard_until, lambda: report(_no_response(connection.address, seconds)))
+        return Countdown(seconds, connection.heard_until, lambda: report(_timeout(connection.address, seconds)))
 
     async def pause(self, attempt: int, deadline: float, error: KafkaError, *, is_brief: bool = False) -> None:
         """Back off after `attempt` failures, or raise `error` if that would pass `deadline`."""
         self._lifetime.check_open()
+        self.note_error(error)
         seconds = (self._short_backoff if is_brief else self._retry_backoff).delay_seconds(attempt, random.random)
         if asyncio.get_running_loop().time() + seconds > deadline:
             raise error
@@ -189,6 +208,8 @@ class OutOfPatience(TimeoutError):
     """Ends a `patience` block. Its class tells it from a timeout of the work inside the block."""
 
 
-def _no_response(address: str, seconds: float) -> ConnectionLost:
-    """Return the error of a call that has reached its time limit."""
-    return ConnectionLost(address, f"no response within {seconds:g} s; see default.api.timeout.ms", seconds)
+def _timeout(address: str, seconds: float, last_error: str = "") -> ConnectionLost:
+    """Return the error of a call that has reached its time limit. `last_error` is from `describe_last_error`."""
+    missing = "success" if last_error else "response"
+    reason = f"no {missing} within {seconds:g} s{last_error}; see default.api.timeout.ms"
+    return ConnectionLost(address, reason, seconds)

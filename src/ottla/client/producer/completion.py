@@ -64,6 +64,7 @@ class BatchCompletion:
         queue = batch.queue
         queue.take_back(batch)
         queue.last_error = error
+        self._cluster.limits.note_error(error)
         batch.attempts += 1
         self._sequencing.on_failed_attempt(batch, error)
         if reaction_to(error) is Reaction.REFRESH and not has_moved:

@@ -339,6 +339,11 @@ class Producer(Generic[SentKeyT, SentValueT]):
         queue = batches[0].queue
         return self._cluster.topic_errors.get(queue.partition.topic) or self._sender.last_error or queue.last_error
 
+    def _describe_delay(self) -> str:
+        """Return a suffix that names the error for which the buffer is not emptied, if there is one."""
+        error = self._delaying_error()
+        return "" if error is None else f" (last error: {error})"
+
     def _pending_count(self) -> int:
         return self._accumulator.pending_count
 
@@ -571,7 +576,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
 
     async def _queues_of(self, topic: str, patience_ms: float | None = None) -> TopicQueues:
         patience_ms = self._settings.max_block_ms if patience_ms is None else patience_ms
-        async with _lookup_timeout(topic, patience_ms):
+        async with _lookup_timeout(self._cluster, topic, patience_ms):
             await self._cluster.topic(conform("topic", topic, str), patience_ms)
         queues = self._router.queues_of(topic)
         assert queues is not None
@@ -582,7 +587,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
         topic, partition = record.topic, record.partition
         queues = await self._queues_of(topic)
         if partition is not None and partition >= queues.count:  # the topic may have grown
-            async with _lookup_timeout(topic, self._settings.max_block_ms):
+            async with _lookup_timeout(self._cluster, topic, self._settings.max_block_ms):
                 await self._cluster.refresh()
             await self._queues_of(topic)
         self._router.check_partition(record)
@@ -607,7 +612,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
 
     def _buffer_full(self, topic: str) -> BufferFull:
         return BufferFull(
-            f"{topic}: no buffer space within {self._settings.max_block_ms} ms; "
+            f"{topic}: no buffer space within {self._settings.max_block_ms} ms{self._describe_delay()}; "
             f"buffer.memory is {self._settings.buffer_memory} bytes"
         )
 
@@ -630,18 +635,20 @@ class Producer(Generic[SentKeyT, SentValueT]):
 
 
 @asynccontextmanager
-async def _lookup_timeout(topic: str, patience_ms: float) -> AsyncIterator[None]:
+async def _lookup_timeout(cluster: Cluster, topic: str, patience_ms: float) -> AsyncIterator[None]:
     """Limit the wait for a broker that does not respond.
 
     The limit is a second longer than `patience_ms`. A lookup that does get responses then ends first, with a more
     precise error such as `UnknownTopicOrPartition`.
     """
     seconds = max(patience_ms / 1000 + 1, MIN_LOOKUP_SECONDS)
+    began_at = asyncio.get_running_loop().time()
     try:
         async with timeout_after(seconds):
             yield
     except TimeoutError:
-        raise RequestTimedOut(f"topic {topic!r}: no metadata within {seconds:g} s; see max.block.ms") from None
+        reason = f"no metadata within {seconds:g} s{cluster.limits.describe_last_error(since=began_at)}"
+        raise RequestTimedOut(f"topic {topic!r}: {reason}; see max.block.ms") from None
 
 
 def wait_notice(producer: Producer) -> WaitNotice:

@@ -212,7 +212,8 @@ class QueueingProducer(Producer):
                 elif began < deadline:
                     await self._accumulator.wait_for_memory()
                 else:
-                    raise DeliveryExpired(f"{record.topic}: no buffer space within delivery.timeout.ms")
+                    reason = f"no buffer space within delivery.timeout.ms{self._describe_delay()}"
+                    raise DeliveryExpired(f"{record.topic}: {reason}")
             except Exception as error:
                 count = 1
                 if self._router.queues_of(record.topic) is None:

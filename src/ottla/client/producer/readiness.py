@@ -120,6 +120,7 @@ class Readiness:
         if isinstance(error, REFUSED_LOGIN) and not isinstance(self.last_error, REFUSED_LOGIN):
             _log.warning("the producer cannot log in: %s", error)
         self.last_error = error
+        self._cluster.limits.note_error(error)
         if reaction_to(error) is Reaction.GIVE_UP:
             self._on_refusal(error, node_id)
         await self._refresh_after_pause()

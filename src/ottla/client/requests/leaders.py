@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.connection import Connection
@@ -72,6 +72,7 @@ async def call_leaders(
         delay = cluster.retry_delay_seconds(attempt)
         if not pending or loop.time() + delay > deadline:
             return results
+        cluster.limits.note_error(cast(KafkaError, results[pending[0]]))
         await asyncio.sleep(delay)
         cluster.check_generation(generation)
         async with cluster.time_limit(seconds_left()):
