@@ -15,7 +15,7 @@ from ottla.client import ProducerSettings, sync
 from ottla.testing.cluster import broker_in_thread
 from tests.cli.harness import DEAD, Ottla
 from tests.storage.logdir.golden import KEEP_TRANSACTIONS_OPEN, expectation, unpack
-from tests.support.polling import TIMEOUT_SECONDS
+from tests.support.polling import TIMEOUT_SECONDS, wait_until
 from tools.reference.commands import leaf_commands
 
 
@@ -453,3 +453,14 @@ def test_shell_completion_offers_the_next_word(
     monkeypatch.setenv("COMP_WORDS", typed)
     monkeypatch.setenv("COMP_CWORD", str(len(typed.split()) - 1))
     assert ottla().out == f"plain,{offered}\n"
+
+
+def test_consume_explains_why_the_last_offset_is_no_record(ottla):
+    ottla("topics", "create", "ledger", "-p", "1")
+    ottla("produce", "ledger", "--transactional", stdin=b"first\nlast\n")
+    # The coordinator writes the marker after it has answered the commit.
+    wait_until(lambda: ottla("consume", "ledger", "--from", "-2", "--until", "end", "-q").out == "last\n")
+    silent = ottla("consume", "ledger", "--from", "-1", "--until", "end")
+    assert (silent.code, silent.out) == (0, "")
+    assert "--from -1 finds no record in ledger-0: it counts offsets, and transaction markers" in silent.err
+    assert "marker" not in ottla("consume", "ledger", "--from", "-2", "--until", "end").err

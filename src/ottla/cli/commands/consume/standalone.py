@@ -81,6 +81,8 @@ class StandaloneReader:
         self._is_quiet = is_quiet
         self._printer = Printer()
         self._positions: dict[TopicPartition, int] = {}
+        self._silent_tails: dict[TopicPartition, int] = {}
+        """With `--from -N`, the end of each partition whose last N offsets have not brought a record yet."""
         self._progress: Progress = no_progress()
 
     async def run(self, topics: Sequence[str], partitions: Sequence[int]) -> int:
@@ -128,7 +130,21 @@ class StandaloneReader:
         starts = {tp: start.offset for tp, start in resolved.items()}
         for tp, offset in starts.items():
             self._consumer.seek(tp, offset)
+        if self._range.start.kind is Anchor.LAST and not self._is_quiet:
+            self._silent_tails = {tp: log.stop for tp, log in logs.items() if starts[tp] < log.stop}
         return starts
+
+    def _explain_silent_tails(self) -> None:
+        """Say why the last offsets of a partition have brought no record, once they have all been read."""
+        passed = [tp for tp, end in self._silent_tails.items() if (self._consumer.known_position(tp) or 0) >= end]
+        for tp in passed:
+            del self._silent_tails[tp]
+        if passed:
+            others = f" and {count_text(len(passed) - 1, 'other partition')}" if len(passed) > 1 else ""
+            say(
+                f"--from {self._range.start.number} finds no record in {min(passed)}{others}: it counts offsets, and "
+                "transaction markers and aborted records have offsets too; go further back"
+            )
 
     async def _open_backlog(self, starts: Mapping[TopicPartition, int]) -> Backlog:
         """Find where a bounded read stops, and pause the partitions with nothing to read."""
@@ -154,6 +170,7 @@ class StandaloneReader:
                 await self._show(batch)
                 timeout_ms = 0  # that may have been the last batch
             elif await self._outages.attempt(backlog.is_finished()):
+                self._explain_silent_tails()
                 return
             else:
                 self._printer.check_reader()
@@ -169,9 +186,11 @@ class StandaloneReader:
             if (batch := await self._outages.next_batch(self._consumer, POLL_MS)) is not None:
                 await self._show(batch)
             else:
+                self._explain_silent_tails()
                 self._printer.check_reader()
 
     async def _show(self, batch: ConsumerBatch) -> None:
+        self._silent_tails.pop(batch.partition, None)
         limit = self._printer.left_of(self._range.count)
         shown, examined = await self._selector.select(batch.partition, batch.records, limit)
         await self._print(PendingBatch(batch.partition, shown, batch.records[examined - 1].offset + 1, self._write))
