@@ -21,7 +21,8 @@ REPLICATION_FACTORS: Final = {
 def replication_problems(factors: Mapping[str, int], broker_count: int, topics: Container[str]) -> list[str]:
     """Describe each of `factors` that exceeds `broker_count`, unless its topic is already among `topics`."""
     return [
-        f"{consequence}: {name} is {factors[name]}, but the cluster has {broker_count} broker(s); lower it and restart"
+        f"{consequence}: {name} is {factors[name]}, but the cluster has {broker_count} broker(s); "
+        "start the missing brokers or, if there are none, lower it and restart"
         for name, (topic, consequence) in REPLICATION_FACTORS.items()
         if factors.get(name, 0) > broker_count and (topic is None or topic not in topics)
     ]
