@@ -663,6 +663,9 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         is handled once, but one that fails again afterwards is a new letter. Letters of aborted transactions are left
         out. Those behind an open transaction wait for the next replay; with `producer`, this one waits for them.
 
+        A letter that kills or hangs the process blocks no other for good. After a replay has died, the next one begins
+        with one letter at a time. If that one dies too, later replays log the letter at fault, and run it last.
+
         Args:
             handler: As for `process`. Its record has the topic, partition, offset and timestamp of the one that failed.
                 Its calls of `commit` do nothing.
