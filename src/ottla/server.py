@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from ottla.metrics.broker import BrokerMetrics
 
 DRAIN_SECONDS: Final = 2.0
+HEALTH_CHECK_SECONDS: Final = 10
 
 _log = logging.getLogger("ottla")
 
@@ -91,6 +92,7 @@ class Server:
         self.waits = self._offload.waits = self._engine.health.waits
         self._broker: Broker | None = None
         self._next_tick: asyncio.TimerHandle | None = None
+        self._next_check: asyncio.TimerHandle | None = None
 
     def _create_engine(self, filesystem: FileSystem | None) -> Engine:
         """The engine factory: the only code here that knows where data is stored."""
@@ -134,6 +136,11 @@ class Server:
         self._engine.health.waits.tick()
         self._engine.health.check_waits()
 
+    def _run_health_checks(self) -> None:
+        """Without this, a problem that only a check finds would seem to begin when somebody first looks."""
+        self._next_check = asyncio.get_running_loop().call_later(HEALTH_CHECK_SECONDS, self._run_health_checks)
+        self._engine.health.run_checks()
+
     # -- start ----------------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
@@ -156,6 +163,7 @@ class Server:
             raise
         for problem in self.readiness_problems():
             _log.error("not ready: %s", problem)
+        self._next_check = asyncio.get_running_loop().call_later(HEALTH_CHECK_SECONDS, self._run_health_checks)
 
     async def create_declared_topics(self) -> None:
         """Create the missing topics of `ottla.topics`, as `start` does. Raises `ConfigError`."""
@@ -293,6 +301,8 @@ class Server:
 
     async def stop(self, drain_seconds: float = DRAIN_SECONDS) -> None:
         """Complete pending requests for at most `drain_seconds`, then flush and close the storage."""
+        if self._next_check is not None:
+            self._next_check.cancel()
         try:
             await self._stop_serving(drain_seconds)
         finally:  # records that were acknowledged without a flush depend on this

@@ -30,9 +30,11 @@ from ottla.config.describe import (
 from ottla.config.resource_type import ResourceType
 from ottla.config.setting import Scope
 from ottla.dialects.kafka.authorization import config_denial
+from ottla.dialects.kafka.health_report import report_for
 from ottla.dialects.kafka.responses import RequestContext, map_in_steps
 from ottla.errors import InvalidRequest, KafkaError, UnknownTopicOrPartition
 from ottla.health.health import OUTAGES_ENTRY
+from ottla.health.report import REPORT_ENTRY, encode_report
 from ottla.model import RESTORE_TIME_ENTRY
 from ottla.protocol.messages.describe_configs import (
     DescribeConfigsRequest,
@@ -58,8 +60,19 @@ def handle(request: DescribeConfigsRequest, context: RequestContext) -> Steps[De
     if unknown is not None:
         error = InvalidRequest(f"Resources of type {unknown} have no settings.")
         return DescribeConfigsResponse(results=[_refused(requested, error) for requested in request.resources])
+    if _asks_for_health_report(request):
+        entries = [_status_entry(name, value) for name, value in encode_report(report_for(context)).items()]
+        return DescribeConfigsResponse(results=[_described(request.resources[0], entries, request)])
     results = yield from map_in_steps(request.resources, lambda resource: _result(resource, request, context))
     return DescribeConfigsResponse(results=results)
+
+
+def _asks_for_health_report(request: DescribeConfigsRequest) -> bool:
+    """Such a request needs no permission, because `report_for` leaves out what the client may not see."""
+    if len(request.resources) != 1:
+        return False
+    (resource,) = request.resources
+    return resource.resource_type == ResourceType.BROKER and resource.configuration_keys == [REPORT_ENTRY]
 
 
 def _refused(resource: DescribeConfigsResource, error: KafkaError) -> DescribeConfigsResult:
@@ -85,6 +98,12 @@ def _result(
     scope = SCOPES.get(kind)
     if request.include_documentation and scope is not None:
         entries = documented(entries, scope)
+    return _described(resource, entries, request)
+
+
+def _described(
+    resource: DescribeConfigsResource, entries: list[DescribedSetting], request: DescribeConfigsRequest
+) -> DescribeConfigsResult:
     return DescribeConfigsResult(
         error_message="",
         resource_type=resource.resource_type,

@@ -1,0 +1,84 @@
+"""Builds the part of the broker's health report that a client may see.
+
+With DescribeConfigs on the cluster, a client learns the kind and the start time of every problem. Without it, a client
+learns only of the problems of groups that it may describe. Nobody is refused, so the request adds nothing to the log of
+denials, although the console sends it for every page.
+
+A problem's message, topic and group are withheld unless the client may describe all that they name.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from typing import Final
+
+from ottla.acls import CLUSTER_NAME, Operation, Resource
+from ottla.dialects.kafka.responses import RequestContext
+from ottla.health.health import Problem
+from ottla.health.report import HealthReport, ReportedProblem
+from ottla.model import METADATA_TOPIC, TopicPartition
+
+MAX_ALIKE: Final = 20
+"""How many problems of one kind and group are listed. A full disk can cause one for each of thousands of partitions."""
+
+_WORD: Final = re.compile(r"[A-Za-z0-9._-]+")
+_PARTITION_SUFFIX: Final = re.compile(r"-\d+(\.\w+-\w+)?$")  # also matches the directory of a moved or deleted log
+
+
+def report_for(context: RequestContext) -> HealthReport:
+    """Return the report for the principal of a connection. Outages come first, and then the oldest problems."""
+    broker = context.broker
+    is_complete = context.allows(Operation.DESCRIBE_CONFIGS, Resource.CLUSTER, log=False)
+    found = sorted(broker.health.dated_problems(), key=lambda one: (not one.problem.is_outage, one.since_ms))
+    if not is_complete:
+        found = [one for one in found if one.problem.group is not None and _may_read(context, one.problem)]
+
+    problems = []
+    listed: Counter[tuple[str, str | None]] = Counter()
+    omitted: Counter[str] = Counter()
+    for problem, since_ms in found:
+        if listed[problem.kind, problem.group] < MAX_ALIKE:
+            listed[problem.kind, problem.group] += 1
+            problems.append(_reported(context, problem, since_ms))
+        else:
+            omitted[problem.kind] += 1
+
+    fenced = broker.membership.brokers(context.listener_name, fenced=True) if is_complete else ()
+    return HealthReport(broker.node_id, problems, omitted, [one.node_id for one in fenced], is_complete)
+
+
+def _reported(context: RequestContext, problem: Problem, since_ms: int) -> ReportedProblem:
+    reported = ReportedProblem(problem.kind, problem.is_outage, since_ms)
+    if not _may_read(context, problem):
+        return reported
+    topic = _topic_of(problem)
+    partition = problem.subject.partition if topic and isinstance(problem.subject, TopicPartition) else None
+    return reported._replace(message=problem.message, topic=topic, partition=partition, group=problem.group)
+
+
+def _topic_of(problem: Problem) -> str | None:
+    if isinstance(problem.subject, TopicPartition) and problem.subject.topic != METADATA_TOPIC:
+        return problem.subject.topic
+    return problem.topic
+
+
+def _may_read(context: RequestContext, problem: Problem) -> bool:
+    if context.authorizer is None:
+        return True
+    needed = [(Resource.TOPIC, name) for name in _topics_in(context, problem.message)]
+    if (topic := _topic_of(problem)) is not None:
+        needed.append((Resource.TOPIC, topic))
+    if problem.group is not None:
+        needed.append((Resource.GROUP, problem.group))
+    if topic is None and problem.group is None:
+        # The message could name any group or log. Describe on the cluster lets a client list all of them anyway.
+        needed.append((Resource.CLUSTER, CLUSTER_NAME))
+    return all(context.allows(Operation.DESCRIBE, resource, name, log=False) for resource, name in needed)
+
+
+def _topics_in(context: RequestContext, message: str) -> list[str]:
+    """Return the topics that a message mentions, for example in a path or as the target of dead letters."""
+    words = {word.rstrip(".") for word in _WORD.findall(message)}
+    words |= {_PARTITION_SUFFIX.sub("", word) for word in words}
+    return [word for word in words if context.broker.image.topic(word) is not None]

@@ -1,0 +1,74 @@
+"""A broker's health report, as it travels to the console and the command line.
+
+Kafka's protocol has no request for it, so it consists of DescribeConfigs entries that are no settings. A client asks a
+broker for `REPORT_ENTRY` alone. Apache Kafka and earlier releases know no such entry, and return nothing.
+
+A value of that protocol holds at most 32,767 bytes, so each problem is an entry of its own. All values are JSON
+objects. A reader ignores the fields that it does not know, so that later releases can add some.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+REPORT_ENTRY: Final = "ottla-problems"
+MAX_MESSAGE_LENGTH: Final = 1_500
+MAX_GROUP_LENGTH: Final = 1_000
+"""JSON needs up to 12 bytes for a character, so these two limits keep an entry below the protocol's limit."""
+
+
+class ReportedProblem(NamedTuple):
+    """One problem of a broker. It has no message, topic or group if the client may not see them."""
+
+    kind: str
+    """A `ProblemKind`, or a kind of a later release."""
+    is_outage: bool
+    since_ms: int
+    message: str | None = None
+    topic: str | None = None
+    partition: int | None = None
+    group: str | None = None
+
+
+class HealthReport(NamedTuple):
+    """What one broker tells one client."""
+
+    node_id: int
+    problems: Sequence[ReportedProblem]
+    omitted: Mapping[str, int]
+    """How many further problems of each kind the broker has."""
+    offline_brokers: Sequence[int]
+    """The brokers that belong to the cluster, but have stopped or lost their lease."""
+    is_complete: bool
+    """False if the client may see only the problems of its groups."""
+
+
+def encode_report(report: HealthReport) -> dict[str, str]:
+    """Return the values of the report's entries by name."""
+    summary = report._asdict() | {"problems": len(report.problems)}
+    entries = {REPORT_ENTRY: json.dumps(summary)}
+    for number, problem in enumerate(report.problems):
+        entries[f"{REPORT_ENTRY}.{number}"] = json.dumps(_shortened(problem)._asdict())
+    return entries
+
+
+def _shortened(problem: ReportedProblem) -> ReportedProblem:
+    if problem.message is not None and len(problem.message) > MAX_MESSAGE_LENGTH:
+        problem = problem._replace(message=problem.message[:MAX_MESSAGE_LENGTH] + "...")
+    if problem.group is not None and len(problem.group) > MAX_GROUP_LENGTH:
+        problem = problem._replace(group=None)  # a part of the id could be the id of another group
+    return problem
+
+
+def decode_report(entries: Mapping[str, str]) -> HealthReport | None:
+    """Return the report in a broker's entries, or None if there is none."""
+    if REPORT_ENTRY not in entries:
+        return None
+    summary = json.loads(entries[REPORT_ENTRY])
+    problems = []
+    for number in range(summary["problems"]):
+        fields = json.loads(entries[f"{REPORT_ENTRY}.{number}"])
+        problems.append(ReportedProblem(*(fields[name] for name in ReportedProblem._fields)))
+    return HealthReport(*(summary[name] for name in HealthReport._fields))._replace(problems=problems)
