@@ -4,6 +4,7 @@ TIME_LIMITS = (
     "console.pages.records.PROGRESS_SECONDS",
     "console.pages.resend.PATIENCE_SECONDS",
     "console.pages.selection.SUBJECT_SECONDS",
+    "console.queries.health.MAX_SECONDS",
     "console.queries.lag.TIME_LAG_SECONDS",
     "console.queries.outcomes.MAX_SECONDS",
     "console.queries.unread.MAX_SECONDS",

@@ -1,11 +1,10 @@
-"""The overview's charts draw only what was measured."""
+"""The overview draws only what was measured, and ranks the topics of applications."""
 
 import asyncio
 
 import pytest
 
 from ottla.client import Admin
-from ottla.console.charts import line_chart
 from ottla.console.queries.activity import Activity
 from ottla.testing.clock import ManualClock
 
@@ -30,22 +29,30 @@ def sampled(broker, pauses, sample_seconds=0):
     return asyncio.run(run())
 
 
-@pytest.mark.parametrize(
-    ("pauses", "lines", "gaps"), [([2, 10, 2], 1, []), ([2, 96, 2], 2, [(2, 96)]), ([2, 3600, 2], 1, [])]
-)
-def test_the_time_in_which_nobody_watched_is_a_gap(ottla_broker, pauses, lines, gaps):
+def seconds_in(series):
+    return (series[-1][0] - series[0][0]) / 1000
+
+
+@pytest.mark.parametrize(("pauses", "seconds"), [([2, 10, 2], 14), ([2, 96, 2], 2)])
+def test_the_charts_start_again_after_a_time_in_which_nobody_watched(ottla_broker, pauses, seconds):
     activity = sampled(ottla_broker, pauses)
-    for chart in map(line_chart, (activity.throughput, activity.lag)):
-        assert (len(chart.lines), chart.gaps) == (lines, gaps)
+    assert seconds_in(activity.throughput) == seconds_in(activity.lag) == seconds
     assert activity.rates == {"t": 0.5}
 
 
-def test_the_first_sample_after_a_gap_has_a_lag_but_no_rate(ottla_broker):
+def test_the_first_sample_after_a_pause_has_a_lag_but_no_rate(ottla_broker):
     activity = sampled(ottla_broker, [2, 98])
-    assert activity.rates is activity.throughput[-1][1] is None
-    assert line_chart(activity.throughput).gaps == [(2, 98)]
-    assert line_chart(activity.lag).lines[-1].points == "100.00,100.00 100.00,100.00"
+    assert (activity.rates, len(activity.throughput), len(activity.lag)) == (None, 0, 1)
 
 
-def test_a_slow_cluster_causes_no_gap(ottla_broker):
-    assert line_chart(sampled(ottla_broker, [10, 10], sample_seconds=20).throughput).gaps == []
+def test_a_slow_cluster_does_not_restart_the_charts(ottla_broker):
+    assert seconds_in(sampled(ottla_broker, [10, 10], sample_seconds=20).throughput) == 60
+
+
+@pytest.mark.parametrize(("pauses", "names"), [([], ["large", "t", "empty"]), ([2], ["t", "large", "empty"])])
+def test_topics_are_ranked_by_their_rate_and_then_by_their_records(ottla_broker, pauses, names):
+    for name in ("_schemas", "empty"):
+        ottla_broker.create_topic(name)
+    for _ in range(5):
+        ottla_broker.produce("large", "v")
+    assert [topic.name for topic in sampled(ottla_broker, pauses).busiest_topics()] == names

@@ -129,6 +129,8 @@ class Console:
                     await _accept_form(visit)
                 if page is not login.log_out:
                     await self._sessions.verify(session, is_refresh=visit.is_refresh)
+                    if not visit.needs_login:
+                        visit.health = await session.health.read(is_refresh=visit.is_refresh)
                 with Doubts(visit.doubts.append).applied():
                     return await page(visit)
         except ClientDisconnect:

@@ -11,6 +11,7 @@ from ottla.client.admin.admin import Admin
 from ottla.clock import Clock
 from ottla.console.cursors import Cursors
 from ottla.console.queries.activity import Activity
+from ottla.console.queries.health import HealthWatch
 from ottla.console.resending import Resends
 from ottla.console.settings import ConsoleSettings
 from ottla.web.logins import LoginListener, log_in, log_in_again
@@ -32,6 +33,7 @@ class VisitorSession:
         self.bootstrap = bootstrap
         self.admin = admin
         self.activity = Activity(self.admin, clock)
+        self.health = HealthWatch(self.admin, clock)
         self.resends = Resends(bootstrap, admin)
         self.started_at = self.used_at = self.verified_at = clock.monotonic()
 

@@ -13,9 +13,12 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from ottla._version import __version__
+from ottla.client.admin.health import ClusterHealth
+from ottla.client.admin.unread import certainly_missed
 from ottla.client.registry.client import RegistryClient
 from ottla.console import formats
 from ottla.console.problems import Rejected
+from ottla.console.queries.health import findings_in
 from ottla.console.queries.registry import registry_client
 from ottla.console.sessions import Sessions, VisitorSession
 from ottla.console.settings import ConsoleSettings
@@ -66,6 +69,8 @@ _TEMPLATES.filters.update(
     iso_moment=formats.iso_moment,
     clipboard_text=formats.clipboard_text,
     schema_format=schema_format,
+    findings=findings_in,
+    certainly_missed=certainly_missed,
 )
 
 
@@ -89,6 +94,8 @@ class Visit:
         self.form: Mapping[str, str] = {}
         self.doubts: list[str] = []
         """The likely mistakes in this request, which the page shows."""
+        self.health = ClusterHealth()
+        """What the brokers have told this visitor. It stays empty until the visitor's login has been checked."""
 
     async def read_form(self, max_bytes: int) -> None:
         """Read a URL-encoded body. Raises `Rejected`."""

@@ -19,6 +19,8 @@ from ottla.errors import KafkaError, UnsupportedVersion
 
 async def index(visit: Visit) -> Response:
     async def directories(node_id: int) -> dict[str, LogDirectory | KafkaError]:
+        if node_id in visit.health.unanswered:
+            return {}
         try:
             return await visit.admin.replicas.log_dirs(node_id, [])
         except KafkaError as error:

@@ -2,33 +2,50 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from starlette.responses import Response
 
 from ottla.console.charts import line_chart
+from ottla.console.queries.lag import GroupRow
 from ottla.console.visit import Visit
+from ottla.system.timeouts import timeout_after
 
 TOP_ROWS: Final = 6
+SILENCE_SECONDS: Final = 2.0
+"""How long a sample may take while a broker does not answer. The visitor should learn of that broker at once."""
 
 
 async def show(visit: Visit) -> Response:
     activity = visit.session.activity
-    await activity.sample()
-    rates = activity.rates or {}
+    try:
+        async with timeout_after(SILENCE_SECONDS if visit.health.unanswered else None):
+            await activity.sample()
+    except TimeoutError:
+        return visit.render("overview.html", activity=None, cluster=visit.admin.cluster)
     partitions = [partition for topic in activity.topics for partition in topic.partitions]
+    offline = sum(partition.leader < 0 for partition in partitions)
+    with_missed = sorted((group for group in activity.groups if group.missed), key=lambda group: -group.missed)
     return visit.render(
         "overview.html",
         activity=activity,
         cluster=visit.admin.cluster,
         partitions=len(partitions),
-        offline=sum(partition.leader < 0 for partition in partitions),
+        offline=offline,
         under_replicated=sum(len(partition.isr) < len(partition.replicas) for partition in partitions),
         unknown_lag=sum(group.lag is None and bool(group.topics or group.error) for group in activity.groups),
         uncommitted=sum(group.uncommitted > 0 or not (group.topics or group.error) for group in activity.groups),
         throughput=line_chart(activity.throughput),
         lag=line_chart(activity.lag),
-        rates=rates,
-        topics=sorted(activity.topics, key=lambda topic: -rates.get(topic.name, 0))[:TOP_ROWS],
-        groups=sorted(activity.groups, key=lambda group: -(group.lag or 0))[:TOP_ROWS],
+        rates=activity.rates or {},
+        topics=activity.busiest_topics()[:TOP_ROWS],
+        groups=sorted(activity.groups, key=partial(_urgency, visit), reverse=True)[:TOP_ROWS],
+        with_missed=with_missed,
+        looks_well=not offline and not with_missed,
     )
+
+
+def _urgency(visit: Visit, group: GroupRow) -> tuple[bool, int, int]:
+    """A group that is blocked or has missed records comes first, because its lag can be small or 0."""
+    return bool(visit.health.blockages(group.name)), group.missed, group.lag or 0

@@ -16,10 +16,11 @@ from ottla.console.queries.partitions import Offsets, all_topics, offsets_at
 from ottla.errors import UnsupportedVersion
 from ottla.model import LATEST_TIMESTAMP
 
+REGISTRY_TOPIC: Final = "_schemas"
 HISTORY_MS: Final = 15 * 60_000
 MIN_INTERVAL_MS: Final = 900
 MAX_PAUSE_MS: Final = 15_000
-"""A visible overview waits at most 10 s between requests. After a longer pause, the charts show a gap."""
+"""A visible overview waits at most 10 s between requests. After a longer pause, the charts start again."""
 
 
 class Activity:
@@ -41,7 +42,7 @@ class Activity:
     async def sample(self) -> None:
         """Take a sample, unless another browser tab just did. Raises `KafkaError`."""
         async with self._lock:
-            pause_ms = self._clock.wall_ms() - self._sampled_ms  # without this sample's duration, which is no gap
+            pause_ms = self._clock.wall_ms() - self._sampled_ms  # without this sample's duration
             if 0 <= pause_ms < MIN_INTERVAL_MS:
                 return
             topics = [topic for topic in await all_topics(self._admin) if not topic.is_internal]
@@ -53,22 +54,28 @@ class Activity:
             self.topics, self.groups = topics, groups
             self._record(ends, self._clock.wall_ms(), pause_ms)
 
+    def busiest_topics(self) -> list[TopicInfo]:
+        """Return the applications' topics by their current rate, and then by how many records they ever got."""
+        rates = self.rates or {}
+        written: Counter[str] = Counter()
+        for partition, end in self._ends.items():
+            written[partition.topic] += end
+        topics = [topic for topic in self.topics if topic.name != REGISTRY_TOPIC]
+        return sorted(topics, key=lambda topic: (-rates.get(topic.name, 0), -written[topic.name]))
+
     def _record(self, ends: Offsets, now_ms: int, pause_ms: int) -> None:
         elapsed_ms = now_ms - self._sampled_ms
         self.rates = None
-        if elapsed_ms <= 0:  # the clock was set back
+        if pause_ms > MAX_PAUSE_MS or elapsed_ms <= 0:  # nobody has watched, or the clock was set back
             self.throughput.clear()
             self.lag.clear()
-        elif pause_ms > MAX_PAUSE_MS:
-            self.throughput.append((now_ms, None))
-            self.lag.append((now_ms, None))
         else:
             written: Counter[str] = Counter()
             for partition, end in ends.items():
                 written[partition.topic] += max(0, end - self._ends.get(partition, end))
             self.rates = {topic: count * 1000 / elapsed_ms for topic, count in written.items()}
             rate = sum(self.rates.values())
-            if not self.throughput or self.throughput[-1][1] is None:
+            if not self.throughput:
                 self.throughput.append((self._sampled_ms, rate))
             self.throughput.append((now_ms, rate))
         self.lag.append((now_ms, sum(group.lag or 0 for group in self.groups)))

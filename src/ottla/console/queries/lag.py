@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import PartitionLag
-from ottla.client.admin.lag import count_uncommitted
+from ottla.client.admin.unread import certainly_missed, measure_progress
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.errors import KafkaError
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
@@ -26,23 +26,27 @@ class GroupRow(NamedTuple):
     state: str
     topics: list[str]
     lag: int | None
+    """It includes the partitions without a commit whose topic requires the group."""
     error: KafkaError | None
     uncommitted: int
     """How many partitions of `topics` the lag leaves out."""
+    missed: int
 
 
 async def list_groups(admin: Admin, topic: str | None = None) -> list[GroupRow]:
     """Return the visible groups by name, or only those that read `topic`."""
     groups = await admin.groups.list_lags(topic=topic)
+    progress = await measure_progress(admin, groups)
     return [
         GroupRow(
             one.group_id,
             one.group_type,
             one.state,
             one.topics,
-            one.lag,
+            progress[one.group_id].unread,
             one.error,
-            count_uncommitted(admin.cluster, one.partitions),
+            progress[one.group_id].uncounted,
+            certainly_missed(progress[one.group_id].missed),
         )
         for one in groups
     ]

@@ -15,7 +15,9 @@ export function showTimes(parent) {
     const offsetMinutes = isLocal ? -Math.round(instant.getTimezoneOffset()) : 0;
     const [day, clock] = new Date(instant.getTime() + offsetMinutes * 60_000).toISOString().split(/[TZ]/);
     const offset = isLocal ? formatOffset(offsetMinutes) : "";
-    element.textContent = element.matches(".clock") ? clock.slice(0, 8) : `${day} ${clock}${offset}`;
+    if (element.matches(".clock")) element.textContent = clock.slice(0, 8);
+    else if (element.matches(".second")) element.textContent = `${day} ${clock.slice(0, 8)}`;
+    else element.textContent = `${day} ${clock}${offset}`;
   }
   for (const label of parent.querySelectorAll(".zone")) label.textContent = isLocal ? "local" : "UTC";
   parent.querySelector("#local-time")?.setAttribute("aria-pressed", isLocal);

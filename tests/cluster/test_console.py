@@ -1,0 +1,40 @@
+"""A console shows the problems of all brokers of a cluster, and the brokers that say nothing."""
+
+import logging
+
+from ottla.health.health import Problem, ProblemKind
+from tests.cluster.brokers import Cluster
+from tests.console.support import text_of, visiting
+from tests.metrics.harness import monitored
+from tests.security.support import asynchronous
+from tests.support.polling import wait_until
+from tests.support.web import request, standalone_console
+
+
+@asynchronous
+async def test_the_problem_of_another_broker_is_shown(tmp_path, cluster_settings, database_store, monkeypatch):
+    monkeypatch.setattr("ottla.console.queries.health.MAX_SECONDS", 60)
+    async with (
+        monitored(tmp_path / "1", cluster_settings) as first,
+        monitored(tmp_path / "2", {**cluster_settings, "node.id": "2"}) as second,
+        visiting(second.address) as client,
+    ):
+        assert "The brokers report no problems." in (await client.get("/")).text
+        first.broker.health.report(Problem(ProblemKind.DELETION, "test", "a file stays"), logging.getLogger())
+        assert "Broker 1 a file stays" in text_of((await client.get("/topics")).text)
+
+
+def test_a_frozen_broker_never_looks_healthy(tmp_path, cluster_settings, database_store):
+    def overview():
+        return request(console, "/").text
+
+    with (
+        Cluster(tmp_path, cluster_settings, node_ids=(1, 2)) as cluster,
+        standalone_console(cluster.address) as console,
+    ):
+        wait_until(lambda: "The brokers report no problems." in overview(), "both brokers answer")
+        cluster.nodes[1].pause()
+        page = overview()
+        assert "Broker 2: no response" in page or "Broker 2 has stopped" in page
+        assert "no problems" not in page
+        wait_until(lambda: "Broker 2 has stopped or lost its lease" in overview(), "the broker is fenced")
