@@ -1,7 +1,7 @@
 """The sizes at which the broker changes its method. A run's data is tiny, so seeds shrink them to cross them all."""
 
 THRESHOLDS = {
-    "broker.fetch.reader.SLOW_READ_SECONDS": (0.0,),
+    "broker.fetch.passes.SLOW_READ_SECONDS": (0.0,),
     "broker.fetch.reader.WAKES_PER_STEP": (1,),
     "broker.groups.offset_commits.GROUPS_PER_STEP": (1,),
     "broker.groups.offset_commits.RECORDS_PER_BATCH": (1, 2),

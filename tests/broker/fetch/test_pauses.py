@@ -9,8 +9,9 @@ from functools import partial
 
 import pytest
 
+from ottla.broker.fetch.passes import MAX_LOADS
 from ottla.broker.fetch.plan import FetchPlan
-from ottla.broker.fetch.reader import MAX_LOADS, WAKES_PER_STEP
+from ottla.broker.fetch.reader import WAKES_PER_STEP
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.broker.runtime.loop import run_steps
 from ottla.broker.runtime.time_slices import SLICE_SECONDS

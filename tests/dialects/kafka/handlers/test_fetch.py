@@ -89,7 +89,7 @@ class Consumer:
         return {row.partition_index: row for topic in response.responses for row in topic.partitions}
 
     def is_watching(self):
-        return any(watch.entries for watch in self.broker.fetches._watches.values())
+        return any(watch.entries for watch in self.broker.fetches._watches.by_partition.values())
 
 
 @pytest.mark.parametrize("partitions", [3, 260])

@@ -12,8 +12,8 @@ from typing import Final, final
 
 from ottla.acls import Operation, Resource
 from ottla.broker.fetch.fetch_sessions import FetchContext, PartitionKey
+from ottla.broker.fetch.passes import FetchPass
 from ottla.broker.fetch.plan import FetchEntry, FetchPlan
-from ottla.broker.fetch.reader import FetchPass
 from ottla.broker.partition import PartitionRead, unknown_read
 from ottla.broker.runtime.purgatory import Waiting
 from ottla.broker.runtime.response_memory import ENTRY_BYTES
