@@ -412,6 +412,12 @@ class Review(Protocol):
     def finished_offset(self, name: TopicPartition) -> int:
         """Return the offset below which all required groups have finished. Ask immediately before deleting."""
 
+    def slowest_groups(self, name: TopicPartition) -> Sequence[str]:
+        """Return the required groups that have finished least."""
+
+    def is_complete(self) -> bool:
+        """Return False if a coordinator was unavailable, so that positions may be missing."""
+
     def note_deleted(self, name: TopicPartition, offsets: range, cause: str) -> None:
         """Count the deleted records that groups had not read. `cause` is the name of a setting."""
 
@@ -426,8 +432,68 @@ class Readers(Protocol):
         """Warn of the losses and backlogs that reviews have found. Call it at the end of each check."""
 
 
+UNLIMITED_BYTES: Final = 1 << 60
+SpaceGuard: TypeAlias = Callable[[TopicPartition, LogConfig, int], int]
+"""Takes a batch's partition, its topic's settings and its size, and raises `OutOfSpace` to refuse the batch.
+
+Otherwise it returns how many more bytes, for any partitions, may be accepted before it must be asked again.
+"""
+
+
+@final
+class Space:
+    """The one place where clients' records are refused for lack of space.
+
+    The broker calls `admit` before it appends a client's batch. It does not for commits, markers and other state, so
+    that consumers can go on and free the space. The engine adds the guards: the size cap and the disk's reserve.
+    While space is plentiful they are rarely asked, and an append costs only an addition and a comparison.
+    """
+
+    __slots__ = ("_ask_at_bytes", "_guards", "accepted_bytes")
+
+    def __init__(self) -> None:
+        self.accepted_bytes = 0
+        """The total size of the admitted batches, including those that then failed."""
+        self._ask_at_bytes = 0
+        self._guards: list[SpaceGuard] = []
+
+    def add_guard(self, guard: SpaceGuard) -> None:
+        """The new guard is asked before the earlier ones, so the first one sees only batches that all others accept."""
+        self._guards.insert(0, guard)
+        self.ask_guards_again()
+
+    def remove_guard(self, guard: SpaceGuard) -> None:
+        self._guards.remove(guard)
+
+    def ask_guards_again(self) -> None:
+        """Withdraw what the guards have allowed, so that they are asked about the next batch."""
+        self._ask_at_bytes = 0
+
+    def admit_without_asking(self, size_bytes: int) -> bool:
+        """Accept batches of this total size if the guards have already allowed that much."""
+        accepted_bytes = self.accepted_bytes + size_bytes
+        if accepted_bytes > self._ask_at_bytes:
+            return False
+        self.accepted_bytes = accepted_bytes
+        return True
+
+    def admit(self, partition: TopicPartition, config: LogConfig, size_bytes: int) -> None:
+        """Accept a batch, or raise `OutOfSpace`."""
+        accepted_bytes = self.accepted_bytes + size_bytes
+        if accepted_bytes > self._ask_at_bytes:
+            self.ask_guards_again()  # also after a refusal, or smaller batches would pass the refused one
+            allowed_bytes = UNLIMITED_BYTES
+            for guard in self._guards:
+                allowed_bytes = min(allowed_bytes, guard(partition, config, size_bytes))
+            self._ask_at_bytes = accepted_bytes + allowed_bytes
+        self.accepted_bytes = accepted_bytes
+
+
 class LogDirectories(Protocol):
-    """The operations behind DescribeLogDirs and AlterReplicaLogDirs."""
+    """The space for the logs, and the operations behind DescribeLogDirs and AlterReplicaLogDirs."""
+
+    @property
+    def space(self) -> Space: ...
 
     def describe_directories(self) -> Sequence[LogDirectoryInfo]:
         """Describe every log directory. Never raises: unknown sizes are -1."""

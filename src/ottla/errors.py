@@ -304,6 +304,10 @@ class KafkaStorageError(InvalidMetadataError, code=56, name="KAFKA_STORAGE_ERROR
     sentence = "The disk or the log on it failed."
 
 
+class OutOfSpace(KafkaStorageError):
+    """The broker has refused a batch because of its size cap or a nearly full disk. Clients see the base class."""
+
+
 class LogDirNotFound(KafkaError, code=57, name="LOG_DIR_NOT_FOUND"):
     sentence = "No such log directory exists on this broker."
 

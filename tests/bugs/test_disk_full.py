@@ -207,9 +207,9 @@ def test_a_disk_is_filled_to_the_last_block_and_freed_by_deleting_topics(
             before = await usable_bytes(broker)
             told = [await broker.append("kept", b"%d" % number) for number in range(10)]
             assert len(await produce_until_full(broker, "large", acks)) > 1000
-            assert await usable_bytes(broker) < before // 100, "who watches this is warned"
-            while disk.free_blocks:  # the last block of a file has room for small records yet
-                disk.take(str(tmp_path / f"ballast-{disk.free_blocks}"), 4096)
+            assert await usable_bytes(broker) < before // 7, "who watches this is warned"
+            ballast = str(tmp_path / "ballast")
+            disk.take(ballast, disk.space_for(ballast))  # another program takes the reserve
             with pytest.raises(AssertionError, match="The disk is full"):
                 for number in range(MANY_TOPICS):
                     await broker.create(f"more-{number}")

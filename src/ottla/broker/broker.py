@@ -118,6 +118,7 @@ class Broker:
         self.hidden_topics = HiddenTopics(clock, self.config)
         self._log = log
         self._directories = directories
+        self.space = directories.space
         self.expected_retries = ExpectedRetries()
         self._refused_times = RefusedTimes(clock)
         self._administration: Administration | None = None
@@ -325,10 +326,11 @@ class Broker:
     ) -> Ticket:
         """Append one produced batch and return the ticket that acks=all waits for. Raises as `Partition.append`.
 
-        `records` is stamped in place and not retained.
+        `records` is stamped in place and not retained. Also raises `OutOfSpace`.
         """
         owes_retry = self.expected_retries.includes(partition, records)
         try:
+            self.space.admit(partition.topic_partition, partition.config, len(records))
             if not partition.is_epoch_written:
                 self.topics.prepare_first_append(partition)
             if owes_retry:
@@ -352,6 +354,11 @@ class Broker:
         """Append a prefix of the batches with one write; see `Partition.append_together`."""
         if not partition.is_epoch_written or self.expected_retries.includes(partition, batches[0]):
             return ()  # a prefix has only one producer
+        size_bytes = 0
+        for batch in batches:
+            size_bytes += len(batch)
+        if not self.space.admit_without_asking(size_bytes):
+            return ()
         return partition.append_together(batches, self.clock.wall_ms(), inflate_limit=inflate_limit)
 
     def wait_for_groups(self, partition: int) -> Steps[None]:

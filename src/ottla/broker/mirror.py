@@ -57,6 +57,7 @@ def append_copies(
     for count, batch in enumerate(_with_fillers(records, expected_end, fill_to), 1):
         if _first_refused_id(broker, partition) <= batch.producer_id < FIRST_RESERVED_PRODUCER_ID:
             raise InvalidProducerIdMapping(f"This cluster could issue the source's producer id {batch.producer_id}.")
+        broker.space.admit(partition.topic_partition, partition.config, len(batch.buffer))
         if not partition.is_epoch_written:
             broker.topics.prepare_first_append(partition)
         ticket = partition.append_copy(batch.buffer, max(batch.count, 0))

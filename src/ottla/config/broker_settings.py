@@ -859,8 +859,8 @@ OTTLA_SETTINGS: Final = table(
                 "proportion."),
     Setting("ottla.cluster.max.total.bytes", LONG, -1, at_least(-1), HIGH, CLUSTER_WIDE,
             doc="The most that the segments of all topics may take in a cluster. Above it, the oldest segments of "
-                "topics with the `delete` policy are deleted early, and producers wait if that is not enough. -1 means "
-                "no limit."),
+                "topics with the `delete` policy are deleted early, and producers wait if that is not enough. "
+                "`ottla.size.cap.policy` says which records are spared. -1 means no limit."),
     Setting("ottla.cluster.peer.port", INT, 0, between(0, 65_535), MEDIUM, READ_ONLY,
             doc="The port on which the brokers of a cluster call this one; 0 selects a free port. The host is that "
                 "of `inter.broker.listener.name`, or of the first listener."),
@@ -916,8 +916,8 @@ OTTLA_SETTINGS: Final = table(
                 "separately."),
     Setting("ottla.log.max.total.bytes", LONG, -1, at_least(-1), MEDIUM, CLUSTER_WIDE,
             doc="The most that the segments of all topics may take on a single broker. Above it, the oldest segments "
-                "of topics with the `delete` policy are deleted early. -1 means no limit. A cluster uses "
-                "`ottla.cluster.max.total.bytes` instead."),
+                "of topics with the `delete` policy are deleted early. `ottla.size.cap.policy` says which records are "
+                "spared. -1 means no limit. A cluster uses `ottla.cluster.max.total.bytes` instead."),
     Setting("ottla.log.scrub.bytes.per.second", INT, 1_048_576, at_least(0), LOW, READ_ONLY,
             doc="The rate at which a single broker checks its segments for corruption, after startup and then weekly. "
                 "0 disables the check."),
@@ -947,6 +947,11 @@ OTTLA_SETTINGS: Final = table(
     Setting("ottla.scram.initial.users", PASSWORD, None, None, MEDIUM, READ_ONLY,
             doc="SCRAM users to create at startup if there are none, such as "
                 "`SCRAM-SHA-512=[name=admin,password=secret]`."),
+    Setting("ottla.size.cap.policy", STRING, "delete", one_of("delete", "block"), MEDIUM, CLUSTER_WIDE,
+            doc="What the size cap of a single broker or a cluster does with kept records: those that a required group "
+                "has not finished, and those of topics with `retention.ms=-1`. `delete` spares them as long as they "
+                "take at most half of the cap. `block` never deletes them; if they fill the cap, the producers of the "
+                "topics that keep most get KAFKA_STORAGE_ERROR, and retry."),
     Setting("ottla.topics", STRING, None, None, MEDIUM, READ_ONLY,
             doc="Topics to create at startup, each as `NAME[:PARTITIONS][:REPLICAS][:POLICY][:KEY=VALUE]...`, such as "
                 "`orders:3,prices:1:1:compact`. `--topic` and `KAFKA_CREATE_TOPICS` add to it. Write a list of "

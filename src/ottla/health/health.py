@@ -8,7 +8,7 @@ waiting for a request: a load balancer sends none to a broker that is not ready.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple, TypeAlias
 
@@ -41,6 +41,9 @@ class ProblemKind(StrEnum):
     downloaded, for example because their object was archived. Ends a minute after the last attempt."""
     DISK_READ = "disk-read"
     """Warning: a read failed while a response was being sent. Ends five minutes later, unless it recurs."""
+    DISK_SPACE = "disk-space"
+    """Warning: a log directory's disk is nearly full, so the producers of a topic wait. Consumers and their commits go
+    on, in [a reserve](../design/storage.md#a-full-disk). Ends within a second after space is freed."""
     FLUSH = "flush"
     """Outage: a flush cannot open a file. Only a warning if no request waits for flushes of that partition."""
     FSYNC = "fsync"
@@ -89,7 +92,9 @@ class ProblemKind(StrEnum):
     """Warning: the check for corruption cannot start, or cannot read a segment."""
     SIZE_CAP = "size-cap"
     """Warning: the [cap on the total size](../operations/disks.md#cap-the-total-size) cannot be met, or its check
-    fails. Ends when the logs fit. In a cluster, [producers wait](../cluster/sizing.md#cap-the-size) meanwhile."""
+    fails. Ends when the logs fit. In a cluster, [producers wait](../cluster/sizing.md#cap-the-size) meanwhile.
+    Under `ottla.size.cap.policy=block`, also: the producers of a topic wait, because its kept records fill the cap.
+    That ends within ten seconds after the group has caught up."""
 
     # The broker
     CERTIFICATE = "certificate"
@@ -161,6 +166,13 @@ class Problem(NamedTuple):
     is_outage: bool = False
     topic: str | None = None
     group: str | None = None
+
+
+def problem_of_topic(kind: ProblemKind, subject: str, message: str, topic: str, groups: Sequence[str]) -> Problem:
+    """Return a warning whose message names a topic and these groups. The console can check the access to one group."""
+    if len(groups) > 1:
+        return Problem(kind, subject, message)
+    return Problem(kind, subject, message, topic=topic, group=groups[0] if groups else None)
 
 
 class DatedProblem(NamedTuple):

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 
 from ottla.engine import (
     LogDirectoryInfo,
+    Space,
 )
 from ottla.errors import KafkaStorageError
 from ottla.model import (
@@ -21,9 +22,10 @@ from ottla.storage.partitions.moves import LogMoves
 class DirectoryAdmin:
     """The local `engine.LogDirectories`."""
 
-    __slots__ = ("_filesystem", "_loader", "_moves", "_registry")
+    __slots__ = ("_filesystem", "_loader", "_moves", "_registry", "space")
 
-    def __init__(self, loader: LogLoader, moves: LogMoves, filesystem: FileSystem) -> None:
+    def __init__(self, loader: LogLoader, moves: LogMoves, filesystem: FileSystem, space: Space) -> None:
+        self.space = space
         self._loader = loader
         self._registry = loader.registry
         self._moves = moves

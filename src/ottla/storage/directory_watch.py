@@ -1,7 +1,8 @@
 """Checks every second that writes still reach the log directories, and takes what is lost offline until a restart.
 
 Writes through an open file succeed even after its path was removed or replaced. So each check asks whether the broker
-still holds the directory, and whether the active segments in it are still at their paths.
+still holds the directory, and whether the active segments in it are still at their paths. It also tells
+the `DiskReserve` how much space is free.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
@@ -16,6 +18,7 @@ from ottla.engine import Offload
 from ottla.errors import KafkaStorageError
 from ottla.health.health import Problem, ProblemKind
 from ottla.health.waits import AwaitedWork
+from ottla.storage.disk_reserve import Volume
 from ottla.storage.flush.flusher import Flushable
 from ottla.storage.fs.file_names import log_directory_of
 from ottla.storage.log.partition_log import PartitionLog
@@ -27,6 +30,13 @@ LOGS_PER_CHECK: Final = 100
 """The open logs of a directory take turns, so that thousands of them do not keep an idle broker busy."""
 
 _log = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class _Findings:
+    volume: Volume | None = None
+    suspects: list[PartitionLog] = field(default_factory=list)
+    """The logs whose active segment seems to be lost."""
 
 
 class DirectoryWatch:
@@ -63,18 +73,18 @@ class DirectoryWatch:
             waiting += (log for log in self._logs.loader.opened.values() if _is_in(directory, log))
         logs = waiting[-LOGS_PER_CHECK:]
         del waiting[-LOGS_PER_CHECK:]
-        suspects: list[PartitionLog] = []
-        work = AwaitedWork(f"a check of {directory.path}", partial(self._inspect, directory, logs, suspects))
-        self._offload.submit(work, partial(self._on_checked, directory, suspects))
+        findings = _Findings()
+        work = AwaitedWork(f"a check of {directory.path}", partial(self._inspect, directory, logs, findings))
+        self._offload.submit(work, partial(self._on_checked, directory, findings))
 
-    @staticmethod
-    def _inspect(directory: LocalLogDirectory, logs: list[PartitionLog], suspects: list[PartitionLog]) -> None:
-        suspects += filter(_has_lost_segment, logs)
+    def _inspect(self, directory: LocalLogDirectory, logs: list[PartitionLog], findings: _Findings) -> None:
+        findings.volume = self._logs.reserve.look_at(directory)
+        findings.suspects += filter(_has_lost_segment, logs)
         # This comes last. If the directory were removed after its check and before that of the segments, each log
         # would report a lost segment instead of the lost directory.
         directory.find_loss()
 
-    def _on_checked(self, directory: LocalLogDirectory, suspects: list[PartitionLog], _: BaseException | None) -> None:
+    def _on_checked(self, directory: LocalLogDirectory, findings: _Findings, _: BaseException | None) -> None:
         if directory not in self._watched:
             return
         if directory.loss is not None:
@@ -82,7 +92,9 @@ class DirectoryWatch:
             self._take_offline(directory)
             return
         self._offload.call_later(CHECK_SECONDS, partial(self._check, directory))
-        for log in suspects:  # checked again, because the loop may have rolled, moved or deleted it meanwhile
+        if findings.volume is not None:
+            self._logs.reserve.note(directory, findings.volume)
+        for log in findings.suspects:  # checked again, because the loop may have rolled, moved or deleted it meanwhile
             if _has_lost_segment(log):
                 reason = f"{log.active.file.path} was removed, replaced or truncated, so records are missing from it"
                 log.fail(KafkaStorageError(f"{log.partition}: {reason}"))

@@ -4,7 +4,7 @@
 | --- | --- |
 | Flush of rolled and journaled segments, then checkpoints | `log.flush.offset.checkpoint.interval.ms` |
 | Retention, and rolls of segments without timestamps | `log.retention.check.interval.ms` |
-| The cap on the total size, if set | Ten seconds, or retention's interval if that is shorter |
+| The cap on the total size, if set | Ten seconds, or retention's interval if that is shorter; sooner under `block` |
 | Producer expiration | `producer.id.expiration.check.interval.ms` |
 | Compaction | `log.cleaner.backoff.ms` |
 | Check for corruption | A week |
@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final
 
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
+from ottla.config.size_cap import CapSettings
 from ottla.config.values import INT64_MAX
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.health.health import Problem, ProblemKind
@@ -147,6 +148,7 @@ class LogMaintenance:
         self._scheduler = scheduler
         self._deletions.on_add = scheduler.reschedule
         scheduler.start(settings)
+        self._configure_cap(settings, is_startup=True)
         logs.recover_deferred()
 
     def configure(self, settings: BrokerConfig) -> None:
@@ -154,11 +156,22 @@ class LogMaintenance:
         self._settings = settings
         if self._cleaner is not None:
             self._cleaner.configure(settings)
-        if self._size_cap is not None:
-            self._size_cap.configure(settings.integer(CAP_BYTES))
         if self._scheduler is not None:
+            self._configure_cap(settings)
             self._scheduler.change_interval(CLEANER_TASK, _cleaning_interval_ms(settings))
             self._scheduler.change_interval(CAP_TASK, _cap_interval_ms(settings))
+
+    def _configure_cap(self, settings: BrokerConfig, *, is_startup: bool = False) -> None:
+        cap = CapSettings.read(settings, CAP_BYTES)
+        if cap == self._context.cap:
+            return
+        self._context.cap = cap
+        for log in self._logs.opened.values():
+            log.configure(log.config)
+        if self._size_cap is not None:
+            self._size_cap.note_new_settings()
+        if cap.blocks:
+            self._start_task(ProblemKind.SIZE_CAP, partial(self._check_size, is_startup=is_startup))
 
     @property
     def cap_usage(self) -> CapUsage | None:
@@ -227,12 +240,13 @@ class LogMaintenance:
         for log_format in self._formats.with_files():
             log_format.apply_retention(self._background)
 
-    def _check_size(self) -> None:
+    def _check_size(self, *, is_startup: bool = False) -> None:
         if self._size_cap is None:
             from ottla.storage.cleanup.size_cap import SizeCap
 
             self._size_cap = SizeCap(self, self._retention_manager(), self._context, self._background)
-            self._size_cap.configure(self._settings.integer(CAP_BYTES))
+        if is_startup:
+            self._size_cap.blocked.block_until_checked()
         self._size_cap.check()
 
     def _roll_without_timestamps(self) -> None:

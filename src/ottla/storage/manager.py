@@ -48,6 +48,7 @@ from ottla.records.control import ControlType, EndTransactionMarker, end_transac
 from ottla.records.validation import ValidatedBatch
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.directory_admin import DirectoryAdmin
+from ottla.storage.disk_reserve import DiskReserve
 from ottla.storage.flush.flusher import Flusher, flush_concurrency
 from ottla.storage.formats import LogFormats, segment_suffix
 from ottla.storage.fs.delayed_delete import DeletionQueue
@@ -106,6 +107,7 @@ class LogManager:
         "formats",
         "loader",
         "metadata_progress",
+        "reserve",
     )
 
     def __init__(
@@ -150,7 +152,8 @@ class LogManager:
         self.metadata_progress: Callable[[], MetadataProgress | None] | None = None
         """Returns what to checkpoint about the metadata, or None to leave that file as it is."""
         self.formats = LogFormats(self, self.loader, self._moves, self._context, config)
-        self.directory_admin = DirectoryAdmin(self.loader, self._moves, filesystem)
+        self.directory_admin = DirectoryAdmin(self.loader, self._moves, filesystem, self._context.space)
+        self.reserve = DiskReserve(self._registry, self._context, self.size_bytes)
         self._maintenance = LogMaintenance(
             self.loader, self.formats, self._checkpointer, self._context, self._background, self._deletions
         )
@@ -231,6 +234,7 @@ class LogManager:
         self._context.pacer = timers.pacer
         self._context.retries.start(timers)
         self._context.open_files.on_read_error = self._report_read_error
+        self.reserve.start()
         self._maintenance.start(timers, settings)
         self._moves.start(timers, settings, self._futures)
         self._futures = []

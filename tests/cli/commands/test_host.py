@@ -218,6 +218,16 @@ def test_a_broker_at_its_default_size_cap_can_be_restored_on_a_disk_of_the_same_
     assert 2 * largest_backup < usage.free
 
 
+def test_a_new_broker_blocks_at_its_size_cap_and_one_of_an_earlier_release_stays_as_it_is(host):
+    host(INIT)
+    assert read_properties(host.path(SETTINGS))["ottla.size.cap.policy"] == "block"
+    earlier = re.sub(r" The policy makes .*\n.*", "", host.path(SETTINGS).read_text())
+    earlier = earlier.replace("ottla.size.cap.policy=block\n", "")
+    host.put(SETTINGS, earlier)
+    assert host(INIT).code == 0
+    assert host.path(SETTINGS).read_text() == earlier
+
+
 @pytest.mark.parametrize("steps", range(2, 17, 2))
 def test_an_interrupted_init_is_repeated_with_the_same_password(host, steps):
     host.steps_left = steps

@@ -1,56 +1,16 @@
-"""The cap on the total size: what it deletes, what it keeps, and what it reports."""
+"""The cap on the total size: what it deletes, what it keeps, and what it reports. `test_cap_rules.py` has its rules."""
 
 import asyncio
 
 import pytest
 
-from ottla.config.log_config import LogConfig
-from ottla.model import SHARE_GROUP_STATE_TOPIC, TopicPartition
 from ottla.storage.cleanup import size_cap as module
-from ottla.storage.cleanup.retention import SegmentInfo
-from ottla.storage.cleanup.size_cap import Candidate, choose_oldest, choose_rolls, may_delete_early
 from tests.simulation.audit import EARLIEST
 from tests.simulation.scripted import simulated
 from tests.simulation.size_cap import segment_sizes, set_cap, size_cap, total_bytes
 
-A, B = TopicPartition("a", 0), TopicPartition("b", 0)
 SEGMENT_PER_WRITE = {"segment.ms": 1, "retention.ms": -1}
 COMPACTED_TOPICS = {"kept": {"cleanup.policy": "compact"}, "rolling": {"cleanup.policy": "compact", "segment.ms": 1}}
-
-
-def written_at(partition, *times_ms):
-    return Candidate(partition, [SegmentInfo(end, 100, time_ms, 1) for end, time_ms in enumerate(times_ms, 1)])
-
-
-def test_the_oldest_segments_of_all_logs_go_first():
-    logs = [written_at(A, 10, 40, 50), written_at(B, 20, 30, 60)]
-    assert [choose_oldest(logs, excess, 99) for excess in (0, 1, 101, 301)] == [{}, {A: 1}, {A: 1, B: 1}, {A: 2, B: 2}]
-
-
-def test_a_segment_goes_only_after_those_before_it():
-    assert choose_oldest([written_at(A, 50, 10), written_at(B, 20, 60)], 100, 99) == {B: 1}
-
-
-def test_active_segments_go_only_if_that_meets_the_cap():
-    logs = [written_at(A, 10), written_at(B, 20, 30)]
-    assert choose_oldest(logs, 300, 99) == {A: 1, B: 2}
-    assert choose_oldest(logs, 301, 99) == {B: 1}
-    assert choose_oldest(logs, 301, 99, to_roll={A}) == {A: 1, B: 1}
-
-
-def test_the_largest_active_segments_are_rolled_until_the_rest_take_half_of_the_cap():
-    assert choose_rolls({A: 101, B: 100}, 1000) == {A}
-    small = {TopicPartition("small", number): 50 for number in range(10)}
-    assert choose_rolls(small, 1000) == set()
-    assert choose_rolls({A: 60} | small, 1000) == {A}
-
-
-def test_compacted_internal_and_mirrored_data_is_never_deleted():
-    assert may_delete_early(A, LogConfig())
-    assert not may_delete_early(TopicPartition(SHARE_GROUP_STATE_TOPIC, 0), LogConfig())
-    assert not may_delete_early(A, LogConfig(ottla_mirror="a mark"))
-    for policy in ({"compact"}, {"compact", "delete"}, set()):
-        assert not may_delete_early(A, LogConfig(cleanup_policy=frozenset(policy)))
 
 
 async def filled(client, name, count, settings):

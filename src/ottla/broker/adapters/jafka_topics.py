@@ -253,6 +253,7 @@ class JafkaTopics:
     def _append_pieces(
         self, partition: Partition, messages: bytes | memoryview, pieces: Sequence[Piece]
     ) -> Steps[None]:
+        self.broker.space.admit(partition.topic_partition, partition.config, len(messages))
         self.broker.topics.complete_creation(partition)
         start = 0
         for piece in pieces:

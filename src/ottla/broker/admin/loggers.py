@@ -94,6 +94,7 @@ MODULES: Final = (
     "ottla.storage.cleanup.retention",
     "ottla.storage.cleanup.size_cap",
     "ottla.storage.directory_watch",
+    "ottla.storage.disk_reserve",
     "ottla.storage.flush.failure_marker",
     "ottla.storage.flush.flusher",
     "ottla.storage.fs.file_cache",

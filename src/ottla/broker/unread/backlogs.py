@@ -50,7 +50,8 @@ class Backlogs:
                     f"the required group {group_id!r} keeps records of {topic} beyond retention.ms, because it has not "
                     f"finished them; run its consumers, or remove it from the topic's {REQUIRED_GROUPS}"
                 )
-                self._health.report(Problem(ProblemKind.BACKLOG, subject, message), _log)
+                problem = Problem(ProblemKind.BACKLOG, subject, message, topic=topic, group=group_id)
+                self._health.report(problem, _log)
             else:
                 del self._backlogs[group_id, topic]
                 self._health.resolve(ProblemKind.BACKLOG, subject)

@@ -95,6 +95,7 @@ class Maintenance:
 
     def close(self) -> None:
         self._session.close()
+        self.cap.close()
 
     def problems(self) -> Iterator[Problem]:
         yield from self.cap.problems()

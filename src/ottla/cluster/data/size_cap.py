@@ -1,7 +1,8 @@
 """The cap on a cluster's size: deletes the oldest segments by a single broker's rules, and makes producers wait.
 
 Every broker measures the whole cluster, comes to the same choice, and carries out the part that concerns its own
-partitions. So brokers need no agreement, and one that is late causes no extra deletion.
+partitions. So brokers need no agreement, and one that is late causes no extra deletion. Under `block`, every
+broker likewise refuses the same topics, also those that it does not lead, so a handover lifts no block.
 
 Deleted records occupy the database until they are collected and vacuumed. Each check therefore also allots a share of
 the remaining room to this broker's producers, which wait once they have used it.
@@ -12,30 +13,35 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from ottla.cluster.data.collector import DELETE_DELAY, delete_delay_ms
 from ottla.cluster.data.committer import Committer
 from ottla.cluster.data.pager import Pager
 from ottla.cluster.data.partition import LedPartition
-from ottla.cluster.data.resources import KnownPartition, Resources
+from ottla.cluster.data.resources import Resources
 from ottla.cluster.data.retention import advance_log_start, apply_retention, review_plans
 from ottla.cluster.data.usage import CAP_SETTING, LogUsage, Usage, read_oldest, read_usage
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database.neighbours import HIDDEN_HOLDERS, SnapshotHolders
 from ottla.cluster.database.sessions import DatabaseSession
+from ottla.config.log_config import LogConfig
+from ottla.config.size_cap import CapSettings
 from ottla.engine import Review
 from ottla.health.health import Health, Problem, ProblemKind
 from ottla.model import NO_TIMESTAMP_MS, TopicPartition
 from ottla.storage.remote import (
+    NOTHING_TO_DO,
+    BlockedTopics,
+    Choice,
+    LogFacts,
+    Patience,
     SegmentInfo,
-    choose_oldest,
     choose_rolls,
-    is_choice_valid,
+    decide,
+    deletable_end,
     plan_below,
-    size_of,
-    split_expired,
 )
 
 MIN_HEADROOM_BYTES: Final = 8 << 20
@@ -49,16 +55,6 @@ PAUSE_FACTOR: Final = 10
 REPORT_AFTER_SECONDS: Final = 15.0
 
 _log = logging.getLogger(__name__)
-
-
-class _Choice(NamedTuple):
-    doomed: Mapping[TopicPartition, Sequence[SegmentInfo]]
-    expired: Collection[TopicPartition]
-    """The logs in which retention frees space."""
-    kept_bytes: int
-    """What neither the cap nor retention may delete."""
-    known: Mapping[TopicPartition, KnownPartition]
-    """The settings under which the choice was made."""
 
 
 class ClusterCap:
@@ -86,15 +82,21 @@ class ClusterCap:
         self._pager = pager
         self._partitions = partitions
         self._health = Health()
+        self._blocked = BlockedTopics(resources.context.space, self._health, CAP_SETTING, _log)
+        self._patience = Patience()
+        self._checked_cap: CapSettings | None = None
         self._checked_at = self._paused_until = -math.inf
         self._share = range(0)
         """The part of `Committer.accepted_bytes` that the last check allotted."""
         self._full_since = math.inf
         self._holders = SnapshotHolders(self._clock.monotonic)
 
+    def close(self) -> None:
+        self._blocked.close()
+
     def hold_until_checked(self) -> None:
         """Call this when the checks begin. Producers that have been waiting for a leader could overrun a full cap."""
-        if self._resources.settings.integer(CAP_SETTING) >= 0:
+        if self._resources.context.cap.limit_bytes >= 0:
             self._committer.accept_up_to(0)
 
     def problems(self) -> Iterator[Problem]:
@@ -102,19 +104,25 @@ class ClusterCap:
 
     async def check_if_due(self) -> None:
         now, accepted_bytes = self._clock.monotonic(), self._committer.accepted_bytes
+        cap = self._resources.context.cap
         is_wanted = (
             self.needs_space
             or now - self._checked_at >= CHECK_SECONDS
             or 2 * (accepted_bytes - self._share.start) >= len(self._share)
+            or (cap.blocks and accepted_bytes - self._share.start >= cap.step_bytes)
         )
         has_run_out = bool(self._share) and accepted_bytes >= self._share.stop
-        has_changed = self._resources.settings.integer(CAP_SETTING) != self._usage.limit_bytes
+        has_changed = cap != self._checked_cap
         if has_changed or has_run_out or (is_wanted and now >= self._paused_until):
             await self.check()
 
     async def check(self) -> None:
-        limit_bytes = self._resources.settings.integer(CAP_SETTING)
+        cap = self._resources.context.cap
+        limit_bytes = cap.limit_bytes
+        if not cap.blocks:
+            self._blocked.update({})
         if limit_bytes < 0:
+            self._checked_cap = cap
             self._usage.limit_bytes, self._share = limit_bytes, range(0)
             self.needs_space = self.is_exceeded = False
             self._committer.accept_up_to(math.inf)
@@ -129,30 +137,44 @@ class ClusterCap:
         holder = await self._find_snapshot_holder()
         self._checked_at = self._clock.monotonic()
         self._paused_until = self._checked_at + (self._checked_at - started_at) * PAUSE_FACTOR
-        self._usage.limit_bytes = limit_bytes
+        self._checked_cap, self._usage.limit_bytes = cap, limit_bytes
         self._usage.size_bytes, self._usage.occupied_bytes = usage.size_bytes, usage.occupied_bytes
         known, readers = dict(self._resources.known), self._resources.context.readers()
         keys = {name: key for name, one in known.items() if (key := (one.topic_id, name.partition)) in usage.logs}
         to_roll = _choose_rolls(usage, keys, limit_bytes)
-        choice = _Choice({}, (), 0, known)
+        choice = NOTHING_TO_DO
         if oldest:
-            logs = {name: (usage.logs[key], oldest[key]) for name, key in keys.items()}
             required = {name: plan_below(0) for name in keys if known[name].config.ottla_required_groups}
             review = await review_plans(readers, required)
-            choice = _choose(logs, known, limit_bytes, to_roll, self._clock.wall_ms(), review)
-        was_exceeded, self.is_exceeded = self.is_exceeded, choice.kept_bytes > limit_bytes
+            logs = [
+                describe_log(name, known[name].config, usage.logs[key], oldest[key], review)
+                for name, key in keys.items()
+            ]
+            is_patient = self._patience.is_waiting(self._clock.monotonic(), are_positions_known=review.is_complete())
+            choice = decide(logs, cap, self._clock.wall_ms(), to_roll=to_roll, is_patient=is_patient)
+        else:
+            self._patience.reset()
+        was_exceeded, self.is_exceeded = self.is_exceeded, choice.exempt_bytes > limit_bytes
         if self.is_exceeded and not was_exceeded:  # compaction skips active segments
             to_roll |= {name for name in keys if known[name].config.is_compacted}
-        self._admit(usage, choice.kept_bytes, committed_bytes, holder)
+        self._blocked.update(choice.holders)
+        self._admit(usage, choice, committed_bytes, holder)
         led = {one.log.partition: one for one in self._partitions if keys.get(one.log.partition) == one.key}
         expired = [one for name, one in led.items() if name in choice.expired]
         await apply_retention(self._writer, self._pager, readers, expired, self._clock)
-        plans = {name: plan_below(chosen[-1].end_offset) for name in led if (chosen := choice.doomed.get(name))}
+        chosen = {
+            name: _loaded_below(usage.logs[partition.key], oldest[partition.key], choice.ends[name])
+            for name, partition in led.items()
+            if name in choice.ends
+        }
+        plans = {name: plan_below(segments[-1].end_offset) for name, segments in chosen.items() if segments}
         review = await review_plans(readers, plans)
         for name, partition in led.items():
-            if self._resources.settings.integer(CAP_SETTING) != limit_bytes:
+            if self._resources.context.cap != cap:
                 break
-            await self._shorten(partition, choice, usage.logs[partition.key], review, name in to_roll)
+            end_offset = deletable_end(choice, name, known[name].config, partition.log.config, review)
+            doomed = [one for one in chosen.get(name, ()) if one.end_offset <= end_offset]
+            await self._shorten(partition, doomed, usage.logs[partition.key], review, name in to_roll)
         readers.report()
 
     async def _find_snapshot_holder(self) -> str | None:
@@ -162,11 +184,12 @@ class ClusterCap:
         async with self._session.use() as connection:
             return await self._holders.describe_oldest(connection, self._session.database.limits.stall_seconds)
 
-    def _admit(self, usage: Usage, kept_bytes: int, committed_bytes: int, holder: str | None) -> None:
+    def _admit(self, usage: Usage, choice: Choice, committed_bytes: int, holder: str | None) -> None:
         """Allot room to producers. `committed_bytes` is the part of their bytes that `usage` includes."""
         limit_bytes, now = self._usage.limit_bytes, self._clock.monotonic()
         headroom_bytes = max(limit_bytes, MIN_HEADROOM_BYTES)
-        room_bytes = limit_bytes + headroom_bytes - usage.occupied_bytes
+        # Kept records above the cap take no headroom, or the worker that drains them could not write its outputs.
+        room_bytes = limit_bytes + choice.overshoot_bytes + headroom_bytes - usage.occupied_bytes
         self.needs_space = 2 * room_bytes < headroom_bytes
         share_bytes = 0 if self.is_exceeded else max(room_bytes, 0) // (COPIES * max(usage.brokers, 1))
         self._share = range(committed_bytes, committed_bytes + share_bytes)
@@ -174,7 +197,7 @@ class ClusterCap:
         self._full_since = math.inf if share_bytes else min(self._full_since, now)
         if self.is_exceeded:
             self._report(
-                f"producers wait, because {kept_bytes} bytes cannot be deleted, which exceeds the cap of "
+                f"producers wait, because {choice.exempt_bytes} bytes cannot be deleted, which exceeds the cap of "
                 f"{limit_bytes}; raise it, or shrink compacted, internal or mirrored topics"
             )
         elif now - self._full_since >= REPORT_AFTER_SECONDS:
@@ -191,14 +214,12 @@ class ClusterCap:
             self._report(None)
 
     async def _shorten(
-        self, partition: LedPartition, choice: _Choice, stored: LogUsage, review: Review, must_roll: bool
+        self, partition: LedPartition, chosen: Sequence[SegmentInfo], stored: LogUsage, review: Review, must_roll: bool
     ) -> None:
         """Delete the chosen segments. The active one is only rolled, which leaves consumers until the next check."""
         log = partition.log
         if not partition.is_serving:
             return
-        is_allowed = is_choice_valid(log, choice.known[log.partition].config)
-        chosen = choice.doomed.get(log.partition, ()) if is_allowed else ()
         active_base = log.active.base_offset
         was_rolled = bool(stored.tail) and stored.tail[-1].end_offset <= active_base
         if (must_roll and not was_rolled) or any(active_base < one.end_offset for one in chosen):
@@ -229,39 +250,35 @@ def _choose_rolls(usage: Usage, keys: Mapping[TopicPartition, PartitionKey], lim
     return choose_rolls(active_bytes, limit_bytes)
 
 
-def _choose(
-    logs: Mapping[TopicPartition, tuple[LogUsage, list[SegmentInfo]]],
-    known: Mapping[TopicPartition, KnownPartition],
-    limit_bytes: int,
-    to_roll: Collection[TopicPartition],
-    now_ms: int,
-    review: Review,
-) -> _Choice:
-    """`logs` has the first sealed segments of each log. If those are too few, the next check deletes more."""
-    candidates, expired, size_bytes = [], set(), 0
-    for name, (log, oldest) in logs.items():
-        segments, config = _outline(log, oldest), known[name].config
-        offsets = range(log.start_offset, segments[-1].end_offset)
-        count, candidate = split_expired(name, config, segments, offsets, now_ms, review)
-        if count:
-            expired.add(name)
-        size_bytes += sum(one.size_bytes for one in segments[count:])
-        candidates.append(candidate)
-    ends = choose_oldest(candidates, size_bytes - limit_bytes, now_ms, to_roll)
-    doomed = {}
-    for name, end_offset in ends.items():
-        log, oldest = logs[name]
-        is_whole = not oldest or oldest[-1].end_offset == log.sealed_end
-        doomed[name] = [one for one in ([*oldest, *log.tail] if is_whole else oldest) if one.end_offset <= end_offset]
-    return _Choice(doomed, expired, size_bytes - size_of(candidates), known)
+def describe_log(
+    name: TopicPartition, config: LogConfig, log: LogUsage, oldest: Sequence[SegmentInfo], review: Review
+) -> LogFacts:
+    """`oldest` has the first sealed segments. If those are too few, the next check deletes more."""
+    finished_offset = review.finished_offset(name)
+    tail = log.tail or [SegmentInfo(log.sealed_end, 0, NO_TIMESTAMP_MS, 0)]
+    segments = [*oldest, *_outline_rest(log, oldest, finished_offset), *tail]
+    offsets = range(log.start_offset, segments[-1].end_offset)
+    return LogFacts(name, config, log.base_offset, segments, offsets, finished_offset, review.slowest_groups(name))
 
 
-def _outline(log: LogUsage, oldest: Sequence[SegmentInfo]) -> list[SegmentInfo]:
-    """Return a log's segments, ending with the active one. Those that were not loaded count as one.
+def _outline_rest(log: LogUsage, oldest: Sequence[SegmentInfo], finished_offset: int) -> list[SegmentInfo]:
+    """Describe the sealed segments that were not loaded as one, or as a finished and an unfinished one.
 
-    That one is as old as its predecessor, so that no other log loses newer records in its place.
+    These are as old as their predecessor, so that no other log loses newer records in their place.
     """
-    segments = list(oldest)
-    if rest_bytes := log.sealed_bytes - sum(one.size_bytes for one in oldest):
-        segments.append(oldest[-1]._replace(end_offset=log.sealed_end, size_bytes=rest_bytes))
-    return [*segments, *(log.tail or [SegmentInfo(log.sealed_end, 0, NO_TIMESTAMP_MS, 0)])]
+    rest_bytes = log.sealed_bytes - sum(one.size_bytes for one in oldest)
+    if not rest_bytes:
+        return []
+    base_offset, rest = oldest[-1].end_offset, oldest[-1]._replace(end_offset=log.sealed_end, size_bytes=rest_bytes)
+    if not base_offset < finished_offset < rest.end_offset:
+        return [rest]
+    finished_bytes = rest_bytes * (finished_offset - base_offset) // (rest.end_offset - base_offset)
+    finished = rest._replace(end_offset=finished_offset, size_bytes=finished_bytes)
+    return [finished, rest._replace(size_bytes=rest_bytes - finished_bytes)]
+
+
+def _loaded_below(log: LogUsage, oldest: Sequence[SegmentInfo], end_offset: int) -> list[SegmentInfo]:
+    """Return the first segments of a log, up to `end_offset` or to a segment that was not loaded."""
+    is_whole = not oldest or oldest[-1].end_offset == log.sealed_end
+    loaded = [*oldest, *log.tail] if is_whole else oldest
+    return [one for one in loaded if one.end_offset <= end_offset]

@@ -29,14 +29,15 @@ _RUNS: Final = f"""select substr(run, 1, 16) as topic_id, {_field(16, 4)} as num
         {_field(32, 4)} as size_bytes, {_field(44, 8)} as end_offset, {_field(52, 8)} as appended_ms, is_inline
     from (select directory || '', object_key is null from wal offset 0) as loaded (runs, is_inline),
          generate_series(1, length(runs), {RUN_BYTES}) as start, substr(runs, start, {RUN_BYTES}) as run"""
-_WAL: Final = f"""select topic_id, number, max(end_offset), sum(size_bytes), max(appended_ms),
+_WAL: Final = f"""select topic_id, number, segment_base, max(end_offset), sum(size_bytes), max(appended_ms),
         coalesce(sum(size_bytes) filter (where is_inline), 0),
         max(end_offset) > greatest(sealed_end, log_start) as is_live
     from ({_RUNS}) as runs left join partition using (topic_id, number)
     group by topic_id, number, segment_base, sealed_end, log_start order by segment_base"""
-_SEALED: Final = """select topic_id, number, log_start, coalesce(size_bytes, 0), coalesce(end_offset, 0)
+_SEALED: Final = """select topic_id, number, log_start, base_offset, coalesce(size_bytes, 0), coalesce(end_offset, 0)
     from partition left join (
-        select topic_id, number, sum(log_bytes)::bigint as size_bytes, max(end_offset) as end_offset
+        select topic_id, number, min(base_offset) as base_offset, sum(log_bytes)::bigint as size_bytes,
+            max(end_offset) as end_offset
         from segment group by 1, 2) as sealed using (topic_id, number)"""
 _OLDEST: Final = """select topic_id, number, oldest.* from partition, lateral (
         select end_offset, log_bytes, max_timestamp, modified_ms from segment
@@ -55,6 +56,8 @@ class LogUsage(NamedTuple):
     """`tail` has the unsealed segments. Their age is that of their last append."""
 
     start_offset: int
+    base_offset: int
+    """Where the first segment begins."""
     sealed_bytes: int
     sealed_end: int
     tail: list[SegmentInfo]
@@ -81,15 +84,18 @@ async def read_usage(connection: Connection, *, is_in_database: bool) -> Usage:
     """Call this in a snapshot."""
     await connection.execute("set local jit = off")  # compiling would take longer than these queries
     tails: dict[PartitionKey, list[SegmentInfo]] = defaultdict(list)
+    tail_bases: dict[PartitionKey, int] = {}
     wal_bytes = inline_bytes = 0
-    for topic_id, number, end_offset, size_bytes, appended_ms, inline, is_live in await connection.fetch(_WAL):
+    for topic_id, number, base, end_offset, size_bytes, appended_ms, inline, is_live in await connection.fetch(_WAL):
         wal_bytes, inline_bytes = wal_bytes + size_bytes, inline_bytes + inline
         if is_live:
+            tail_bases.setdefault((topic_id, number), base)
             tails[topic_id, number].append(SegmentInfo(end_offset, size_bytes, NO_TIMESTAMP_MS, appended_ms))
-    logs = {
-        (topic_id, number): LogUsage(start_offset, size_bytes, end_offset, tails[topic_id, number])
-        for topic_id, number, start_offset, size_bytes, end_offset in await connection.fetch(_SEALED)
-    }
+    logs: dict[PartitionKey, LogUsage] = {}
+    for topic_id, number, start_offset, sealed_base, size_bytes, end_offset in await connection.fetch(_SEALED):
+        key = (topic_id, number)
+        base_offset = tail_bases.get(key, start_offset) if sealed_base is None else sealed_base
+        logs[key] = LogUsage(start_offset, base_offset, size_bytes, end_offset, tails[key])
     ((table_bytes, dead_bytes),) = await connection.fetch(_TABLES)
     ((chunk_bytes, directory_bytes, brokers),) = await connection.fetch(_OTHERS)
     sealed_bytes = sum(log.sealed_bytes for log in logs.values())

@@ -6,7 +6,8 @@ from collections.abc import Callable
 from functools import partial
 
 from ottla.clock import Clock
-from ottla.engine import Offload, Readers
+from ottla.config.size_cap import CapSettings
+from ottla.engine import Offload, Readers, Space
 from ottla.health.health import Health
 from ottla.health.retries import Retries
 from ottla.model import METADATA_PARTITION, TopicPartition
@@ -23,6 +24,7 @@ class LogContext:
     """File access, the clock, flush scheduling and the high watermark listener."""
 
     __slots__ = (
+        "cap",
         "clock",
         "defer_flush",
         "filesystem",
@@ -36,6 +38,7 @@ class LogContext:
         "readers",
         "retries",
         "schedule_flush",
+        "space",
         "syncs_appends",
         "syncs_metadata",
     )
@@ -53,6 +56,8 @@ class LogContext:
         defer_flush: Callable[[Flushable], None] | None = None,
         syncs_metadata: bool = False,
     ) -> None:
+        self.cap = CapSettings()
+        """The size cap, which limits the size of segments. Call `configure` on the open logs after a change."""
         self.clock = clock
         self.health = Health() if health is None else health
         self.retries = Retries(self.health, clock)
@@ -68,6 +73,7 @@ class LogContext:
         self.schedule_flush = schedule_flush
         self.defer_flush = schedule_flush if defer_flush is None else defer_flush
         """Schedules a flush that no request waits for."""
+        self.space = Space()
         self.syncs_appends = syncs_appends
         self.syncs_metadata = syncs_metadata
         self.on_advance: Callable[[TopicPartition], None] | None = None

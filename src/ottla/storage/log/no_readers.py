@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 from ottla.engine import DeletionPlan, Review
 from ottla.model import TopicPartition
@@ -16,6 +16,12 @@ class NoReaders:
 
     def finished_offset(self, name: TopicPartition) -> int:
         return 0
+
+    def slowest_groups(self, name: TopicPartition) -> Sequence[str]:
+        return ()
+
+    def is_complete(self) -> bool:
+        return True
 
     def note_deleted(self, name: TopicPartition, offsets: range, cause: str) -> None:
         """There is no group to count a loss for."""

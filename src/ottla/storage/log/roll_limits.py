@@ -16,11 +16,13 @@ _NEVER_MS: Final = 2**63 - 1
 class RollLimits:
     """The active segment's limits, precomputed for the append path. Its age counts from its first batch."""
 
-    __slots__ = ("_active", "_max_offset", "_max_timestamp_ms", "max_bytes")
+    __slots__ = ("_active", "_max_offset", "_max_timestamp_ms", "_roll_bytes", "max_bytes")
 
-    def __init__(self, active: Segment, config: LogConfig) -> None:
+    def __init__(self, active: Segment, config: LogConfig, roll_bytes: int) -> None:
+        """The size cap can make `roll_bytes` smaller than the topic's segments. A single batch may then exceed it."""
         self._active = active
         self.max_bytes: int = config.max_segment_bytes
+        self._roll_bytes = roll_bytes
         self._max_offset = active.base_offset + MAX_RELATIVE_OFFSET
         self._max_timestamp_ms = _NEVER_MS
         if active.size_bytes:
@@ -29,7 +31,7 @@ class RollLimits:
     def should_roll(self, added_bytes: int, max_timestamp_ms: int, last_offset: int) -> bool:
         """True if the segment cannot take `added_bytes` more, ending with this timestamp and offset."""
         return (
-            self._active.size_bytes + added_bytes > self.max_bytes
+            self._active.size_bytes + added_bytes > self._roll_bytes
             or max_timestamp_ms > self._max_timestamp_ms
             or last_offset > self._max_offset
             or self._active.is_full

@@ -10,17 +10,20 @@ The engine moves bytes; this package knows how they become a log:
 `PartitionLog`, `Segment` and `LogContext` are exported as the types of handles. Only storage constructs them.
 """
 
+from ottla.storage.cleanup.blocked_topics import BlockedTopics
+from ottla.storage.cleanup.cap_rules import (
+    NOTHING_TO_DO,
+    Choice,
+    LogFacts,
+    Patience,
+    choose_rolls,
+    decide,
+    deletable_end,
+    plan_below,
+)
 from ottla.storage.cleanup.eligibility import Eligible, assess
 from ottla.storage.cleanup.retention import SegmentInfo, find_expired_in, plan_retention
-from ottla.storage.cleanup.size_cap import (
-    CapUsage,
-    choose_oldest,
-    choose_rolls,
-    is_choice_valid,
-    plan_below,
-    size_of,
-    split_expired,
-)
+from ottla.storage.cleanup.size_cap import CapUsage
 from ottla.storage.kraft.snapshots import ControlBodies
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.partition_log import PartitionLog
@@ -39,15 +42,20 @@ from ottla.storage.state_store import LocalStateStore
 from ottla.storage.worker import Worker
 
 __all__ = [
+    "NOTHING_TO_DO",
+    "BlockedTopics",
     "CapUsage",
+    "Choice",
     "ControlBodies",
     "CorruptStoredLog",
     "Eligible",
     "ExportedMetadata",
     "LocalStateStore",
     "LogContext",
+    "LogFacts",
     "LogManager",
     "PartitionLog",
+    "Patience",
     "RemoteSegment",
     "RolledSegment",
     "Salvaging",
@@ -66,15 +74,15 @@ __all__ = [
     "assess",
     "cache_context",
     "check_checkpoint",
-    "choose_oldest",
     "choose_rolls",
+    "decide",
+    "deletable_end",
     "describe_producer",
     "describe_segment",
     "find_aborted",
     "find_expired_in",
     "finish_exported_directory",
     "finish_exported_log",
-    "is_choice_valid",
     "is_newer",
     "log_path",
     "marker_batch",
@@ -85,7 +93,5 @@ __all__ = [
     "restore_log",
     "salvage_sealed",
     "segment_stem",
-    "size_of",
-    "split_expired",
     "take_checkpoint",
 ]

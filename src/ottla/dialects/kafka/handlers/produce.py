@@ -43,6 +43,7 @@ from ottla.errors import (
     MessageTooLarge,
     NotEnoughReplicas,
     NotLeaderOrFollower,
+    OutOfSpace,
     PolicyViolation,
     RecordListTooLarge,
     RecordValidationFailed,
@@ -98,7 +99,7 @@ WITHOUT_LOG_START: Final = (
 )
 """Append errors for which Kafka omits the log start offset."""
 
-WITH_MESSAGE: Final = (PolicyViolation, UnsupportedForMessageFormat)
+WITH_MESSAGE: Final = (OutOfSpace, PolicyViolation, UnsupportedForMessageFormat)
 """Errors that Kafka never returns for Produce, so they include an explanation."""
 VERIFICATION_ERRORS: Final = (InvalidTxnState, NotEnoughReplicas)
 """Errors that stand in for a failed verification, so Kafka explains them."""

@@ -1,0 +1,57 @@
+"""The settings of the cap on the total size, and what they mean for a topic. Both engines use them."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from ottla.config.broker_config import BrokerConfig
+from ottla.config.log_config import LogConfig
+from ottla.model import TopicPartition
+
+POLICY_SETTING: Final = "ottla.size.cap.policy"
+MIN_SEGMENT_BYTES: Final = 256 * 1024
+"""A tiny cap must not make every batch a segment."""
+_SEGMENTS_PER_CAP: Final = 20
+
+
+class CapSettings(NamedTuple):
+    limit_bytes: int = -1
+    """-1 if there is no cap."""
+    blocks: bool = False
+    """Whether the cap refuses producers instead of deleting kept records."""
+
+    @classmethod
+    def read(cls, settings: BrokerConfig, limit_setting: str) -> CapSettings:
+        limit_bytes = settings.integer(limit_setting)
+        return cls(limit_bytes, blocks=limit_bytes >= 0 and settings.text(POLICY_SETTING) == "block")
+
+    @property
+    def step_bytes(self) -> int:
+        """A small part of the cap. Under `block`, the cap is checked whenever producers have written this much."""
+        return max(self.limit_bytes // _SEGMENTS_PER_CAP, MIN_SEGMENT_BYTES)
+
+    def segment_bytes(self, partition: TopicPartition, config: LogConfig) -> int:
+        """Return the size at which a log rolls, which the cap may lower.
+
+        The cap deletes whole segments. If a segment could be as large as the cap, one unfinished record would keep all
+        the finished records before it.
+        """
+        needs_small_segments = self.blocks or bool(config.ottla_required_groups)
+        if self.limit_bytes >= 0 and needs_small_segments and may_delete_early(partition, config):
+            return min(config.max_segment_bytes, self.step_bytes)
+        return config.max_segment_bytes
+
+
+def may_delete_early(partition: TopicPartition, config: LogConfig) -> bool:
+    """Return whether the cap may delete records of a log before their retention ends."""
+    return config.cleanup_policy == {"delete"} and not config.ottla_mirror and not partition.topic.startswith("__")
+
+
+def keeps_for_ever(partition: TopicPartition, config: LogConfig) -> bool:
+    """Return whether `retention.ms=-1` keeps a log's records. It means nothing without the `delete` policy."""
+    return config.retention_ms < 0 and "delete" in config.cleanup_policy and not partition.topic.startswith("__")
+
+
+def may_keep(partition: TopicPartition, config: LogConfig) -> bool:
+    """Return whether a log can have kept records. A mirror has none, because its source decides what it holds."""
+    return (keeps_for_ever(partition, config) or bool(config.ottla_required_groups)) and not config.ottla_mirror

@@ -1,0 +1,75 @@
+"""`BlockedTopics`: refuses the producers that the cap has chosen under `ottla.size.cap.policy=block`, and says why."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+
+from ottla.config.log_config import LogConfig
+from ottla.config.size_cap import POLICY_SETTING, may_keep
+from ottla.config.topic_settings import REQUIRED_GROUPS
+from ottla.engine import UNLIMITED_BYTES, Space
+from ottla.errors import OutOfSpace
+from ottla.health.health import Health, Problem, ProblemKind, problem_of_topic
+from ottla.model import TopicPartition
+from ottla.storage.cleanup.cap_rules import Holder
+
+
+class BlockedTopics:
+    """A guard of `Space`. It stores nothing, because each check of the cap finds the topics again."""
+
+    def __init__(self, space: Space, health: Health, setting: str, log: logging.Logger) -> None:
+        """`setting` is the name of the cap."""
+        self._space = space
+        self._health = health
+        self._setting = setting
+        self._log = log
+        self._holders: Mapping[str, Holder] = {}
+        self._is_undecided = False
+        space.add_guard(self._admit)
+
+    def close(self) -> None:
+        self._space.remove_guard(self._admit)
+
+    def block_until_checked(self) -> None:
+        """Refuse every topic that can keep records, or each restart would let the waiting producers exceed the cap."""
+        self._is_undecided = True
+        self._space.ask_guards_again()
+
+    def update(self, holders: Mapping[str, Holder]) -> None:
+        """Refuse these topics from now on, and no others."""
+        for topic in self._holders.keys() - holders.keys():
+            self._health.resolve(ProblemKind.SIZE_CAP, _subject(topic))
+        for topic, holder in holders.items():
+            self._health.report(self._describe(topic, holder), self._log)
+        self._holders = holders
+        self._is_undecided = False
+        self._space.ask_guards_again()
+
+    def forget(self, topic: str) -> None:
+        """Note a deletion, so that a new topic of the same name is not refused."""
+        if topic in self._holders:
+            self.update({name: holder for name, holder in self._holders.items() if name != topic})
+
+    def _admit(self, partition: TopicPartition, config: LogConfig, size_bytes: int) -> int:
+        if (self._is_undecided or partition.topic in self._holders) and may_keep(partition, config):
+            raise OutOfSpace(f"{self._setting} leaves no room for more records that {partition.topic} must keep")
+        return 0 if self._is_undecided or self._holders else UNLIMITED_BYTES
+
+    def _describe(self, topic: str, holder: Holder) -> Problem:
+        if holder.groups:
+            names = " and ".join(map(repr, holder.groups))
+            reason = f"the required group {names} has not finished"
+            remedy = f"run the group's consumers, remove it from the topic's {REQUIRED_GROUPS}"
+        else:
+            reason = "retention.ms=-1 keeps"
+            remedy = "give the topic a retention.ms"
+        message = (
+            f"{self._setting}: producers to {topic} wait, because {reason} {holder.kept_bytes} bytes of its records, "
+            f"and {POLICY_SETTING} is block; {remedy}, trim the topic, or raise the cap"
+        )
+        return problem_of_topic(ProblemKind.SIZE_CAP, _subject(topic), message, topic, holder.groups)
+
+
+def _subject(topic: str) -> str:
+    return f"producers to {topic}"

@@ -1,0 +1,174 @@
+"""Refuses producers shortly before a log directory's volume is full, so that consumers can go on.
+
+A group needs a little space to join and to commit. If producers took the last block, a required group could not finish
+its backlog, retention could not delete that backlog, and the disk would stay full for ever.
+
+So the last `RESERVE_BYTES` of a volume are a reserve, or an eighth of a small volume. Its last quarter is for the
+broker's own writes, which are never refused: commits, markers, share state, metadata, and the files of a backup's
+handshake. The rest is for the topics to which workers write their outputs and dead letters. The broker cannot tell
+those topics from others, since they may have required groups too, and the disk may have been filled by any topic or by
+another program. So it shares out the reserve by two rules:
+
+* A topic may write until it has taken as much of the reserve as is still left. A busy topic thus takes half, a second
+  busy topic a quarter, and there is still room for a worker's outputs.
+* A topic that takes more than half of the volume has filled the disk, and gets nothing.
+
+Asking for the free space can hang on a network volume. So `DirectoryWatch` asks on a thread, once a second, and the
+appends since then are subtracted from its answer. Only if that estimate reaches the reserve does an append ask the
+volume itself. A producer can therefore not overrun the reserve, however fast it is.
+
+`logdir/reserve.py` has a much smaller reserve, for a disk that fills nevertheless.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import count
+from typing import Final, NamedTuple
+
+from ottla.config.log_config import LogConfig
+from ottla.engine import UNLIMITED_BYTES
+from ottla.errors import KafkaStorageError, OutOfSpace
+from ottla.health.health import ProblemKind, problem_of_topic
+from ottla.model import TopicPartition
+from ottla.storage.log.context import LogContext
+from ottla.storage.logdir.directory import LocalLogDirectory
+from ottla.storage.partitions.registry import PartitionRegistry
+
+RESERVE_BYTES = 64 << 20  # not `Final`: the simulation lowers it
+_VOLUME_DIVISOR: Final = 8
+_BROKERS_DIVISOR: Final = 4
+_COPIES: Final = 2
+"""The estimate counts each appended byte twice, to allow for indexes, the journal and partly used blocks."""
+
+_log = logging.getLogger(__name__)
+
+
+class Volume(NamedTuple):
+    """One look at a volume. The sizes are -1 if the file system does not tell them."""
+
+    accepted_bytes: int
+    """`Space.accepted_bytes` just before the look."""
+    total_bytes: int
+    free_bytes: int
+
+    @property
+    def reserve_bytes(self) -> int:
+        return min(RESERVE_BYTES, self.total_bytes // _VOLUME_DIVISOR)
+
+    def has_room(self, size_bytes: int) -> bool:
+        """Return whether a batch fits without the reserve."""
+        return self.free_bytes - size_bytes >= self.reserve_bytes
+
+    def bytes_until_reserve(self, accepted_bytes: int) -> int:
+        """Return how much can certainly be appended before the reserve is reached. Negative once it may be."""
+        if self.total_bytes <= 0:
+            return UNLIMITED_BYTES
+        return (self.free_bytes - self.reserve_bytes) // _COPIES - (accepted_bytes - self.accepted_bytes)
+
+
+@dataclass(slots=True)
+class _Shortage:
+    """What has happened in a log directory since its free space fell to the reserve."""
+
+    taken_bytes: dict[str, int] = field(default_factory=dict)
+    """How much of the reserve each topic has taken."""
+    refused_bytes: dict[str, int] = field(default_factory=dict)
+    """For each topic whose producers wait, the size of its last refused batch."""
+
+    def allows(self, topic: str, size_bytes: int, volume: Volume) -> bool:
+        left_bytes = volume.free_bytes - volume.reserve_bytes // _BROKERS_DIVISOR
+        return self.taken_bytes[topic] + size_bytes <= left_bytes
+
+
+class DiskReserve:
+    """A guard of `Space`. All methods but `look_at` run on the event loop."""
+
+    def __init__(
+        self, registry: PartitionRegistry, context: LogContext, size_of: Callable[[TopicPartition], int]
+    ) -> None:
+        self._registry = registry
+        self._context = context
+        self._space = context.space
+        self._size_of = size_of
+        self._volumes: dict[LocalLogDirectory, Volume] = {}
+        self._shortages: dict[LocalLogDirectory, _Shortage] = {}
+
+    def start(self) -> None:
+        self._volumes = {directory: self.look_at(directory) for directory in self._registry.directories}
+        self._space.add_guard(self._admit)
+
+    def look_at(self, directory: LocalLogDirectory) -> Volume:
+        return Volume(self._space.accepted_bytes, *self._context.filesystem.volume_bytes(directory.path))
+
+    def note(self, directory: LocalLogDirectory, volume: Volume) -> None:
+        """Take in a regular look, which shows what other programs have written and what has been deleted."""
+        if directory not in self._volumes:  # it has only the metadata log
+            return
+        self._volumes[directory] = volume
+        self._space.ask_guards_again()
+        shortage = self._shortages.get(directory)
+        if shortage is None:
+            return
+        for topic, size_bytes in list(shortage.refused_bytes.items()):
+            if volume.has_room(size_bytes) or shortage.allows(topic, size_bytes, volume):
+                del shortage.refused_bytes[topic]
+                self._context.health.resolve(ProblemKind.DISK_SPACE, _subject(topic, directory))
+        if volume.has_room(0) and not shortage.refused_bytes:
+            del self._shortages[directory]
+
+    def _admit(self, partition: TopicPartition, config: LogConfig, size_bytes: int) -> int:
+        accepted_bytes = self._space.accepted_bytes + size_bytes
+        location = self._registry.by_partition.get(partition)
+        if location is not None and self._volumes[location.directory].bytes_until_reserve(accepted_bytes) < 0:
+            self._admit_near_reserve(partition.topic, config, location.directory, size_bytes)
+        return min(volume.bytes_until_reserve(accepted_bytes) for volume in self._volumes.values())
+
+    def _admit_near_reserve(self, topic: str, config: LogConfig, directory: LocalLogDirectory, size_bytes: int) -> None:
+        volume = self._volumes[directory] = self.look_at(directory)
+        if volume.has_room(size_bytes):
+            return
+        if volume.free_bytes <= 0:
+            # No reserve is left to protect, and the append may still work, as it does in the blocks that ext4 sets
+            # aside for root. If it fails, the log reports an outage.
+            return
+        shortage = self._shortages.setdefault(directory, _Shortage())
+        if topic not in shortage.taken_bytes:
+            has_filled_disk = 2 * self._topic_bytes(topic, directory) > volume.total_bytes
+            shortage.taken_bytes[topic] = volume.reserve_bytes if has_filled_disk else 0
+        if not shortage.allows(topic, size_bytes, volume):
+            shortage.refused_bytes[topic] = size_bytes
+            self._report(topic, config, directory, volume)
+            raise OutOfSpace(f"the broker's disk is too full for more records of {topic}")
+        shortage.taken_bytes[topic] += size_bytes
+
+    def _topic_bytes(self, topic: str, directory: LocalLogDirectory) -> int:
+        size_bytes = 0
+        for number in count():
+            partition = TopicPartition(topic, number)
+            location = self._registry.by_partition.get(partition)
+            if location is None:
+                break
+            if location.directory is directory:
+                with suppress(KafkaStorageError):  # a log that cannot be measured must not stop the others
+                    size_bytes += self._size_of(partition)
+        return size_bytes
+
+    def _report(self, topic: str, config: LogConfig, directory: LocalLogDirectory, volume: Volume) -> None:
+        groups = config.ottla_required_groups
+        remedy = "free some space, enlarge the volume, or shorten a topic's retention"
+        if groups:
+            remedy = f"let the required group {' and '.join(map(repr, groups))} finish its records, {remedy}"
+        message = (
+            f"producers to {topic} wait, because the disk of {directory.path} is nearly full: its last "
+            f"{volume.free_bytes} bytes are left to consumers and other topics; {remedy}"
+        )
+        problem = problem_of_topic(ProblemKind.DISK_SPACE, _subject(topic, directory), message, topic, groups)
+        self._context.health.report(problem, _log)
+
+
+def _subject(topic: str, directory: LocalLogDirectory) -> str:
+    return f"producers to {topic} in {directory.path}"
