@@ -22,12 +22,14 @@ def misfit(shape: Shape, value: object, where: str = "", absent: tuple[str, ...]
     if isinstance(shape, list):
         if not isinstance(value, list):
             return f"{where} is no list"
-        found = (misfit(shape[0], one, f"{where}[{index}]") for index, one in enumerate(value))
+        found = (misfit(shape[0], one, f"{where}[{index}]", absent) for index, one in enumerate(value))
         return next((text for text in found if text is not None), None)
     if not isinstance(value, dict):
         return f"{where} is no object"
     names = {name.removesuffix(BASE64_SUFFIX) for name in value}
     if "*" not in shape and (names - shape.keys() or shape.keys() - names - set(absent)):
         return f"{where} has {sorted(names)}, not {sorted(shape)}"
-    found = (misfit(shape.get(name, shape.get("*", "text")), one, f"{where}.{name}") for name, one in value.items())
+    found = (
+        misfit(shape.get(name, shape.get("*", "text")), one, f"{where}.{name}", absent) for name, one in value.items()
+    )
     return next((text for text in found if text is not None), None)

@@ -141,14 +141,14 @@ async def test_a_broker_that_does_not_answer_is_shown_and_is_not_awaited_by_ever
     clock = ManualClock()
     async with Admin(ottla_broker.address, cluster=PATIENT) as admin:
         watch = HealthWatch(admin, clock)
-        assert (await watch.read(is_refresh=False)).is_from_all_brokers
+        assert (await watch.read(is_refresh=False)).reports
         with monkeypatch.context() as patch:
             patch.setattr("ottla.client.admin.health._ask", lambda *_: asyncio.Event().wait())
             patch.setattr("ottla.console.queries.health.MAX_SECONDS", 0.01)
             assert (await watch.read(is_refresh=False)).unanswered == {1: "no response within 0.01 s"}
         assert (await watch.read(is_refresh=False)).unanswered
         clock.advance(SILENCE_PAUSE_SECONDS)
-        assert (await watch.read(is_refresh=False)).is_from_all_brokers
+        assert (await watch.read(is_refresh=False)).reports
 
 
 @pytest.mark.parametrize(("free", "tone"), [(50, ""), (10, "warn"), (0, "bad")])

@@ -100,7 +100,17 @@ SHAPES: Final[dict[str, Shape]] = {
             ],
             "replication_factor": "number",
             "configs": {"*": "text?"},
-            "required_groups": [{"group": "text", "unread": "number?", "has_offsets": "yes/no?", "error": "text?"}],
+            "required_groups": [
+                {
+                    "group": "text",
+                    "unread": "number?",
+                    "has_offsets": "yes/no?",
+                    "error": "text?",
+                    "missed": "number",
+                    "deleted_before_start": "number",
+                    "blocked": "yes/no",
+                }
+            ],
         }
     ],
     "topics alter": OUTCOMES,
@@ -169,6 +179,9 @@ SHAPES: Final[dict[str, Shape]] = {
             "state": "text",
             "lag": "number?",
             "partitions_without_commit": "number?",
+            "unread": "number?",
+            "missed": "number",
+            "blocked": "yes/no",
         }
     ],
     "groups describe": [
@@ -177,6 +190,8 @@ SHAPES: Final[dict[str, Shape]] = {
             "members": "number",
             "lag": "number?",
             "missed": "number?",
+            "unread": "number?",
+            "blocked": "yes/no",
             "partitions": [
                 {
                     **PLACE,
@@ -393,7 +408,9 @@ OFTEN_ABSENT: Final = {
     "consume": ("key_schema", "value_schema", "key_error", "value_error"),
     "topics list": ("size_bytes",),
     "topics offsets": ("offset_at_time",),
-    "groups list": ("lag", "partitions_without_commit"),
+    "topics describe": ("missed", "deleted_before_start", "blocked"),
+    "groups list": ("lag", "partitions_without_commit", "unread", "missed", "blocked"),
+    "groups describe": ("unread", "blocked"),
     "decode": ("error",),
     "backup restore": ("data", "settings", "expired_topics"),
     "storage info": ("problem",),

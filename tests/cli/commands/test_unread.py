@@ -2,12 +2,18 @@
 
 import asyncio
 import json
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 import pytest
 
+from ottla.broker.share.blockage import REPORT_AFTER_SECONDS
 from ottla.client import TopicPartition, sync
+from ottla.client.admin import ConfigResource
 from tests.cli.harness import Ottla
 from tests.console.support import rows, text_of, visiting
+from tests.support.polling import wait_until
 
 JOBS = TopicPartition("jobs", 0)
 
@@ -39,6 +45,7 @@ def page(ottla_broker, monkeypatch):
             return (await client.get(path)).raise_for_status()
 
     monkeypatch.setattr("ottla.console.queries.unread.MAX_SECONDS", 60)
+    monkeypatch.setattr("ottla.console.queries.health.MAX_SECONDS", 60)
     return lambda path: asyncio.run(get(path))
 
 
@@ -51,6 +58,26 @@ def finish_jobs(broker, admin, offsets):
         while len(jobs) < 10:
             jobs += consumer.next_batch()
         consumer.accept(*(job for job in jobs if job.offset in offsets))
+
+
+@contextmanager
+def stuck_behind_first_job(broker):
+    """Run a worker of the share group `g`, whose handler hangs at the first job until the block ends."""
+    is_over = threading.Event()
+    with sync.ShareConsumer(broker.address, group="g") as consumer, ThreadPoolExecutor(1) as thread:
+        consumer.subscribe("jobs")
+        work = thread.submit(consumer.process, lambda job: job.offset or is_over.wait(), concurrency=4, until_end=True)
+        try:
+            yield
+        finally:
+            is_over.set()
+        work.result()
+
+
+def listed(ottla):
+    """Return the only row of `groups list --lag` by column."""
+    columns, cells = (line.split("\t") for line in ottla("groups list --lag").out.splitlines())
+    return dict(zip(columns, cells, strict=True))
 
 
 def test_each_required_group_is_shown_with_its_unread_records(ottla, page, admin):
@@ -90,6 +117,71 @@ def test_deleted_records_after_the_committed_offset_are_missed(ottla, page, admi
     assert (group["lag"], group["missed"], group["partitions"][0]["missed"]) == (2, 5, 5)
     assert "has missed 5 records of jobs" in result.err
     assert "has missed 5 records" in text_of(page("/groups/offsets?id=g").text)
+
+
+def test_missed_records_stand_beside_every_lag(ottla, page, admin):
+    admin.groups.commit("g", {JOBS: 3, TopicPartition("jobs", 1): 2})
+    admin.delete_records({JOBS: 10})
+    described = ottla("topics describe jobs").out
+    assert "required group g: 0 unread records, 7 missed (deleted before it read them)\n" in described
+    assert "<typo>: 2 unread records, no offsets yet, 10 offsets deleted before its first commit\n" in described
+    named, typo = json.loads(ottla("topics describe jobs --json").out)[0]["required_groups"]
+    assert (named["missed"], typo["deleted_before_start"]) == (7, 10)
+    assert listed(ottla).items() >= {"lag": "0", "missed": "7"}.items()
+    assert json.loads(ottla("groups list --lag --json").out)[0]["missed"] == 7
+    assert "lag 0  missed 7\n" in ottla("groups describe g").out
+    for path in ("/", "/groups", "/topics/jobs/consumers"):
+        assert "7 missed 0" in text_of(page(path).text), path
+    assert "no problems" not in page("/").text
+
+
+def test_all_views_count_a_partition_that_was_added_to_a_required_groups_topic(ottla_broker, ottla, page, admin):
+    admin.groups.commit("g", {JOBS: 9, TopicPartition("jobs", 1): 2})
+    assert "unread" not in ottla("groups list --lag").out + ottla("groups list --lag --json").out
+    ottla("topics grow jobs 3 --force")
+    for _ in range(4):
+        ottla_broker.produce("jobs", "v", partition=2)
+    assert "required group g: 5 unread records\n" in ottla("topics describe jobs").out
+    assert listed(ottla).items() >= {"lag": "1", "without commit": "1", "unread": "5"}.items()
+    for command in ("groups list --lag", "groups describe g"):
+        (group,) = json.loads(ottla(f"{command} --json").out)
+        assert (group["lag"], group["unread"]) == (1, 5)
+    assert rows(page("/groups"))[0][-1] == "5"
+    assert [row[5] for row in rows(page("/groups/offsets?id=g"))] == ["1", "0", "4"]
+    assert "Total lag5" in text_of(page("/groups/offsets?id=g").text)
+
+
+def test_the_link_to_a_required_group_that_never_ran_leads_to_its_topic(ottla_broker, admin):
+    async def follow():
+        async with visiting(ottla_broker.address) as client:
+            return await client.get("/groups/offsets?id=g&topic=jobs", follow_redirects=True)
+
+    assert rows(asyncio.run(follow()))[0] == ["g no offsets yet", "12"]
+
+
+def test_a_queue_that_has_stopped_behind_one_job_is_shown_as_blocked(ottla_broker, ottla, page, admin):
+    admin.alter_configs({ConfigResource.group("g"): {"share.partition.max.record.locks": "100"}})
+    admin.share_groups.alter_offsets("g", {JOBS: 0, TopicPartition("jobs", 1): 2})
+    for _ in range(110):
+        ottla_broker.produce("jobs", "v", partition=0)
+    commands = ("groups list", "groups list --lag", "groups describe g", "topics describe jobs")
+    assert not any("blocked" in ottla(command).out for command in commands)
+
+    def is_blocked():
+        ottla_broker.advance(REPORT_AFTER_SECONDS / 10)
+        return "blocked" in ottla("groups list").out
+
+    with stuck_behind_first_job(ottla_broker):
+        wait_until(is_blocked, "the broker reports the blockage")
+        for command in commands:
+            result = ottla(command)
+            assert "blocked" in result.out
+            assert "has stopped behind the job jobs-0@0" in result.err
+            assert '"blocked": true' in ottla(f"{command} --json").out
+        assert json.loads(ottla("groups describe g --json").out)[0]["state"] == "Stable"
+        for path in ("/", "/groups", "/groups/offsets?id=g", "/topics/jobs/consumers"):
+            assert ">Blocked<" in page(path).text
+            assert "Stable" not in page(path).text
 
 
 def test_one_deleted_offset_in_each_partition_may_be_a_marker_and_draws_no_warning(ottla, page, admin):

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 import click
 
 from ottla.cli.commands.group_offsets import forget, reset
+from ottla.cli.common.blockages import find_blockages, warn_of_blockages
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option
 from ottla.cli.common.output import (
     UNKNOWN,
@@ -27,9 +28,9 @@ from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, STATES, STREAMS, TYPES, GroupDescription, MemberDescription, PartitionLag
 from ottla.client.admin.impact import impact_of_deleting
-from ottla.client.admin.lag import count_uncommitted, total_lag
+from ottla.client.admin.lag import GroupLag, count_uncommitted, total_lag
 from ottla.client.admin.topic_settings import required_in, topic_settings
-from ottla.client.admin.unread import count_missed, may_be_markers
+from ottla.client.admin.unread import GroupProgress, certainly_missed, may_be_markers, measure_progress
 from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.health.lag import sum_lags
@@ -37,6 +38,8 @@ from ottla.model import TopicPartition
 from ottla.system.timeouts import timeout_after
 
 HINT_SECONDS: Final = 5.0
+REMARKS: Final = ("unread", "missed", "blocked")
+"""The fields that a group has only where they apply. A table has their columns only if a group needs them."""
 
 
 def _admin(bootstrap: str) -> Admin:
@@ -75,7 +78,12 @@ groups.add_command(forget)
 @json_option
 @bootstrap_option
 def list_groups(states: tuple[str, ...], types: tuple[str, ...], with_lag: bool, as_json: bool, bootstrap: str) -> None:
-    """List groups."""
+    """List groups.
+
+    Three more columns appear where they apply. "blocked" marks a queue that has stopped behind one job. With --lag,
+    "missed" counts the records that were deleted before the group read them. If a topic requires the group, "unread"
+    adds to the lag all records of the partitions without a commit, as `ottla topics describe` does.
+    """
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
@@ -94,14 +102,30 @@ def list_groups(states: tuple[str, ...], types: tuple[str, ...], with_lag: bool,
             if with_lag:
                 columns |= {"lag": "lag", "without commit": "partitions_without_commit"}
                 errors = await _add_lags(admin, rows)
+            health = await find_blockages(admin, is_needed=any(row["type"] == SHARE for row in rows.values()))
+        for name, row in rows.items():
+            if blockages := health.blockages(name):
+                row["blocked"] = True
+                warn_of_blockages(blockages)
         if as_json:
             print_json(list(rows.values()))
         else:
-            shown = [row | {"protocol_type": row["protocol_type"] or None} for row in rows.values()]
+            columns |= {field: field for field in REMARKS if any(field in row for row in rows.values())}
+            shown = map(_list_cells, rows.values())
             print_table(list(columns), [[row[field] for field in columns.values()] for row in shown])
         return failed_rows(errors.items())
 
     run(work())
+
+
+def _list_cells(row: Mapping[str, object]) -> dict[str, object]:
+    return {
+        **row,
+        "protocol_type": row["protocol_type"] or None,
+        "unread": row.get("unread", row.get("lag")),
+        "missed": row.get("missed"),
+        "blocked": "blocked" if "blocked" in row else None,
+    }
 
 
 async def _add_lags(admin: Admin, rows: Mapping[str, dict[str, object]]) -> dict[str, KafkaError]:
@@ -109,10 +133,15 @@ async def _add_lags(admin: Admin, rows: Mapping[str, dict[str, object]]) -> dict
     for row in rows.values():
         row.update(lag=None, partitions_without_commit=None)
     measured = [group for group in await admin.groups.list_lags() if group.group_id in rows]
+    progress = await measure_progress(admin, measured)
     for group in measured:
         if group.partitions:
             uncommitted = count_uncommitted(admin.cluster, group.partitions)
             rows[group.group_id].update(lag=group.lag, partitions_without_commit=uncommitted)
+            if progress[group.group_id].awaited:
+                rows[group.group_id]["unread"] = progress[group.group_id].unread
+            if missed := certainly_missed(progress[group.group_id].missed):
+                rows[group.group_id]["missed"] = missed
             _warn_of_unavailable(group.group_id, group.partitions)
     return {group.group_id: group.error for group in measured if group.error is not None}
 
@@ -126,6 +155,13 @@ def _warn_of_unavailable(name: str, partitions: Sequence[PartitionLag]) -> None:
 # ---- describe
 
 
+class _Described(NamedTuple):
+    group: GroupDescription
+    rows: Sequence[PartitionLag]
+    progress: GroupProgress
+    is_blocked: bool
+
+
 @groups.command(epilog=examples("ottla groups describe billing", "ottla groups describe billing --json"))
 @click.argument("names", nargs=-1, required=True, metavar="GROUP...")
 @json_option
@@ -133,7 +169,9 @@ def _warn_of_unavailable(name: str, partitions: Sequence[PartitionLag]) -> None:
 def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
     """Show state, offsets and lag. A partition without a committed offset has no lag.
 
-    Records that were deleted before the group read them are reported as missed, until it moves past them.
+    Records that were deleted before the group read them are reported as missed, until it moves past them. A queue
+    that has stopped behind one job is reported as blocked. If a topic requires the group, "unread" adds to the lag all
+    records of the partitions without a commit.
     """
 
     async def work() -> int:
@@ -141,17 +179,24 @@ def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
             found = await admin.groups.describe(names)
             known = [group for group in found.values() if isinstance(group, GroupDescription)]
             rows = {group.group_id: await admin.groups.lag(group.group_id, _assigned(group)) for group in known}
-            missed = {group.group_id: await count_missed(admin, group, rows[group.group_id]) for group in known}
+            lags = [GroupLag(group.group_id, group.group_type, group.state, rows[group.group_id]) for group in known]
+            progress = await measure_progress(admin, lags)
+            health = await find_blockages(admin, is_needed=any(group.group_type == SHARE for group in known))
             if absent := [name for name, group in found.items() if isinstance(group, GroupIdNotFound)]:
                 await _report_required(admin, absent)
+        described = [
+            _Described(group, rows[group.group_id], progress[group.group_id], bool(health.blockages(group.group_id)))
+            for group in known
+        ]
         if as_json:
-            print_json([_described_json(group, rows[group.group_id], missed[group.group_id]) for group in known])
+            print_json([_described_json(one) for one in described])
         else:
-            for group in known:
-                _print_described(group, rows[group.group_id])
+            for one in described:
+                _print_described(one)
         for name, partitions in rows.items():
             _warn_of_unavailable(name, partitions)
-            _report_missed(name, missed[name])
+            _report_missed(name, progress[name].missed)
+            warn_of_blockages(health.blockages(name))
         return failed_rows(found.items())
 
     run(work())
@@ -196,14 +241,18 @@ def _owners(group: GroupDescription) -> Mapping[TopicPartition, MemberDescriptio
     return {partition: member for member in group.members for partition in member.assignment or ()}
 
 
-def _described_json(
-    group: GroupDescription, rows: Sequence[PartitionLag], missed: Mapping[TopicPartition, int]
-) -> dict[str, object]:
+def _described_json(found: _Described) -> dict[str, object]:
+    group, rows, progress, is_blocked = found
+    missed = progress.missed
     owners = _owners(group)
     described = _group_json(group)
     described["members"] = len(group.members)
     described["lag"] = total_lag(rows)
     described["missed"] = sum_lags(missed.get(row.partition) for row in rows if row.committed is not None)
+    if progress.awaited:
+        described["unread"] = progress.unread
+    if is_blocked:
+        described["blocked"] = True
     described["partitions"] = [
         {
             "topic": row.partition.topic,
@@ -233,13 +282,19 @@ def _group_json(group: GroupDescription) -> dict[str, object]:
     }
 
 
-def _print_described(group: GroupDescription, rows: Sequence[PartitionLag]) -> None:
+def _print_described(found: _Described) -> None:
+    group, rows, progress, is_blocked = found
     owners = _owners(group)
     lag = total_lag(rows)
-    print_line(
-        f"{group.group_id}  {group.group_type}  {group.state}  {count_text(len(group.members), 'member')}"
-        f"  lag {UNKNOWN if lag is None else lag}"
-    )
+    heading = [group.group_id, group.group_type, group.state, count_text(len(group.members), "member")]
+    heading.append(f"lag {UNKNOWN if lag is None else lag}")
+    if progress.awaited:
+        heading.append(f"unread {UNKNOWN if progress.unread is None else progress.unread}")
+    if missed := certainly_missed(progress.missed):
+        heading.append(f"missed {missed}")
+    if is_blocked:
+        heading.append("blocked")
+    print_line("  ".join(heading))
     print_table(
         ["topic", "partition", "committed", "beginning", "end", "lag", "member", "host"],
         [

@@ -9,6 +9,7 @@ import click
 from ottla.cli.commands.configs import check_are_set, check_change
 from ottla.cli.commands.erase.command import erase
 from ottla.cli.commands.topic_trim import trim
+from ottla.cli.common.blockages import find_blockages, warn_of_blockages
 from ottla.cli.common.options import (
     MAX_PARTITIONS,
     MAX_REPLICAS,
@@ -37,6 +38,7 @@ from ottla.cli.common.output import (
 from ottla.cli.common.safety import check_names, force_option, unless_forced
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin, CreatedTopic, NewTopic
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
+from ottla.client.admin.health import ClusterHealth
 from ottla.client.admin.rules import (
     check_group_names,
     check_new_topic,
@@ -47,7 +49,7 @@ from ottla.client.admin.rules import (
 )
 from ottla.client.admin.sizes import topic_sizes
 from ottla.client.admin.topic_settings import required_in
-from ottla.client.admin.unread import RequiredGroup, measure_required
+from ottla.client.admin.unread import RequiredGroup, certainly_missed, measure_required
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.client.requests.positions import Anchor, Use
@@ -197,7 +199,7 @@ def list_topics(internal: bool, with_sizes: bool, as_json: bool, bootstrap: str)
 @json_option
 @bootstrap_option
 def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
-    """Show partitions, leaders, offsets and settings of topics, and their required groups' unread records."""
+    """Show partitions, leaders, offsets and settings of topics, and the progress of their required groups."""
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
@@ -209,13 +211,16 @@ def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
                 topic.name: await measure_required(admin, topic, required_in(settings.get(topic.name, {})))
                 for topic in known
             }
+            health = await find_blockages(admin, is_needed=any(required.values()))
+        described = [(topic, settings.get(topic.name, {}), offsets, required[topic.name], health) for topic in known]
         if as_json:
-            print_json(
-                [_described_json(topic, settings.get(topic.name, {}), offsets, required[topic.name]) for topic in known]
-            )
+            print_json([_described_json(*parts) for parts in described])
         else:
-            for topic in known:
-                _print_described(topic, settings.get(topic.name, {}), offsets, required[topic.name])
+            for parts in described:
+                _print_described(*parts)
+        for name, groups in required.items():
+            for group in groups:
+                warn_of_blockages(health.blockages(group.name, name))
         return failed_rows(found.items())
 
     run(work())
@@ -250,18 +255,16 @@ async def _offsets(admin: Admin, known: Sequence[TopicInfo], timestamps_ms: Sequ
 
 
 def _described_json(
-    topic: TopicInfo, settings: dict[str, ConfigEntry], offsets: Offsets, required: Sequence[RequiredGroup]
+    topic: TopicInfo,
+    settings: dict[str, ConfigEntry],
+    offsets: Offsets,
+    required: Sequence[RequiredGroup],
+    health: ClusterHealth,
 ) -> dict[str, object]:
     described = _topic_json(topic)
     described["configs"] = {name: entry.value for name, entry in settings.items()}
     described["required_groups"] = [
-        {
-            "group": group.name,
-            "unread": group.unread,
-            "has_offsets": group.has_offsets,
-            "error": None if group.error is None else group.error.name,
-        }
-        for group in required
+        _required_json(group, is_blocked=bool(health.blockages(group.name, topic.name))) for group in required
     ]
     described["partitions"] = [
         {
@@ -290,13 +293,18 @@ def _topic_json(topic: TopicInfo) -> dict[str, object]:
 
 
 def _print_described(
-    topic: TopicInfo, settings: dict[str, ConfigEntry], offsets: Offsets, required: Sequence[RequiredGroup]
+    topic: TopicInfo,
+    settings: dict[str, ConfigEntry],
+    offsets: Offsets,
+    required: Sequence[RequiredGroup],
+    health: ClusterHealth,
 ) -> None:
     print_line(f"{topic.name}  id {format_uuid(topic.topic_id)}  {count_text(len(topic.partitions), 'partition')}")
     for name, entry in settings.items():
         print_line(f"  {name}={entry.value if entry.value is not None else '(hidden)'}")
     for group in required:
-        print_line(f"  required group {group.name}: {_progress_text(group)}")
+        blockage = ", blocked behind one job" if health.blockages(group.name, topic.name) else ""
+        print_line(f"  required group {group.name}: {_progress_text(group)}{blockage}")
     print_table(
         ["partition", "leader", "epoch", "replicas", "in sync", "beginning", "end"],
         [
@@ -314,12 +322,36 @@ def _print_described(
     )
 
 
+def _required_json(group: RequiredGroup, *, is_blocked: bool) -> dict[str, object]:
+    described: dict[str, object] = {
+        "group": group.name,
+        "unread": group.unread,
+        "has_offsets": group.has_offsets,
+        "error": None if group.error is None else group.error.name,
+    }
+    if missed := certainly_missed(group.missed):
+        described["missed"] = missed
+    if group.deleted_before_start:
+        described["deleted_before_start"] = group.deleted_before_start
+    if is_blocked:
+        described["blocked"] = True
+    return described
+
+
 def _progress_text(group: RequiredGroup) -> str:
     if group.unread is None:
         cause = "a partition is unavailable" if group.error is None else describe_error(group.error)
         return f"unread records unknown: {cause}"
-    unread = count_text(group.unread, "unread record")
-    return unread if group.has_offsets else f"{unread}, no offsets yet"
+    facts = [count_text(group.unread, "unread record")]
+    if not group.has_offsets:
+        facts.append("no offsets yet")
+    if missed := certainly_missed(group.missed):
+        facts.append(f"{missed:,} missed (deleted before it read them)")
+    elif deleted := sum(group.missed.values()):
+        facts.append(f"{count_text(deleted, 'deleted offset')} not passed (transaction markers or unread records)")
+    if group.deleted_before_start:
+        facts.append(f"{count_text(group.deleted_before_start, 'offset')} deleted before its first commit")
+    return ", ".join(facts)
 
 
 def _replication(topic: TopicInfo) -> int:

@@ -37,10 +37,6 @@ class ClusterHealth:
     def problems(self) -> list[ReportedProblem]:
         return [problem for report in self.reports for problem in report.problems]
 
-    @property
-    def is_from_all_brokers(self) -> bool:
-        return bool(self.reports) and not self.without_report and not self.unanswered
-
     def blockages(self, group_id: str, topic: str | None = None) -> list[ReportedProblem]:
         """Return a problem for each partition in which a share group has stopped behind one job."""
         blocked = [one for one in self.problems if one.kind == ProblemKind.QUEUE_BLOCKED and one.group == group_id]

@@ -41,8 +41,8 @@ class GroupProgress(NamedTuple):
 
     unread: int | None
     """The lag, plus all records of the partitions that require the group and in which it has no commit."""
-    awaited: Mapping[TopicPartition, int | None]
-    """The records of each of those partitions."""
+    awaited: dict[TopicPartition, PartitionLag]
+    """Those partitions, each with all its records as its lag."""
     uncounted: int
     """How many other partitions have no commit. A consumer may start anywhere in them."""
     missed: Mapping[TopicPartition, int]
@@ -79,10 +79,10 @@ async def measure_progress(admin: Admin, groups: Sequence[GroupLag]) -> dict[str
 
     async def measure(group: GroupLag) -> GroupProgress:
         requiring = [topic for topic in group.topics if group.group_id in required_in(settings.get(topic, {}))]
-        awaited = await _count_awaited(admin, group, requiring)
-        lags = [row.lag for row in group.partitions if row.committed is not None]
+        awaited = await _measure_awaited(admin, group, requiring)
+        committed = [row for row in group.partitions if row.committed is not None]
         return GroupProgress(
-            unread=sum_lags([*lags, *awaited.values()]),
+            unread=sum_lags(row.lag for row in (*committed, *awaited.values())),
             awaited=awaited,
             uncounted=uncommitted[group.group_id] - len(awaited),
             missed=await count_missed(admin, group, group.partitions),
@@ -91,15 +91,15 @@ async def measure_progress(admin: Admin, groups: Sequence[GroupLag]) -> dict[str
     return {group.group_id: await measure(group) for group in groups}
 
 
-async def _count_awaited(admin: Admin, group: GroupLag, topics: Sequence[str]) -> dict[TopicPartition, int | None]:
+async def _measure_awaited(admin: Admin, group: GroupLag, topics: Sequence[str]) -> dict[TopicPartition, PartitionLag]:
     """Count the records in those partitions of `topics` in which the group has no commit."""
     partitions = partitions_of([admin.cluster.topics[name] for name in topics if name in admin.cluster.topics])
     committed = {row.partition for row in group.partitions if row.committed is not None}
-    awaited: dict[TopicPartition, int | None] = {key: None for key in partitions if key not in committed}
+    awaited = {key: PartitionLag(key, None, None, None, None) for key in partitions if key not in committed}
     if awaited:
         with suppress(KafkaError):  # the counts then stay unknown
             rows = await admin.groups.lag(group.group_id, awaited)
-            awaited |= {row.partition: _unread(row) for row in rows if row.partition in awaited}
+            awaited |= {row.partition: row._replace(lag=_unread(row)) for row in rows if row.partition in awaited}
     return awaited
 
 

@@ -9,9 +9,9 @@ from starlette.responses import Response
 from ottla.client.admin.controller import only
 from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.impact import impact_of_deleting, impact_of_forgetting
-from ottla.client.admin.lag import count_uncommitted, total_lag
+from ottla.client.admin.lag import GroupLag
 from ottla.client.admin.offset_reset import PlannedOffset, ResetRefused, apply_reset, plan_reset
-from ottla.client.admin.unread import count_missed, may_be_markers
+from ottla.client.admin.unread import may_be_markers, measure_progress
 from ottla.client.requests.positions import RESET, parse_position
 from ottla.client.requests.results import all_or_raise
 from ottla.console.forms import Form, FormField, run_form
@@ -20,7 +20,7 @@ from ottla.console.queries.lag import list_groups, time_lags
 from ottla.console.queries.partitions import all_topics
 from ottla.console.tables import paginate, search
 from ottla.console.visit import INT64_MAX, Visit, parse_integer, url
-from ottla.errors import UnknownTopicOrPartition
+from ottla.errors import GroupIdNotFound, UnknownTopicOrPartition
 from ottla.inputs.times import InvalidTime
 from ottla.model import TopicPartition
 
@@ -41,23 +41,30 @@ def _home(visit: Visit) -> str:
 
 
 async def offsets(visit: Visit) -> Response:
-    group = await _describe(visit)
+    try:
+        group = await _describe(visit)
+    except GroupIdNotFound:
+        if topic := visit.text("topic"):  # a problem links to a required group, which may never have run
+            return visit.redirect(url(f"/topics/{topic}/consumers"))
+        raise
     owners: defaultdict[TopicPartition, list[str]] = defaultdict(list)
     for member in group.members:
         for partition in member.assignment or ():
             owners[partition].append(member.client_id or member.member_id)
     rows = await visit.admin.groups.lag(group.group_id, owners)
+    measured = await measure_progress(visit.admin, [GroupLag(group.group_id, group.group_type, group.state, rows)])
+    progress = measured[group.group_id]
+    rows = sorted(({row.partition: row for row in rows} | progress.awaited).values())
     table = paginate(visit, rows, "partition", "lag")
-    missed = await count_missed(visit.admin, group, rows)
     return visit.render(
         "offsets.html",
         group=group,
         table=table,
         owners=owners,
-        lag=total_lag(rows),
-        missed=missed,
-        may_be_markers=may_be_markers(missed),
-        uncommitted=count_uncommitted(visit.admin.cluster, rows),
+        lag=progress.unread,
+        missed=progress.missed,
+        may_be_markers=may_be_markers(progress.missed),
+        uncommitted=progress.uncounted,
         unavailable=sum(not row.is_available for row in rows),
         ages=await time_lags(visit.admin, table.rows, visit.now_ms),
     )
