@@ -43,7 +43,7 @@ EXHAUSTED: Final = Family(
 )
 DISCARDED: Final = Family(
     "ottla_share_group_discarded_records_total",
-    "Those of them that got no dead letter, and rejected ones whose dead letter could not be written.",
+    "Those of them that got no dead letter from the broker, and rejected ones whose dead letter could not be written.",
     _TOPIC,
 )
 SHARE_STATE_SECONDS: Final = 2.0

@@ -3,8 +3,11 @@
 import asyncio
 import contextvars
 import logging
+import math
 import weakref
 from collections import Counter
+from decimal import Decimal
+from itertools import pairwise
 from logging.handlers import BufferingHandler
 
 import pytest
@@ -119,6 +122,53 @@ async def test_a_record_is_bad_after_its_last_attempt(script, kind, is_batched, 
     else:
         (letter,) = await dead_letters()
         assert (letter.value, letter.headers[-1][1].endswith(reason)) == (b"1", True)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@staged
+async def test_the_parts_of_a_batch_wait_as_its_last_attempt_has_asked(script, kind):
+    def limited(_):
+        times.append(script.loop.now)
+        return Retry(1000)
+
+    await prepare(script, kind, 4)
+    times = []
+    await run(kind, Batched(limited), DeadLetters("dead", max_attempts=2))
+    assert len(times) >= 2 + 6  # two halves and four single records
+    assert min(later - earlier for earlier, later in pairwise(times)) >= 0.999
+
+
+@pytest.mark.parametrize("delay_ms", [-3, -0.5, -(10**15), -math.inf, Decimal(-1)])
+def test_a_negative_delay_means_now(delay_ms):
+    assert Retry(delay_ms) == Retry(0)
+
+
+@staged
+async def test_requested_waits_do_not_lengthen_the_delay_after_an_error(script):
+    def handle(record):
+        times.append(script.loop.now)
+        if len(times) == 11:
+            fail(record)
+        return Retry(10) if len(times) <= 10 else None
+
+    await prepare(script, "process", 1)
+    times = []
+    await run("process", handle, DeadLetters("dead"))
+    assert times[11] - times[10] < 0.2
+
+
+@pytest.mark.parametrize("collection", [list, tuple])
+@pytest.mark.parametrize("kind", ["process", "queue", "replay"])
+@staged
+async def test_a_retry_among_a_handlers_results_repeats_the_record(script, kind, collection):
+    def handle(record):
+        calls.append(record.offset)
+        return collection([None, Retry(0) if len(calls) == 1 else None])
+
+    await prepare(script, kind, 1)
+    calls = []
+    await run(kind, handle, THRICE)
+    assert calls == [0, 0]
 
 
 @pytest.mark.parametrize("is_batched", [False, True])

@@ -2,109 +2,42 @@
 
 import asyncio
 from collections import Counter
-from contextlib import asynccontextmanager
 from unittest.mock import patch
 
 import pytest
 from prometheus_client import CollectorRegistry
 
-from ottla.client import Admin, Batched, ClusterSettings, ConsumerCollector, DeadLetters, Retry, ShareConsumer, sync
+from ottla.client import Admin, Batched, ClusterSettings, ConsumerCollector, DeadLetters, Retry, sync
 from ottla.client.admin import ConfigResource, ResourceType
 from ottla.client.admin.share_groups import ShareGroups, ShareOffset
 from ottla.client.errors import NotAssigned
-from ottla.client.registry.errors import RegistryUnavailable
-from ottla.client.serializers import PreparedDeserializer
 from ottla.client.worker.queue.source import WAITING_JOBS
 from ottla.errors import OffsetNotAvailable, RequestTimedOut, UnsupportedVersion
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.share_acknowledge import ShareAcknowledgeRequest
 from ottla.protocol.messages.share_fetch import ShareFetchRequest
-from tests.client.worker.processing import FOREVER, T0, Handler, dead_letters, distinct, fill, member
+from tests.client.worker.processing import FOREVER, T0, Handler, dead_letters, member
+from tests.client.worker.queues import (
+    POLICY,
+    BadJob,
+    FromRegistry,
+    Jobs,
+    cut_off,
+    lag,
+    prepare,
+    use_up,
+    work,
+    worker,
+    working,
+)
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
-
-
-class BadJob(Exception):
-    pass
-
-
-POLICY = DeadLetters("dead", bad=BadJob)
 
 
 @pytest.fixture(autouse=True)
 def rare_checks(monkeypatch):
     """Each simulated fetch costs real time."""
     monkeypatch.setattr("ottla.client.share.session.BUSY_WAIT_MS", 400)
-
-
-class Jobs(Handler):
-    """Also notes the delivery count of each call."""
-
-    def __init__(self, *arguments, **options):
-        super().__init__(*arguments, **options)
-        self.deliveries = []
-
-    async def __call__(self, record):
-        self.deliveries.append(record.delivery_count)
-        await super().__call__(record)
-
-
-class FromRegistry(PreparedDeserializer):
-    """It gets its schema at the loop time `back_at`."""
-
-    def __init__(self, back_at):
-        self.back_at, self.is_ready = back_at, False
-
-    def prepared(self, data, headers, *, is_key):
-        return int if self.is_ready else None
-
-    async def prepare(self, data, headers, *, is_key):
-        if asyncio.get_running_loop().time() < self.back_at:
-            raise RegistryUnavailable("down")
-        self.is_ready = True
-
-
-async def prepare(script, count, *, start="earliest"):
-    await fill(script, distinct(count))
-    async with Admin(PLAIN_ADDRESS) as admin:
-        await admin.alter_configs({ConfigResource(ResourceType.GROUP, "g"): {"share.auto.offset.reset": start}})
-        await admin.create_topic("dead", partitions=1, configs={"message.timestamp.type": "LogAppendTime"})
-
-
-async def lag():
-    async with Admin(PLAIN_ADDRESS) as admin:
-        return (await admin.share_groups.offsets("g"))[T0].lag
-
-
-def worker(**options):
-    return ShareConsumer(PLAIN_ADDRESS, group="g", **options)
-
-
-async def use_up(deliveries):
-    """Acquire and release the first job."""
-    async with worker() as peer:
-        await peer.subscribe("t")
-        for _ in range(deliveries):
-            await peer.release(await peer.next_record())
-
-
-async def work(handler, consumer=None, **options):
-    async with consumer or worker() as consumer:
-        await consumer.subscribe("t")
-        await consumer.process(handler, until_end=True, **options)
-
-
-@asynccontextmanager
-async def working(handler, consumer=None, **options):
-    """Process in a task. The block begins once there is an assignment, and closes the consumer at its end."""
-    async with consumer or worker() as consumer:
-        await consumer.subscribe("t")
-        task = asyncio.create_task(consumer.process(handler, **options))
-        while not consumer.status().partitions:
-            await asyncio.sleep(0.1)
-        await asyncio.sleep(0.5)
-        yield consumer
-    await task
 
 
 @staged
@@ -223,17 +156,59 @@ async def test_a_handler_may_close_the_consumer_or_acknowledge_its_job_itself(sc
     await consumer.process(handle)
 
 
+@pytest.mark.parametrize("concurrency", [1, 2], ids=["delivered after its end", "delivered while it runs"])
 @staged
-async def test_a_job_whose_lock_is_lost_is_reported_and_does_not_run_twice_at_once(script):
+async def test_a_job_whose_lock_is_lost_is_reported_and_its_next_delivery_is_accepted(script, concurrency):
     await prepare(script, 1)
     handler = Jobs(default=20)
-    async with working(handler, concurrency=2):
-        for socket in list(script.sockets):
-            socket.broker_end.abort()
+    async with working(handler, concurrency=concurrency):
+        cut_off(script)
         await asyncio.sleep(3)
         assert sum("lost the lock of offset 0 of t-0" in warning for warning in script.warnings) == 1
         await asyncio.sleep(30)
-    assert (handler.deliveries, handler.most, await lag()) == ([1, 2], 1, 0)
+        assert (handler.deliveries, await lag()) == ([1], 0)
+
+
+@staged
+async def test_a_job_whose_acceptance_is_lost_does_not_run_again(script):
+    def lose_once(socket, api_key):
+        if not handler.finished or api_key not in (ApiKey.SHARE_FETCH, ApiKey.SHARE_ACKNOWLEDGE):
+            return False
+        script.stage.network.is_silent = lambda *_: False
+        script.loop.call_soon(socket.broker_end.abort)
+        return True
+
+    await prepare(script, 1)
+    handler = Jobs()
+    script.stage.network.is_silent = lose_once
+    await work(handler)
+    assert (handler.deliveries, "cannot accept" in script.warnings[0]) == ([1], True)
+
+
+@staged
+async def test_a_stop_accepts_the_next_delivery_of_a_job_that_it_waits_for(script):
+    await prepare(script, 1)
+    async with working(handler := Jobs(default=20), concurrency=2):
+        cut_off(script)
+        await asyncio.sleep(3)
+    assert (handler.finished, await lag()) == ([0], 0)
+
+
+@pytest.mark.parametrize("ending", ["fails", "releases"])
+@staged
+async def test_the_next_delivery_of_a_job_runs_after_a_first_that_has_not_finished_it(script, ending):
+    async def handle(job):
+        events.append(("start", job.delivery_count))
+        if job.delivery_count == 1:
+            await consumer.release(job) if ending == "releases" else cut_off(script)
+            await asyncio.sleep(5)
+        events.append(("end", job.delivery_count))
+        return Retry(0) if (ending, job.delivery_count) == ("fails", 1) else None
+
+    await prepare(script, 1)
+    consumer, events = worker(), []
+    await work(handle, consumer, concurrency=2)
+    assert events == [("start", 1), ("end", 1), ("start", 2), ("end", 2)]
 
 
 @staged
@@ -243,8 +218,7 @@ async def test_a_job_is_not_retried_after_its_lock_is_lost(script):
     async with working(first, on_error=lambda _: Retry(10_000)) as consumer:
         await consumer.subscribe("other")
         await asyncio.sleep(2)
-        for socket in list(script.sockets):
-            socket.broker_end.abort()
+        cut_off(script)
         await work(second)
     assert (first.deliveries, second.deliveries) == ([1], [2])
 
@@ -470,80 +444,6 @@ async def test_a_job_that_has_failed_in_a_late_delivery_keeps_no_other_from_runn
         await script.append("t", 1)
         await asyncio.sleep(2)
         assert (handler.finished, script.warnings) == ([1], [])
-
-
-@pytest.mark.parametrize("limit", [2, 5, 6])
-@staged
-async def test_a_stop_stores_a_job_only_in_the_last_delivery_that_its_group_allows(script, limit):
-    await prepare(script, 1)
-    async with Admin(PLAIN_ADDRESS) as admin:
-        await admin.alter_configs({ConfigResource(ResourceType.GROUP, "g"): {"share.delivery.count.limit": str(limit)}})
-    await use_up(limit - 2)
-    for stored in (0, 1):
-        async with working(Jobs(errors={0: ConnectionError("gone")}, default=0), on_error=POLICY) as consumer:
-            pass
-        assert (consumer.status().dead_letters, await lag()) == (stored, 1 - stored)
-    (letter,) = await dead_letters()
-    assert letter.headers[-1][1] == b"ConnectionError: gone; the worker stopped during the job's last delivery"
-
-
-@pytest.mark.parametrize("state", ["running", "undecoded", "cancelled", "exiting"])
-@staged
-async def test_any_stop_stores_any_unfinished_job_in_its_last_delivery(script, state):
-    class Exit(BaseException):
-        pass
-
-    await prepare(script, 1)
-    await use_up(4)
-    handler = Jobs(errors={0: Exit()}, default=0 if state == "exiting" else FOREVER)
-    async with worker(value_deserializer=FromRegistry(FOREVER**2) if state == "undecoded" else None) as consumer:
-        await consumer.subscribe("t")
-        task = asyncio.create_task(consumer.process(handler, on_error=POLICY, drain_timeout_ms=1000))
-        await asyncio.sleep(8)
-        if state == "cancelled":
-            task.cancel()
-    await asyncio.gather(task, return_exceptions=True)
-    (letter,) = await dead_letters()
-    assert (letter.value, await lag()) == (b"0", 0)
-    assert state == "exiting" or b"no attempt has failed in this delivery;" in letter.headers[-1][1]
-
-
-@pytest.mark.parametrize(
-    ("silent", "stored", "warning"),
-    [(ApiKey.DESCRIBE_CONFIGS, 1, "the stop assumes 5"), (ApiKey.PRODUCE, 0, "job t-0@0 is in its last delivery")],
-)
-@staged
-async def test_a_silent_broker_does_not_hold_up_the_stop_of_a_last_delivery(script, silent, stored, warning):
-    await prepare(script, 1)
-    await use_up(4)
-    async with working(lambda _: Retry(FOREVER), on_error=POLICY):
-        script.stage.network.is_silent = lambda _, key: key == silent
-        began = script.loop.now
-    assert script.loop.now - began < 16
-    assert (len(await dead_letters()), warning in script.warnings[0]) == (stored, True)
-
-
-@staged
-async def test_a_stop_takes_no_delivery_away_if_it_cannot_read_a_higher_limit(script):
-    await prepare(script, 1)
-    async with Admin(PLAIN_ADDRESS) as admin:
-        await admin.alter_configs({ConfigResource(ResourceType.GROUP, "g"): {"share.delivery.count.limit": "10"}})
-    await use_up(4)
-    async with working(lambda _: Retry(FOREVER), on_error=POLICY):
-        script.stage.network.is_silent = lambda _, key: key == ApiKey.DESCRIBE_CONFIGS
-    assert (len(await dead_letters()), await lag()) == (1, 1)
-
-
-@pytest.mark.parametrize("has_failed", [False, True])
-@staged
-async def test_a_stop_warns_of_an_unknown_delivery_limit_only_if_a_job_has_failed(script, has_failed):
-    await prepare(script, 1)
-    await use_up(1)
-    handler = Batched(lambda _: Retry(FOREVER), max_wait_ms=0 if has_failed else 20_000)
-    async with working(handler, on_error=POLICY) as consumer:
-        assert consumer.status().partitions[T0].pending_records == 1
-        script.stage.network.is_silent = lambda _, key: key == ApiKey.DESCRIBE_CONFIGS
-    assert (["the stop assumes 5" in one for one in script.warnings], await lag()) == ([True] * has_failed, 1)
 
 
 @staged

@@ -19,6 +19,7 @@ from ottla.protocol.messages.share_fetch import ShareFetchRequest
 from tests.simulation.applications.batches import choose_handler
 from tests.simulation.applications.process import Bug, WorkerApplication
 from tests.simulation.applications.processors import DEAD, BadRecord, letter_of
+from tests.simulation.applications.promise import Promise
 from tests.simulation.applications.stage import LOCK_SECONDS
 from tests.simulation.applications.workers import Queue, Worker, acknowledgements_of, check_settled
 from tests.simulation.loop import PROCESS
@@ -62,6 +63,7 @@ class Crew(Queue):
         self.given_up = set()
         """The jobs that the broker has given up at the delivery limit."""
         self.dead_letters = set()
+        self.promise = Promise(stage, self)
         self.outage_until = self.stalled_until = -1
         """Until when the handlers' database is down, and until when it does not respond."""
         self._stage = stage
@@ -71,10 +73,10 @@ class Crew(Queue):
     def patched(loop, crews):
         """Show `crews` how last deliveries end. Also use simulated time, excerpts, and fewer idle requests."""
 
-        async def store_at_stop(writer, record, *details, store=DeadLetterWriter.store_at_stop):
-            await store(writer, record, *details)
+        def note_unfinished(writer, record, *details, note=DeadLetterWriter.note_unfinished):
+            note(writer, record, *details)
             member = PROCESS.get()
-            member.checked(member.note_stored_at_stop, record)
+            member.checked(member.note_left_to_replay, record)
 
         def note_exhausted(given_up, group_id, partition, runs, note=GivenUp.note_exhausted):
             note(given_up, group_id, partition, runs)
@@ -88,19 +90,22 @@ class Crew(Queue):
             patch.multiple("ottla.client.share.session", **waits),
             patch("ottla.client.worker.queue.end.CHECK_SECONDS", 2),
             patch("ottla.broker.share.share_partition.MAX_WHOLE_BYTES", 150),
-            patch.object(DeadLetterWriter, "store_at_stop", store_at_stop),
+            patch.object(DeadLetterWriter, "note_unfinished", note_unfinished),
+            Promise.patched(),
             patch.object(GivenUp, "note_exhausted", note_exhausted),
         ):
             yield
 
     def note_given_up(self, partition, offsets):
-        """With `DeadLetters`, only a fault or a crash may end a job's last delivery."""
+        """With `DeadLetters`, only a fault, a crash or a lost connection may end a job's last delivery."""
         for offset in offsets:
             job = self._stage.topic_id(partition.topic), partition.partition, offset
             self.given_up.add(job)
             last = self.deliveries.get(job, Delivery(None, 0, 0))
             holders = [last.worker] if last.count == self.delivery_limit else self.members  # a response was not read
-            is_excused = self._stage.was_disturbed(last.at) or any(one.may_lose_jobs for one in holders)
+            self.promise.note_given_up(job, last)
+            is_excused = any(one.may_lose_jobs or one.was_cut_off(last.at) for one in holders)
+            is_excused = is_excused or self._stage.was_disturbed(last.at)
             require(is_excused, "job is given up", job, "after", last)
 
     async def lose_locks(self):
@@ -108,8 +113,8 @@ class Crew(Queue):
         network, loop = self._stage.network, self._stage.world.loop
         self.stalled_until = loop.now + 1.5 * LOCK_SECONDS
         await asyncio.sleep(LOCK_SECONDS)
-        for socket in [socket for member in self.members for socket in member.sockets]:
-            socket.broker_end.abort()
+        for member in self.members:
+            member.cut_off()
         self.outage_until = loop.now + 3 * LOCK_SECONDS
         await asyncio.sleep(LOCK_SECONDS)
         network.unreachable += self.members
@@ -150,10 +155,17 @@ class CrewMember(WorkerApplication):
         """The error that the current call of `process` must raise."""
         self.finished = set()
         """The jobs that it has finished since it last acquired them."""
+        self.succeeded_at = {}
+        """When each job's handler has last returned."""
+        self.cut_off_at = []
+        """When the broker has closed its connections."""
+        self.ended_at = math.inf
         self._handler = choose_handler(self, self.handle)
         self._running = {}
         """For the task of each running handler, its jobs."""
         self._last_jobs = []
+        self._is_in_first_call = True
+        """Each call of `process` remembers only the jobs that it has finished itself."""
         self._attempts = defaultdict(Attempts)
         """By job and delivery count."""
         self._locked_at = {}
@@ -167,8 +179,26 @@ class CrewMember(WorkerApplication):
         return self.random.choice((None, self.on_error, policy, policy, policy))
 
     @property
+    def has_dead_letters(self):
+        return isinstance(self.options["on_error"], DeadLetters)
+
+    @property
     def may_lose_jobs(self):
-        return self.has_crashed or self.cancellations or not isinstance(self.options["on_error"], DeadLetters)
+        return self.has_crashed or self.cancellations or not self.has_dead_letters
+
+    def kill(self):
+        self.ended_at = min(self.ended_at, self.loop.now)
+        super().kill()
+
+    def cut_off(self):
+        """Close the worker's connections, which ends its locks."""
+        self.trace("is cut off")
+        self.cut_off_at.append(self.loop.now)
+        for socket in list(self.sockets):
+            socket.broker_end.abort()
+
+    def was_cut_off(self, since):
+        return any(at >= since - MARGIN_SECONDS for at in self.cut_off_at)
 
     async def main(self):
         self.trace("uses", {**self.options, "on_error": type(self.options["on_error"]).__name__})
@@ -200,6 +230,7 @@ class CrewMember(WorkerApplication):
             require(until_end or self.is_closing, "returned early", self)
             require(self.is_closing or not self.queue.not_accepted(waiting), "returned before the end", self)
         finally:
+            self._is_in_first_call = False
             self._note_stop()
         require(not self._running, "handler outlives the call", self, *self._running.values())
 
@@ -233,7 +264,7 @@ class CrewMember(WorkerApplication):
             raise
         else:
             if retry is None:
-                self._finish(jobs)
+                self._succeed(jobs)
             else:
                 self._note_failure(records, retry)
             return retry
@@ -247,7 +278,7 @@ class CrewMember(WorkerApplication):
         require(len(self._running) < self.options["concurrency"], "too many handlers", self)
         jobs = []
         for record in records:
-            job = self._job_of(record)
+            job = self.job_of(record)
             is_running = any(job in others for others in (jobs, *self._running.values()))
             require(not is_running, "job runs twice at once", self, record)
             require(self.loop.now <= self._locked_at[job] + LOCK_SECONDS, "start without a lock", self, record)
@@ -255,15 +286,18 @@ class CrewMember(WorkerApplication):
             require(not is_first or job not in self.finished, "finished job runs again", self, record)
             if not self.stage.was_disturbed(self._locked_at[job]):
                 self._check_attempt(record, len(records))
+            if job in self.succeeded_at and self.queue.deliveries[job].count > 1 and self._is_in_first_call:
+                require(self.stage.was_disturbed(self.succeeded_at[job]), "worker repeats its own job", self, record)
             jobs.append(job)
+        self.queue.promise.check_start(self, jobs)
         return jobs
 
-    def _job_of(self, record):
+    def job_of(self, record):
         source = self.stage.source_of(record.topic, record.partition, record)
         return source.topic.topic_id, source.index, record.offset
 
     def _attempts_at(self, record):
-        return self._attempts[self._job_of(record), record.delivery_count]
+        return self._attempts[self.job_of(record), record.delivery_count]
 
     def _has_no_attempt_left(self, record):
         return self._attempts_at(record).failures >= (self.queue.max_attempts or math.inf)
@@ -275,11 +309,11 @@ class CrewMember(WorkerApplication):
             attempts.retry_at = -math.inf if retry is None else self.loop.now + retry.delay_ms / 1000
 
     def _check_attempt(self, record, batch_size):
-        """Only a part of a split batch may run after the last attempt, or before a returned `Retry` is due."""
+        """Only a part of a split batch may run after the last attempt. Nothing runs before its `Retry` is due."""
         attempts = self._attempts_at(record)
+        require(self.loop.now >= attempts.retry_at - 0.01, "early retry", self, record)
         if batch_size >= attempts.batch_size:
             require(not self._has_no_attempt_left(record), "too many attempts", self, record)
-            require(self.loop.now >= attempts.retry_at - 0.01, "early retry", self, record)
 
     async def work(self, records, jobs):
         """Return None or a `Retry`."""
@@ -294,7 +328,7 @@ class CrewMember(WorkerApplication):
             self.queue.outage_until = self.loop.now + self.random.choice((2, 2 * LOCK_SECONDS))
         if self.stage.is_wild and self.loop.now < self.queue.outage_until:
             raise Bug
-        if isinstance(self.options["on_error"], DeadLetters) and any(_is_bad(one) for one in records):
+        if self.has_dead_letters and any(_is_bad(one) for one in records):
             raise BadRecord
         self.maybe_fail(0.02)
         return Retry(self.random.choice((0, 3000, LOCK_SECONDS * 1500))) if self.misbehaves(0.05) else None
@@ -306,7 +340,7 @@ class CrewMember(WorkerApplication):
         if decision is None:
             self._fail(failed.error)
         elif isinstance(decision, Skip):
-            self._finish(self._last_jobs)
+            self._succeed(self._last_jobs)
         return decision
 
     async def watch(self, failed, deciding):
@@ -321,14 +355,16 @@ class CrewMember(WorkerApplication):
             self._finish(jobs)
         return decision
 
-    def note_stored_at_stop(self, record):
-        """A worker that cannot look the limit up assumes the default, and so may store a job too early."""
-        job = self._job_of(record)
-        self.trace("stores offset", record.offset, "at its stop")
-        is_last = record.delivery_count == self.queue.delivery_limit
-        require(is_last or self.stage.was_disturbed(self._locked_at[job]), "job is stored too early", self, record)
+    def note_left_to_replay(self, record):
+        """The worker may accept this unfinished job, so the audit looks for its letter."""
+        self.trace("leaves offset", record.offset, "to a replay")
         self.queue.dead_letters.add(letter_of(record))
-        self._finish([job])
+        self.queue.done.add(self.job_of(record))
+
+    def _succeed(self, jobs):
+        self.queue.promise.succeeded |= dict.fromkeys(jobs, self)
+        self.succeeded_at |= dict.fromkeys(jobs, self.loop.now)
+        self._finish(jobs)
 
     def _finish(self, jobs):
         self.queue.done.update(jobs)
@@ -372,9 +408,10 @@ class CrewMember(WorkerApplication):
         self.finished.discard(job)
 
     def may_give_up(self, job, acquired_at):
-        """Without a fault, only a crash gives up a finished job, and only a crash or a stop any other."""
+        """Without a fault, only a crash or a cut gives up a finished job. A stop may give up any other."""
+        is_lost = self.was_cut_off(acquired_at)
         has_stopped = self._serving_since > acquired_at - MARGIN_SECONDS
-        return self.has_crashed or self.cancellations or (has_stopped and job not in self.finished)
+        return self.has_crashed or self.cancellations or is_lost or (has_stopped and job not in self.finished)
 
 
 def _is_bad(record):

@@ -9,6 +9,7 @@ FINISHED_LIST, STAGE = "client/consumer/finished_list.py", "client/worker/stage/
 SCHEDULE, ATTEMPTS = "client/worker/schedule.py", "client/worker/attempts.py"
 REPLAY, POSITIONS = "client/worker/replay.py", "client/consumer/commit_positions.py"
 QUEUE, LETTERS = "client/worker/queue/", "client/worker/letters/writer.py"
+LAST = QUEUE + "last_deliveries.py"
 PLANTED_IN_CLIENT = {
     # Membership
     "no_heartbeats_in_a_rebalance": Planted(
@@ -70,7 +71,7 @@ PLANTED_IN_CLIENT = {
         PARTITIONS + "source.py", "return self.windows.position(state)", "return state.position", 9
     ),
     "bad_record_is_skipped_unstored": Planted(
-        "client/worker/letters/sender.py", "await self._send(PLAIN, record, headers)", "pass", 84
+        "client/worker/letters/sender.py", "return await self._send(PLAIN, letter)", "return 0", 84
     ),
     # `transform`
     "offset_passes_an_unfinished_record": Planted(
@@ -102,7 +103,7 @@ PLANTED_IN_CLIENT = {
     "outage_splits_a_batch": Planted(ATTEMPTS, "dead_letters.is_bad(failed, jobs):", "True:", 94),
     "bad_record_takes_its_neighbour_along": Planted(ATTEMPTS, "if len(jobs) == 1:", "if len(jobs) <= 2:", 77),
     "cancelled_batch_counts_as_finished": Planted(
-        ATTEMPTS, "self._repeat(work, [work.jobs])", "self._schedule.end(work, is_finished=isinstance(work, Batch))", 77
+        ATTEMPTS, "work.repeat_in([work.jobs])", "return self._schedule.end(work, is_finished=True)", 77
     ),
     "kept_record_loses_its_outputs": Planted(SCHEDULE, "= earlier.outputs, earlier", "= (), earlier", 48),
     "unfinished_record_is_kept": Planted(
@@ -148,7 +149,7 @@ PLANTED_IN_CLIENT = {
     ),
     # A queue's `process`
     "stop_accepts_unfinished_jobs": Planted(
-        QUEUE + "releases.py", "send(AcknowledgeType.RELEASE", "send(AcknowledgeType.ACCEPT", 86
+        LAST, "(AcknowledgeType.RELEASE, others)", "(AcknowledgeType.ACCEPT, others)", 86
     ),
     "stop_waits_for_no_job": Planted(QUEUE + "source.py", "worker.drain(windows)", "worker.drain(set())", 35),
     "worker_renews_no_lock": Planted(
@@ -159,12 +160,19 @@ PLANTED_IN_CLIENT = {
     ),
     "failed_job_is_released": Planted(
         QUEUE + "source.py",
-        "self._take_held([job for job, lock in self._lock_of.items() if not self._locks.is_held(lock)])",
-        "self._acknowledgements.send(AcknowledgeType.RELEASE, self._take_held([j for j in self._lock_of if j.outage]))",
+        "self._report_lost(self._lock_of.values())",
+        "self._acknowledgements.send(AcknowledgeType.RELEASE, "
+        "[lock for job, lock in self._lock_of.items() if job.outage and self._locks.is_held(lock)])",
         86,
     ),
     "second_delivery_runs_beside_the_first": Planted(
-        QUEUE + "source.py", "(window := self._windows.get(record[:3])) is None", "True", 73
+        QUEUE + "source.py", "if lock.record[:3] in self._windows:", "if False:", 60
+    ),
+    "finished_job_runs_in_its_second_delivery": Planted(
+        QUEUE + "source.py", "self._unconfirmed.add(lock, endings[lock])", "pass", 60
+    ),
+    "job_that_has_not_run_is_accepted_in_its_second_delivery": Planted(
+        QUEUE + "source.py", "if endings[lock] is not Ending.UNFINISHED:", "if True:", 60
     ),
     "job_starts_without_its_lock": Planted("client/worker/assembly.py", " and locks.may_start(record)", "", 31),
     "fetch_drops_its_acknowledgements": Planted(
@@ -190,17 +198,37 @@ PLANTED_IN_CLIENT = {
     "failed_job_stays_alone": Planted(
         QUEUE + "source.py", "job.is_finished or job.outage is not None", "job.is_finished", 60
     ),
-    "stop_releases_a_last_delivery": Planted(
-        QUEUE + "releases.py", "delivery_count >= limit", "delivery_count > limit", 60
-    ),
-    "stop_assumes_the_default_limit": Planted(QUEUE + "releases.py", "return int(limit)", "return DEFAULT_LIMIT", 60),
-    "stop_waits_for_no_letter": Planted(QUEUE + "source.py", "await self._releases.wait()", "pass", 87),
-    "stop_accepts_a_job_unstored": Planted(LETTERS, "await self._store(record, reason)", "pass", 60),
     "one_attempt_too_many": Planted(LETTERS, "for job in jobs) + 1", "for job in jobs)", 89),
     "failure_counts_twice": Planted(LETTERS, "job.counted_failures += 1", "job.counted_failures += 2", 89),
     "returned_retry_finishes_its_job": Planted("client/worker/retries.py", "raise RetryRequested(entry)", "pass", 89),
     "returned_retry_loses_its_delay": Planted(LETTERS, "return error.retry", "return retry", 89),
+    "split_batch_does_not_wait": Planted(ATTEMPTS, "and work.rest is not None:", "and False:", 89),
     "blockage_is_silent": Planted("broker/share/share_partition.py", "self._blockage.begin(window)", "pass", 60),
+    # Last deliveries
+    "last_delivery_is_not_stored": Planted(LAST, "delivery_count < limit", "delivery_count <= limit", 60),
+    "worker_assumes_the_default_limit": Planted(QUEUE + "delivery_limit.py", "return int(limit)", "return 5", 60),
+    "provisional_letter_is_not_sent": Planted(
+        LETTERS, "partition = await self._sender.send(record, headers)", "partition = 0", 60
+    ),
+    "job_starts_before_its_letter": Planted(LAST, "return not self._holds", "return True", 60),
+    "retry_starts_before_a_letter": Planted(
+        "client/worker/assembly.py", "return last_deliveries.may_start_jobs()", "return True", 60
+    ),
+    "job_without_its_lock_gets_a_receipt": Planted(ATTEMPTS, "job.is_left_out = True", "pass", 60),
+    "bad_job_gets_a_receipt": Planted(ATTEMPTS, "work.jobs[0].is_skipped = True", "pass", 89),
+    "stopped_job_gets_a_receipt": Planted(
+        LAST, "self.end(lock, Ending.UNFINISHED, job)", "self.end(lock, Ending.SUCCEEDED, job)", 60
+    ),
+    "finished_job_gets_no_receipt": Planted(
+        LETTERS, "await self._sender.send_receipt(letter.letter_id, letter.partition)", "pass", 60
+    ),
+    "stop_waits_for_no_letter": Planted(QUEUE + "source.py", "await self._last_deliveries.wait()", "pass", 87),
+    "stop_stores_only_if_all_jobs_were_redelivered": Planted(
+        LAST,
+        "others = [lock for lock in jobs if lock not in self._deliveries]",
+        "others = [] if all(lock in self._deliveries for lock in jobs) else list(jobs)",
+        60,
+    ),
     # Several brokers
     "seek_forgets_the_epochs": Planted(
         "client/consumer/subscription.py", "or not 0 <= offset <= self.fetch_offset:", "or True:", 18

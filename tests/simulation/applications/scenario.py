@@ -286,6 +286,8 @@ class Scenario:
         for group in self.groups + self.queues:
             if isinstance(group, Workshop | Crew):
                 await check_dead_letters(self.stage, group.dead_letters)
+            if isinstance(group, Crew):
+                await group.promise.check()
             if isinstance(group, Line):
                 inputs = [one for name in group.topics for one in self.world.model.partitions(name)]
                 read = partial(self.operator.must, self.operator.committed_offset, group.name)

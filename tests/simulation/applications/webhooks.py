@@ -33,6 +33,8 @@ class Webhooks(Crew):
         super().__init__(stage, name, [STEADY])
         self.max_attempts = max_attempts
         self.is_endpoint_down = True
+        self.killers = set()
+        """The jobs that kill each worker that runs them."""
 
     def let_all_jobs_end(self):
         self.is_endpoint_down = self.max_attempts is not None
@@ -43,6 +45,11 @@ class Caller(CrewMember):
         return DeadLetters(DEAD, bad=BadRecord, max_attempts=self.queue.max_attempts)
 
     async def work(self, records, jobs):
+        if not self.queue.killers.isdisjoint(jobs):
+            await asyncio.sleep(self.random.choice((0, 0.3, 1.5)))
+            self.trace("is killed by its job")
+            self.kill()
+            await self.loop.create_future()
         if any(map(is_slow, jobs)):
             await asyncio.sleep(LOCK_SECONDS + 5)
         if not self.queue.is_endpoint_down or not any(map(always_fails, jobs)):
@@ -62,7 +69,7 @@ class LastCaller(Caller):
 
 
 class Deployments:
-    """Restarts the workers in turn. Nothing crashes meanwhile, so nothing excuses a job that is stuck or lost."""
+    """Restarts the workers in turn, and later has jobs kill them. No fault excuses a job that is stuck or lost."""
 
     def __init__(self, stage, operator, queue):
         self.stage, self.world, self.random = stage, stage.world, stage.world.random
@@ -77,9 +84,11 @@ class Deployments:
         await self._add_jobs(16)
         for _ in range(self.queue.delivery_limit + len(self.workers)):
             await self._restart_oldest()
+        await self._survive_killers()
         if self.queue.max_attempts is None:
             await self._block_a_partition()
         await self._run_until_end()
+        await self.queue.promise.check_without_faults()
         self.queue.is_endpoint_down = self.stage.is_wild = True
 
     def _start(self, kind):
@@ -109,8 +118,37 @@ class Deployments:
             await self._add_jobs(2)
             await self.world.eventually(self._check_healthy_jobs)
 
+    async def _survive_killers(self):
+        """Mix crashes, lost locks and stops while other jobs run or wait for a retry, until the killers are gone."""
+        partition = self.random.choice(self.partitions)
+        offsets = self.random.sample(range(partition.end_offset, partition.end_offset + 22), self.random.choice((1, 2)))
+        self.queue.killers = {(partition.topic.topic_id, partition.index, offset) for offset in offsets}
+        await self._add_jobs(22, partition)
+        await self.world.within_limit(self.world.loop.spawn(self._supervise()), "killer stays", self._describe)
+
+    async def _supervise(self):
+        while not self.queue.killers.isdisjoint(self._unfinished()):
+            await asyncio.sleep(self.random.choice((0.5, 1, 3, 6)))
+            worker = self.random.choice(self.workers)
+            if worker.is_alive:
+                self.random.choice((worker.cut_off, worker.stop, lambda: None, lambda: None))()
+            for ended in [one for one in self.workers if not one.is_alive]:
+                self.workers.remove(ended)
+                self._start(Caller)
+        for stopped in [one for one in self.workers if one.is_stopping or not one.is_alive]:
+            await stopped.exited
+            self.workers.remove(stopped)
+            self._start(Caller)
+
+    def _describe(self):
+        return str(self._unfinished())
+
     def _unfinished(self):
-        return [job for job in self.queue.waiting_jobs() if job not in self.queue.confirmed]
+        """The response to an acceptance is lost if its worker dies or is cut off."""
+        workers = {job: self.queue.deliveries[job].worker for job in self.queue.accepted}
+        unconfirmed = {job for job, worker in workers.items() if worker.has_crashed or worker.cut_off_at}
+        over = self.queue.confirmed | unconfirmed | self.queue.given_up
+        return [job for job in self.queue.waiting_jobs() if job not in over]
 
     async def _check_healthy_jobs(self):
         left = [job for job in self._unfinished() if not always_fails(job)]
@@ -140,6 +178,6 @@ class Deployments:
         while len(self.workers) > 1:
             await asyncio.sleep(self.random.choice((0.1, 10)))
             await self._stop_oldest()
-        await self.world.within_limit(last.exited, "until_end does not end", lambda: str(self._unfinished()))
+        await self.world.within_limit(last.exited, "until_end does not end", self._describe)
         require(not self._unfinished(), "until_end leaves jobs", self._unfinished())
         require(not self._blockages(), "blockage is still reported", self._blockages())

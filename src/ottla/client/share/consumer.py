@@ -190,9 +190,13 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
         this worker, and uses up no delivery attempt. A worker stops acquiring when it holds 100 jobs more than its
         handlers take at once. If they take more than 100, the limit is twice their number.
 
-        A job whose lock is lost is logged, and is delivered again. Its handler goes on, and this worker starts the job
-        again only after that. A stop accepts the running jobs once they have finished, and releases the waiting ones.
-        If a job is in its last delivery, so that the broker would give it up, `DeadLetters` stores it instead.
+        A job whose lock is lost is logged, and is delivered again. Its handler goes on. If that handler finishes
+        the job, this worker accepts the new delivery without running it. A stop accepts the running jobs once they have
+        finished, and releases the waiting ones.
+
+        The broker gives a job up after its last delivery. With `DeadLetters`, the worker therefore stores such a job as
+        a dead letter before it calls the handler, and adds a receipt if the job succeeds. So every job either finishes
+        or is in the dead-letter topic, even if the worker crashes.
 
         Outages are logged and outlasted, except with `until_end`. Cancelling this call cancels the running handlers.
 
@@ -268,7 +272,7 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
         found = {"membership": member.membership.describe_absence(), "fetch": member.describe_fetch_outage(now)}
         if self._running_call.source is not None:
             found |= self._running_call.source.problems()
-        found["dead_letters"] = self._running_call.letters.describe_run(now)
+        found["dead_letters"] = found.get("dead_letters") or self._running_call.letters.describe_run(now)
         return {kind: sentence for kind, sentence in found.items() if sentence is not None}
 
     @hot_path

@@ -14,7 +14,7 @@ from ottla.client.share.membership import PartitionId
 from ottla.client.share.records import ShareRecord
 from ottla.clock import real_monotonic
 from ottla.errors import KafkaError
-from ottla.model import TopicPartition
+from ottla.model import AcknowledgeType, TopicPartition
 
 MAX_IDLE_SECONDS: Final = 300.0
 """Buffered records are renewed for this long after the application's last activity."""
@@ -44,6 +44,8 @@ class RecordLock:
     """Identifies the `processing` block or the worker that will acknowledge the record."""
     renewal_error: KafkaError | None = None
     """Why the last renewal has failed, if it has."""
+    acknowledged_as: AcknowledgeType | None = None
+    """Set once the record's acceptance, release or rejection is queued."""
 
     @property
     def is_expired(self) -> bool:
@@ -160,9 +162,9 @@ class Locks:
         return records
 
     def take_all(self) -> list[RecordLock]:
-        """Hand the buffered locks that are still held to a worker."""
+        """Hand the buffered locks to a worker. Lost locks are included, since a job in its last delivery is stored."""
         self._polls += 1
-        locks = [lock for lock in self._buffer if self.is_held(lock)]
+        locks = [lock for lock in self._buffer if lock.acknowledged_as is None]
         self._buffer.clear()
         for lock in locks:
             lock.is_buffered, lock.poll = False, self._polls

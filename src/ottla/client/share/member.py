@@ -71,6 +71,7 @@ class ShareGroupMember:
         for lock in dict.fromkeys(locks):
             grouped[lock.node_id, lock.partition].append(lock)
             if kind is not AcknowledgeType.RENEW:
+                lock.acknowledged_as = kind
                 self.locks.remove(lock)
         sent: dict[PendingAcknowledgement, list[RecordLock]] = {}
         for (node_id, partition), group in grouped.items():

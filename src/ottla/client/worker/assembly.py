@@ -28,8 +28,9 @@ from ottla.client.worker.partitions.offset_commits import OffsetCommits
 from ottla.client.worker.partitions.source import PartitionSource
 from ottla.client.worker.partitions.windows import ConsumerParts, Windows
 from ottla.client.worker.queue.acknowledgements import Acknowledgements
+from ottla.client.worker.queue.delivery_limit import DeliveryLimit
 from ottla.client.worker.queue.end import wait_for_end
-from ottla.client.worker.queue.releases import Releases
+from ottla.client.worker.queue.last_deliveries import LastDeliveries
 from ottla.client.worker.queue.source import QueueSource
 from ottla.client.worker.schedule import Purpose, Schedule
 from ottla.client.worker.stage.completion import TransactionCommits
@@ -108,7 +109,10 @@ def assemble_for_queue(
         """Return whether a job may start: it is no receipt, and this worker still holds its lock."""
         return is_no_receipt(record) and locks.may_start(record)
 
-    new_schedule = partial(_new_schedule, options, purpose=Purpose.QUEUE, max_bytes=sys.maxsize, is_owner=lambda: True)
+    def may_start() -> bool:
+        return last_deliveries.may_start_jobs()
+
+    new_schedule = partial(_new_schedule, options, purpose=Purpose.QUEUE, max_bytes=sys.maxsize, is_owner=may_start)
     options = options._replace(admits=admits, decode=deserialized_share_record)
     if (dead_letters := _dead_letter_writer(options, host, throttle)) is not None:
         dead_letters.is_subscribed_to = lambda topic: topic in membership.topics
@@ -116,8 +120,9 @@ def assemble_for_queue(
     worker = Worker(options, new_schedule, dead_letters, host.letters, preparations, throttle)
     end = partial(wait_for_end, cluster, member) if options.until_end else None
     acknowledgements = Acknowledgements(member)
-    releases = Releases(cluster, member, acknowledgements, worker)
-    return QueueSource(worker, member, acknowledgements, releases, deserializers, end)
+    limit = DeliveryLimit(cluster, member.group_id, throttle)
+    last_deliveries = LastDeliveries(worker, member, acknowledgements, limit, host.api_timeout_ms / 1000)
+    return QueueSource(worker, member, acknowledgements, last_deliveries, deserializers, end)
 
 
 def _new_schedule(

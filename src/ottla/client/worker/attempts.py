@@ -127,7 +127,10 @@ class Attempts:
 
     def _is_admitted(self, job: Job) -> bool:
         """Return whether the handler gets a record. The default check is skipped for a record without headers."""
-        return (self._admits_without_headers and not job.fields[HEADERS]) or self._admits(job.record)
+        if (self._admits_without_headers and not job.fields[HEADERS]) or self._admits(job.record):
+            return True
+        job.is_left_out = True
+        return False
 
     def _record_of(self, job: Job) -> Any:
         """Return the record for the handler, or raise the error that `on_error` gets instead."""
@@ -193,25 +196,27 @@ class Attempts:
         self._end(work, is_finished=True)
 
     def end_interrupted(self, work: Work) -> None:
-        """End an attempt that does not count, because one of its records or the whole call is given up."""
-        self._repeat(work, [work.jobs])
+        """End an attempt that does not count, because one of its records or the whole call is given up.
 
-    def _repeat(self, work: Work, parts: list[list[Job]]) -> None:
-        """End an attempt unfinished, and have a batch run again in `parts`. Abandoned records do not run again."""
+        The other records of a batch run again.
+        """
         if isinstance(work, Batch):
-            work.repeat_in(parts)
+            work.repeat_in([work.jobs])
         self._end(work, is_finished=False)
 
     def end_failed(self, work: Work, error: BaseException, decision: object = None) -> None:
         """Carry out the decision of `consult`. Any result other than a split, `Retry` or `Skip` stops the worker."""
         if isinstance(decision, _Split):
-            self._repeat(work, decision.parts)
+            assert isinstance(work, Batch)
+            work.repeat_in(decision.parts)
+            self._end_part(work, error, is_finished=False)
         elif work.is_abandoned:
             if not isinstance(error, asyncio.CancelledError | RetryRequested):
                 _log.warning("the abandoned handler of %s has failed: %r", describe(work), reason_of(error).text)
             self.end_interrupted(work)
         elif isinstance(decision, Skip):
-            self._end(work, is_finished=True)
+            work.jobs[0].is_skipped = True
+            self._end_part(work, error, is_finished=True)
         elif isinstance(decision, Retry):
             self._note_failure(work, error)  # first, because a queue looks for it when the attempt ends
             self._end(work, is_finished=False)
@@ -219,6 +224,19 @@ class Attempts:
         else:
             self._stop_worker(work, error, decision)
             self._end(work, is_finished=False)
+
+    def _end_part(self, work: Work, error: BaseException, *, is_finished: bool) -> None:
+        """End an attempt that is not retried. The next part of a split batch waits if the handler has asked for that.
+
+        A handler may return `Retry(1000)` in a batch's last attempt, because a service limits its rate. The batch is
+        then split. Without the wait, each of its parts would call that service at once.
+        """
+        if isinstance(error, RetryRequested) and isinstance(work, Batch) and work.rest is not None:
+            next_part, work.rest = work.rest, None
+            self._end(work, is_finished=is_finished)
+            self._start_retry_timer(next_part, error, error.retry)
+        else:
+            self._end(work, is_finished=is_finished)
 
     def _stop_worker(self, work: Work, error: BaseException, decision: object) -> None:
         """Have `process` raise `error`, with a note that names the record."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from numbers import Number
 
 from ottla.client.arguments.validation import NON_NEGATIVE_INT32, check_settings
 from ottla.client.consumer.records import ConsumerRecord
@@ -31,12 +32,14 @@ class Retry:
     repeats a whole batch, and is not passed to an `on_error` function.
 
     Attributes:
-        delay_ms: How long to wait first.
+        delay_ms: How long to wait first. A negative delay, as until a time that has just passed, becomes 0.
     """
 
     delay_ms: int = 1000
 
     def __post_init__(self) -> None:
+        if isinstance(self.delay_ms, Number) and self.delay_ms < 0:
+            object.__setattr__(self, "delay_ms", 0)
         check_settings(self, delay_ms=NON_NEGATIVE_INT32)
 
 

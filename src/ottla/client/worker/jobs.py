@@ -6,6 +6,7 @@ import math
 import operator
 from collections import deque
 from collections.abc import Callable, Sequence
+from enum import Enum, auto
 from typing import Final, NamedTuple, cast
 
 from ottla.client.consumer.deserializing import Deserializers
@@ -25,6 +26,17 @@ HEADERS: Final = 6
 OVERHEAD_BYTES: Final = 400
 """The approximate size of a pending record's objects, and of each header's, without the data."""
 _NEVER: Final = math.inf
+
+
+class Ending(Enum):
+    """What has become of one delivery of a queue's job."""
+
+    SUCCEEDED = auto()
+    """The handler has returned."""
+    SKIPPED = auto()
+    """The handler has failed, and `on_error` has skipped the job or stored it as a dead letter."""
+    UNFINISHED = auto()
+    """The job still has to run, as after a stop or a lost lock."""
 
 
 class Intake(NamedTuple):
@@ -58,6 +70,8 @@ class Job:
         "is_blameless",
         "is_blocked",
         "is_finished",
+        "is_left_out",
+        "is_skipped",
         "lane",
         "last_failure",
         "log_letter",
@@ -67,6 +81,7 @@ class Job:
         "output_size",
         "outputs",
         "refusal",
+        "requested_waits",
         "size",
         "window",
     )
@@ -89,6 +104,8 @@ class Job:
         self.attempts = 0
         self.counted_failures = 0
         """The attempts that were retried and count toward `max_attempts`."""
+        self.requested_waits = 0
+        """The attempts in which the handler has returned `Retry`. They do not lengthen the delay after an error."""
         self.give_up_at = _NEVER
         """The loop time at which a run with `until_end` stops retrying a bug or a refused dead letter."""
         self.last_failure: str | None = None
@@ -96,6 +113,10 @@ class Job:
         self.outage: Outage | None = None
         """The times of the first and the latest failure, or None if no attempt has led to a retry."""
         self.is_finished = False
+        self.is_left_out = False
+        """Whether it is finished without the handler, as a receipt is, or a queue's job whose lock is lost."""
+        self.is_skipped = False
+        """Whether it is finished because `on_error` has skipped it."""
         self.outputs: tuple[Output, ...] = ()
         """For `transform`, what its transaction writes."""
         self.output_size = 0

@@ -67,7 +67,8 @@ class Schedule:
     The *reader* is the source's task that adds records. `notify` is called, on any thread, when the source can go on:
     to read more records, to complete finished ones, or to stop waiting for handlers.
 
-    `is_owner` returns False while the group may have given the partitions to another member. No record starts then.
+    No record starts while `is_owner` returns False: in a consumer group, while another member may have got the
+    partitions, and in a queue, while a job's last delivery is being stored.
     With a `batch_size`, records start in batches.
     """
 

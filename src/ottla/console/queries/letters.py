@@ -1,6 +1,7 @@
 """Finds the records of a dead-letter topic that need no resending: receipts, and the letters that they finish.
 
-A replay stores a receipt in each partition that has the letter, so only the rest of a letter's partition matters.
+A replay stores a receipt in each partition that has the letter, and a queue's worker in the partition of its
+provisional letter. So only the rest of a letter's partition matters.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ async def replay_warning(admin: Admin, partition: TopicPartition, record: Record
         async with timeout_after(SEARCH_SECONDS):
             logs, open_transactions = await committed_ranges(admin, [partition])
             if await _has_receipt(admin, partition, record, logs[partition].stop):
-                return "A replay has already finished this dead letter, so a copy would be handled again."
+                return "A replay or its worker has already finished this dead letter, so a copy would be handled again."
             return _UNKNOWN if open_transactions else ""
     except (TimeoutError, KafkaError):
         return _UNKNOWN

@@ -1,4 +1,4 @@
-"""The records of a dead-letter topic: letters, and the receipts that `Consumer.replay` adds. No I/O.
+"""The records of a dead-letter topic: letters, and the receipts that finish them. No I/O.
 
 Later releases must read both, so the names of the headers and the bytes that `letter_id` hashes never change.
 """
@@ -10,6 +10,7 @@ import re
 from typing import Final
 
 from ottla.client.consumer.records import ConsumerRecord
+from ottla.client.producer.new_record import NewRecord
 from ottla.records.record import Headers, Record
 
 HEADER_PREFIX: Final = "ottla.dead."
@@ -19,6 +20,8 @@ GROUP: Final = HEADER_PREFIX + "group"
 ERROR: Final = HEADER_PREFIX + "error"
 PATH: Final = HEADER_PREFIX + "path"
 """Only on the letter of a record that was a letter already. It has their topics in order, separated by commas."""
+PROVISIONAL: Final = HEADER_PREFIX + "provisional"
+"""Marks the letter that a queue's worker stores before a job's last delivery runs. It has the delivery count."""
 REPLAYED: Final = HEADER_PREFIX + "replayed"
 """The first header of a receipt, with the `letter_id` of the letter that is finished."""
 
@@ -40,6 +43,10 @@ def header_text(record: ConsumerRecord | Record, name: str) -> str | None:
 
 def is_letter(record: ConsumerRecord | Record) -> bool:
     return header_text(record, ORIGIN) is not None
+
+
+def is_provisional(letter: ConsumerRecord | Record) -> bool:
+    return header_text(letter, PROVISIONAL) is not None
 
 
 def path_of(record: ConsumerRecord) -> list[str]:
@@ -84,6 +91,11 @@ def letter_id(letter: ConsumerRecord | Record) -> bytes:
     for part in (headers.get(GROUP), headers.get(ORIGIN), headers.get(TIMESTAMP), letter.key, letter.value):
         digest.update(b"-" if part is None else b"%d:%b" % (len(part), part))
     return digest.hexdigest()[:32].encode()
+
+
+def receipt_of(letter_id: bytes, topic: str, partition: int) -> NewRecord[bytes, bytes]:
+    """Return the receipt that finishes a letter. It has a key and a value, to survive compaction."""
+    return NewRecord(topic, b"", letter_id, partition, [(REPLAYED, letter_id)])
 
 
 def is_no_receipt(record: ConsumerRecord) -> bool:

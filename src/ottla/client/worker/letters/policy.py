@@ -30,6 +30,9 @@ class DeadLetters:
     skipped only after the topic has acknowledged its key, value and headers. The headers `ottla.dead.origin`,
     `ottla.dead.timestamp`, `ottla.dead.group` and `ottla.dead.error` are added.
 
+    A queue's worker also stores each job before its last delivery runs, so that a crash cannot lose the job. Such a
+    letter has the header `ottla.dead.provisional`. If the job succeeds, a receipt follows, and `replay` leaves it out.
+
     Any other failure is retried, for ever unless `max_attempts` is set. So is a failure to store the record. The delay
     doubles from 0.1 s to 30 s. With `until_end`, two errors are raised after `api_timeout_ms`: the topic's refusal of a
     letter and, without `max_attempts`, an error that shows a bug.
@@ -53,9 +56,10 @@ class DeadLetters:
         retry_undecodable: Retry a record that a deserializer rejects, unless the error is one of `bad`. A registry that
             has lost its schemas then holds the records back, and so does a record that nobody can decode.
         max_attempts: A record is also bad when this many attempts in one worker have raised or returned `Retry`. A
-            batch is then split, and each part gets one more call. An attempt does not count if Ottla's client cannot
-            reach the brokers or the registry, or a serializer or deserializer cannot reach a service. The count starts
-            again after a restart, a revocation or a lost lock, and in each `replay`.
+            batch is then split, and each part gets one more call, after any delay that `Retry` has asked for. An
+            attempt does not count if Ottla's client cannot reach the brokers or the registry, or a serializer or
+            deserializer cannot reach a service. The count starts again after a restart, a revocation or a lost lock,
+            and in each `replay`.
     """
 
     topic: str

@@ -9,9 +9,11 @@ from typing import Final, Protocol
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.errors import ClientClosed
 from ottla.client.group.membership import race
+from ottla.client.producer.delivery import RecordMetadata
+from ottla.client.producer.new_record import NewRecord
 from ottla.client.producer.outputs import set_configs_of_new_topic
 from ottla.client.producer.producer import Producer, ProducerSettings
-from ottla.client.worker.letters.letter_format import TOPIC_CONFIGS
+from ottla.client.worker.letters.letter_format import TOPIC_CONFIGS, receipt_of
 from ottla.config.values import INT32_MAX
 from ottla.errors import KafkaError, MessageTooLarge, RecordListTooLarge, UnknownTopicOrPartition
 from ottla.records.record import Headers
@@ -38,20 +40,24 @@ class LetterSender:
         self._is_topic_missing = False
         self._is_closed = False
 
-    async def send(self, record: ConsumerRecord, headers: Headers) -> None:
-        """Store a copy of a record with these headers, compressed if it is too large otherwise."""
+    async def send(self, record: ConsumerRecord, headers: Headers) -> int:
+        """Store a copy of a record with these headers, compressed if necessary, and return the copy's partition."""
+        letter = NewRecord(self._topic, record.value, record.key, headers=headers)
         try:
-            await self._send(PLAIN, record, headers)
+            return await self._send(PLAIN, letter)
         except (MessageTooLarge, RecordListTooLarge):
-            await self._send(COMPRESSED, record, headers)
+            return await self._send(COMPRESSED, letter)
+
+    async def send_receipt(self, letter_id: bytes, partition: int) -> None:
+        await self._send(PLAIN, receipt_of(letter_id, self._topic, partition))
 
     async def close(self) -> None:
         """Disconnect. Only abandoned records can still be on their way, and those are read again."""
         self._is_closed = True
         await asyncio.gather(*(producer.abandon() for producer in self._producers.values()))
 
-    async def _send(self, settings: ProducerSettings, record: ConsumerRecord, headers: Headers) -> None:
-        """Send a letter and wait for it. It gets the current time, or retention could delete it at once."""
+    async def _send(self, settings: ProducerSettings, record: NewRecord[bytes, bytes]) -> int:
+        """Store a record and return its partition. It gets the current time, or retention could delete it at once."""
         if self._is_closed:
             raise ClientClosed
         if settings not in self._producers:
@@ -61,12 +67,18 @@ class LetterSender:
         if self._is_topic_missing:  # each attempt would occupy a handler's place for `max_block_ms`
             await producer.partitions_of(topic, patience_ms=0)
             self._is_topic_missing = False
+        stored: list[RecordMetadata] = []
+
+        async def send() -> None:
+            _, value, key, partition, headers, _ = record
+            stored.append(await producer.send_and_wait(topic, value, key=key, partition=partition, headers=headers))
+
         try:
-            sending = producer.send_and_wait(topic, record.value, key=record.key, headers=headers)
-            await race(sending, self._raise_once_deleted(producer))
+            await race(send(), self._raise_once_deleted(producer))
         except UnknownTopicOrPartition:
             self._is_topic_missing = True
             raise
+        return stored[0].partition
 
     async def _raise_once_deleted(self, producer: Producer) -> None:
         """Raise when the topic no longer exists. The send would wait for it during all of `delivery_timeout_ms`."""

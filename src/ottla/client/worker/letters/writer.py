@@ -15,7 +15,7 @@ import random
 import sys
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from ottla.client.consumer.decoding import is_undecoded
 from ottla.client.consumer.records import ConsumerRecord
@@ -45,6 +45,14 @@ from ottla.records.record import Headers
 _log = client_logger("ottla.client.consumer.dead_letter_writer")
 
 RETRY_BACKOFF: Final = Backoff(initial_ms=100, maximum_ms=30_000)
+PROVISIONAL_REASON: Final = "Unfinished: stored before the job's last delivery; a receipt follows if the job succeeds"
+
+
+class StoredLetter(NamedTuple):
+    """What a letter's receipt needs."""
+
+    letter_id: bytes
+    partition: int
 
 
 class DeadLetterWriter:
@@ -99,7 +107,7 @@ class DeadLetterWriter:
             return Skip()
         job.last_failure = self._reason_of(failed).text
         try:
-            await self._store(failed.record, job.last_failure)
+            await self.store(failed.record, job.last_failure)
         except KafkaError as error:
             if (retry := self.retry_unstored(job, error)) is None:
                 raise
@@ -125,6 +133,8 @@ class DeadLetterWriter:
         reason = self._reason_of(failed).text
         for job in jobs:
             job.last_failure = reason
+            if isinstance(error, RetryRequested):
+                job.requested_waits += 1
             if is_counted:
                 job.counted_failures += 1
         # A counted failure needs no time limit, since it ends in a dead letter.
@@ -166,7 +176,8 @@ class DeadLetterWriter:
         job.give_up_at = min(job.give_up_at, now + self._patience_seconds) if is_incurable else math.inf
         if now >= job.give_up_at:
             return None
-        seconds = min(retry_delay_seconds(job.attempts), job.give_up_at - now)
+        errors = max(1, job.attempts - job.requested_waits)
+        seconds = min(retry_delay_seconds(errors), job.give_up_at - now)
         return Retry(math.ceil(1000 * seconds))
 
     def _warn(self, failed: FailedRecord, message: str, *arguments: object) -> None:
@@ -239,16 +250,26 @@ class DeadLetterWriter:
 
     # ---- storing letters
 
-    async def store_at_stop(self, record: ConsumerRecord, attempts: int, reason: str) -> None:
-        """Store a queue's job that is in its last delivery when the worker stops.
+    def can_store(self, record: ConsumerRecord) -> bool:
+        """Return False for a receipt, or a letter that would circulate. A queue may itself read a dead-letter topic."""
+        return letter_format.is_no_receipt(record) and not self._would_circulate(record)
 
-        The queue may itself read a dead-letter topic. Its receipts, and letters that would circulate, are not copied.
-        """
-        if letter_format.is_no_receipt(record) and not self._would_circulate(record):
-            await self._store(record, reason)
-            self._tally.total += 1
-            origin, subject = letter_format.place_of(record), subject_of(record, attempts)
-            self._throttle.warn(_log, "job %s is stored in %s: %r", origin, self._policy.topic, reason, subject=subject)
+    async def store_provisional(self, record: ConsumerRecord, delivery_count: int) -> StoredLetter:
+        """Store a queue's job before its last delivery runs. The letter is neither counted nor logged yet."""
+        headers = letter_format.letter_headers(record, self._policy.topic, self._group_id, PROVISIONAL_REASON)
+        headers = (*headers, (letter_format.PROVISIONAL, b"%d" % delivery_count))
+        partition = await self._sender.send(record, headers)
+        return StoredLetter(letter_format.letter_id(record._replace(headers=headers)), partition)
+
+    async def store_receipt(self, letter: StoredLetter) -> None:
+        """Finish a provisional letter, because its job has succeeded."""
+        await self._sender.send_receipt(letter.letter_id, letter.partition)
+
+    def note_unfinished(self, record: ConsumerRecord, attempts: int, reason: str) -> None:
+        """Count and log a provisional letter, because its job has not finished."""
+        self._tally.total += 1
+        origin, subject = letter_format.place_of(record), subject_of(record, attempts)
+        self._throttle.warn(_log, "job %s is stored in %s: %r", origin, self._policy.topic, reason, subject=subject)
 
     def note_committed(self, jobs: Iterable[Job]) -> None:
         """Count and log the letters among the records that a transaction has committed."""
@@ -268,7 +289,8 @@ class DeadLetterWriter:
         path, topic = letter_format.path_of(record), self._policy.topic
         return topic in path or (len(path) > 1 and self.is_subscribed_to(topic))
 
-    async def _store(self, record: ConsumerRecord, reason: str) -> None:
+    async def store(self, record: ConsumerRecord, reason: str) -> None:
+        """Store a record's letter, or in a stage add it to the record's transaction."""
         headers = letter_format.letter_headers(record, self._policy.topic, self._group_id, reason)
         if self.keep is None:
             await self._sender.send(record, headers)

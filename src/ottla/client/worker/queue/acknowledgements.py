@@ -7,7 +7,7 @@ second dead letter if the group has a topic for those.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from typing import Final
 
 from ottla.client.runtime.logs import client_logger
@@ -20,6 +20,8 @@ _log = client_logger("ottla.client.share.consumer")
 
 STOP_SECONDS: Final = 15.0
 """The wait for the last confirmations, which is that of `Consumer.process` for its last commit."""
+OnFailure = Callable[[Collection[RecordLock]], None]
+"""Gets the locks whose acknowledgement has failed."""
 
 
 class Acknowledgements:
@@ -29,16 +31,21 @@ class Acknowledgements:
         self._member = member
         self._unconfirmed: dict[asyncio.Task[None], Collection[RecordLock]] = {}
 
-    def send(self, kind: AcknowledgeType, locks: Collection[RecordLock]) -> None:
+    def send(self, kind: AcknowledgeType, locks: Collection[RecordLock], on_failure: OnFailure | None = None) -> None:
         """Have the sessions send these with their next request, which may be a fetch."""
         if locks:
-            task = asyncio.create_task(self._confirm(kind, self._member.acknowledge(kind, locks, may_join_fetch=True)))
+            confirmation = self._member.acknowledge(kind, locks, may_join_fetch=True)
+            task = asyncio.create_task(self._confirm(kind, confirmation, on_failure))
             self._unconfirmed[task] = locks
             task.add_done_callback(self._unconfirmed.pop)
 
     @staticmethod
-    async def _confirm(kind: AcknowledgeType, confirmation: Awaitable[dict[RecordLock, KafkaError]]) -> None:
+    async def _confirm(
+        kind: AcknowledgeType, confirmation: Awaitable[dict[RecordLock, KafkaError]], on_failure: OnFailure | None
+    ) -> None:
         if failed := await confirmation:
+            if on_failure is not None:
+                on_failure(failed)
             warn_of_redelivery(failed, f"cannot {kind.name.lower()}", str(next(iter(failed.values()))))
 
     async def wait(self, deadline: float) -> None:

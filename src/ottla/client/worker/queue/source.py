@@ -5,8 +5,12 @@ A *job* here is a record of the queue. The broker may deliver it several times, 
 The source acquires a job only for a free handler, and keeps the job's lock until the job is finished. A job that fails
 is retried here, and so an outage uses up none of its delivery attempts. Those count only crashes, stops and lost locks.
 
-Each job has a window of its own, since none waits for another. If its lock is lost and the job is delivered here again,
-the new delivery joins that window's lane, and so starts only after the old one has ended.
+Each job has a window of its own, since none waits for another. If a job's lock is lost, the broker may deliver the job
+here again while its handler still runs. The new delivery then waits until the old one has ended. If the old one has
+finished the job, the new one is accepted without running; see `unconfirmed.py`.
+
+The source tells `last_deliveries.py` when each delivery arrives and how it ends, and starts no job while that module
+stores one.
 
 A job with many deliveries is a *suspect*: it may have crashed its earlier workers. Another crash would cost each job in
 this worker a delivery. So the worker acquires no more jobs until the suspect's handler has returned or raised.
@@ -16,7 +20,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection
 from typing import Final, cast
 
 from ottla.client.consumer.deserializing import Deserializers, Preparations
@@ -25,9 +29,10 @@ from ottla.client.runtime.outage import is_outage
 from ottla.client.share.locks import RecordLock
 from ottla.client.share.member import ShareGroupMember
 from ottla.client.share.records import ShareRecord
-from ottla.client.worker.jobs import Intake, Job, JobWindow
+from ottla.client.worker.jobs import Ending, Intake, Job, JobWindow
 from ottla.client.worker.queue.acknowledgements import STOP_SECONDS, Acknowledgements, warn_of_redelivery
-from ottla.client.worker.queue.releases import Releases
+from ottla.client.worker.queue.last_deliveries import LastDeliveries
+from ottla.client.worker.queue.unconfirmed import UnconfirmedJobs
 from ottla.client.worker.queue.watch import QueueWatch
 from ottla.client.worker.registry_wait import RegistryWait
 from ottla.client.worker.worker import Worker
@@ -37,11 +42,11 @@ from ottla.model import NO_LEADER_EPOCH, AcknowledgeType, TopicPartition
 WAITING_JOBS: Final = 100
 """How many jobs may wait for a retry while all handlers are busy, unless the handlers take more than this at once."""
 SUSPECT_DELIVERIES: Final = 4
-"""From this delivery on, a job is a suspect. By default, the fifth delivery is the last."""
+"""From this delivery on, a job is a suspect. So is a job in its last delivery, under a lower limit than five."""
 SUSPECT_SECONDS: Final = 10.0
-"""How long a job in its fourth delivery keeps the worker from acquiring others. After that, it counts as merely slow.
+"""How long a suspect keeps the worker from acquiring other jobs. After that, it counts as merely slow.
 
-In a later delivery, a job remains a suspect until its first attempt ends, and is logged after this time.
+From the fifth delivery on, a job remains a suspect until its first attempt ends, and is logged after this time.
 """
 
 
@@ -53,7 +58,7 @@ class QueueSource:
         worker: Worker,
         member: ShareGroupMember,
         acknowledgements: Acknowledgements,
-        releases: Releases,
+        last_deliveries: LastDeliveries,
         deserializers: Deserializers | Preparations,
         wait_for_end: Callable[[], Awaitable[None]] | None,
     ) -> None:
@@ -67,14 +72,17 @@ class QueueSource:
         preparations = deserializers if isinstance(deserializers, Preparations) else None
         self._registry = RegistryWait(worker, preparations, self._locks.changed.set)
         self._acknowledgements = acknowledgements
-        self._releases = releases
+        self._last_deliveries = last_deliveries
+        self._unconfirmed = UnconfirmedJobs()
         self._watch = QueueWatch(worker)
         self._unprepared: deque[RecordLock] = deque()
         """The jobs that wait for their deserializers."""
+        self._repeated: list[RecordLock] = []
+        """The deliveries that wait for an earlier delivery of the same job to end."""
         self._windows: dict[tuple[str, int, int], JobWindow] = {}
         """The window of each unfinished job. The key is `record[:3]`: the topic, partition and offset."""
         self._lock_of: dict[Job, RecordLock] = {}
-        """The lock of each unfinished delivery, until its loss is reported."""
+        """The lock of each unfinished delivery, even if that lock is lost."""
         self._suspects: list[Job] = []
         self._finished = self._schedule.finished
         self._end: asyncio.Task[None] | None = None
@@ -93,7 +101,8 @@ class QueueSource:
 
     def check(self) -> None:
         """Log lost locks, stuck jobs and a full worker, and ask for jobs in case a suspect's time is over."""
-        self._take_held([job for job, lock in self._lock_of.items() if not self._locks.is_held(lock)])
+        self._report_lost(self._lock_of.values())
+        self._unconfirmed.forget_old()
         self._ask_for_jobs()
         unfinished = self._unfinished_jobs()
         self._watch.check_jobs(unfinished)
@@ -113,20 +122,21 @@ class QueueSource:
 
     def give_back(self) -> None:
         self._accept_finished()
-        self._release(list(self._lock_of))
         self._windows.clear()
+        self._resume_repeated()
+        self._release(list(self._lock_of))
 
     async def complete(self) -> None:
         """Release the jobs that a fetch in flight still acquires, and wait for all letters and acknowledgements."""
         await self._member.wait_for_fetches()
         self._release_unscheduled()
         deadline = self._loop.time() + STOP_SECONDS
-        await self._releases.wait()
+        await self._last_deliveries.wait()
         await self._acknowledgements.wait(deadline)
 
     def close(self) -> None:
         self._locks.end_worker()
-        self._releases.close()
+        self._last_deliveries.close()
         self._acknowledgements.close()
         if self._end is not None:
             self._end.cancel()
@@ -152,9 +162,9 @@ class QueueSource:
 
     def _read_acquired(self) -> None:
         """Schedule the new jobs and ask for more. A fetch's error is raised, unless it is an outage to wait for."""
+        self._take_acquired()
         self._member.check()
         try:
-            self._take_acquired()
             self._schedule_prepared()
             self._locks.raise_error()
         except KafkaError as error:
@@ -169,12 +179,17 @@ class QueueSource:
         """Move the new locks to `_unprepared`, and have the member renew them."""
         for lock in self._locks.take_all():
             self._locks.start_processing(lock, self)
+            self._last_deliveries.add(lock)
             self._unprepared.append(lock)
 
     def _schedule_prepared(self) -> None:
         """Schedule the acquired jobs in order, up to the first that waits for its schema."""
+        if not self._last_deliveries.may_start_jobs():
+            return
         while self._unprepared and (functions := self._deserializers_of(self._unprepared[0])) is not None:
-            self._add(self._unprepared.popleft(), functions)
+            lock = self._unprepared.popleft()
+            if self._must_run(lock):
+                self._add(lock, functions)
             self._registry.end_outage()
         self.worker.dispatch_gradually()
 
@@ -186,18 +201,27 @@ class QueueSource:
             return None
         return self._deserializers.for_record(lock.record.key, lock.record.value, lock.record.headers)
 
+    def _must_run(self, lock: RecordLock) -> bool:
+        """Return whether a delivery needs the handler. If this worker knows its job, keep or accept it instead."""
+        if lock.record[:3] in self._windows:
+            self._repeated.append(lock)
+            return False
+        if (ending := self._unconfirmed.take(lock)) is not None:
+            self._last_deliveries.end(lock, ending, None)
+            self._accept({lock: ending})
+            return False
+        return True
+
     def _add(self, lock: RecordLock, functions: Deserializers) -> None:
-        """Add a delivery to the schedule, behind any earlier delivery of the same job."""
+        """Add a delivery to the schedule."""
         record = lock.record
-        if (window := self._windows.get(record[:3])) is None:
-            window = self._windows[record[:3]] = JobWindow(TopicPartition(record.topic, record.partition))
-        is_suspect = _is_suspect(lock)
-        intake = Intake(
-            None if functions == (None, None) else functions, NO_LEADER_EPOCH, self._loop.time(), is_suspect
-        )
+        window = self._windows[record[:3]] = JobWindow(TopicPartition(record.topic, record.partition))
+        deserializers = None if functions == (None, None) else functions
+        runs_unbatched = record.delivery_count >= SUSPECT_DELIVERIES
+        intake = Intake(deserializers, NO_LEADER_EPOCH, self._loop.time(), runs_unbatched)
         (job,) = self._schedule.add(window, [record], intake)
         self._lock_of[job] = lock
-        if is_suspect:
+        if self._is_suspect(lock):
             self._suspects.append(job)
 
     def _room(self) -> int:
@@ -209,9 +233,14 @@ class QueueSource:
         """Tell the sessions how many jobs to fetch: enough for the free handlers, but none beside a suspect."""
         wanted = min(self._schedule.count_vacancies(), self._room()) - len(self._unprepared)
         self._suspects = [job for job in self._suspects if self._is_still_suspect(job)]
-        has_suspect = bool(self._suspects) or any(map(_is_suspect, self._unprepared))
-        self._locks.demand = 0 if has_suspect else max(0, wanted)
+        has_suspect = bool(self._suspects) or any(map(self._is_suspect, self._unprepared))
+        may_fetch = self._last_deliveries.may_start_jobs() and not has_suspect
+        self._locks.demand = max(0, wanted) if may_fetch else 0
         self._member.wake_sessions()
+
+    def _is_suspect(self, lock: RecordLock) -> bool:
+        count = lock.record.delivery_count
+        return count >= SUSPECT_DELIVERIES or (count > 1 and self._last_deliveries.is_followed(lock))
 
     def _is_still_suspect(self, job: Job) -> bool:
         """Return whether a job with many deliveries must still run alone, and log it if that takes long."""
@@ -220,7 +249,7 @@ class QueueSource:
         if self._loop.time() - job.intake.read_at < SUSPECT_SECONDS:
             return True
         deliveries = cast(ShareRecord, job.record).delivery_count
-        if deliveries == SUSPECT_DELIVERIES:
+        if deliveries <= SUSPECT_DELIVERIES:
             return False
         self._watch.report_suspect(job, deliveries)
         return True
@@ -228,13 +257,43 @@ class QueueSource:
     # ---- finishing jobs
 
     def _accept_finished(self) -> None:
-        """Accept the jobs that have finished since the last call, and drop their empty windows."""
-        jobs = [self._finished.popleft() for _ in range(len(self._finished))]  # threads may be adding more
-        self._acknowledgements.send(AcknowledgeType.ACCEPT, self._take_held(jobs))
-        for job in jobs:
-            place = job.record[:3]
-            if self._windows.get(place) is job.window and self._schedule.oldest(job.window) is None:
-                del self._windows[place]
+        """Accept the jobs that have left the schedule since the last call."""
+        endings: dict[RecordLock, Ending] = {}
+        for _ in range(len(self._finished)):  # threads may be adding more
+            job = self._finished.popleft()
+            lock = self._lock_of.pop(job, None)
+            if lock is None:  # a thread has finished the job just as a stop gave it back
+                continue
+            del self._windows[lock.record[:3]]
+            endings[lock] = ending = _ending_of(job, lock)
+            self._last_deliveries.end(lock, ending, job)
+        self._accept(endings)
+        if endings and self._repeated:
+            self._resume_repeated()
+
+    def _accept(self, endings: dict[RecordLock, Ending]) -> None:
+        """Accept the jobs whose locks are held. If a finished job cannot be accepted, expect it to come again."""
+
+        def expect_again(locks: Collection[RecordLock]) -> None:
+            for lock in locks:
+                if endings[lock] is not Ending.UNFINISHED:
+                    self._unconfirmed.add(lock, endings[lock])
+
+        held: list[RecordLock] = []
+        lost: list[RecordLock] = []
+        for lock in endings:
+            if lock.acknowledged_as is None:  # a handler may acknowledge its job itself
+                (held if self._locks.is_held(lock) else lost).append(lock)
+        self._acknowledgements.send(AcknowledgeType.ACCEPT, held, on_failure=expect_again)
+        if lost:
+            self._report_lost(lost)
+            expect_again(lost)
+
+    def _resume_repeated(self) -> None:
+        """Have the reader look again at the deliveries that wait for an earlier one."""
+        self._unprepared.extendleft(reversed(self._repeated))
+        self._repeated.clear()
+        self._locks.changed.set()
 
     def _release_unscheduled(self) -> None:
         """Release the acquired jobs that have not reached the schedule."""
@@ -243,31 +302,27 @@ class QueueSource:
     def _release(self, jobs: list[Job]) -> None:
         """Release these jobs, and all that have not reached the schedule."""
         self._take_acquired()
-        job_of = {self._lock_of[job]: job for job in jobs}
-        locks = [*self._take_held(jobs), *filter(self._locks.is_held, self._unprepared)]
-        self._unprepared.clear()
-        self._releases.give_back({lock: job_of.get(lock) for lock in locks})
-
-    def _take_held(self, jobs: Iterable[Job]) -> list[RecordLock]:
-        """Forget the locks of these jobs. Return those that are still held, and report the lost ones."""
-        held: list[RecordLock] = []
-        lost: list[RecordLock] = []
+        unfinished: dict[RecordLock, Job | None] = {self._lock_of.pop(job): job for job in jobs}
         for job in jobs:
-            lock = self._lock_of.pop(job, None)
-            if lock is None:  # an earlier call has taken it
-                continue
-            if lock.block is not self:  # the handler has acknowledged the job itself, which undoes `start_processing`
-                continue
-            (held if self._locks.is_held(lock) else lost).append(lock)
+            self._windows.pop(job.record[:3], None)
+        self._report_lost(unfinished)
+        unfinished |= dict.fromkeys(filter(self._must_run, self._unprepared))
+        self._unprepared.clear()
+        self._last_deliveries.give_back(unfinished)
+
+    def _report_lost(self, locks: Collection[RecordLock]) -> None:
+        """Log those of the locks that are lost, each only once."""
+        lost = [lock for lock in locks if lock.block is self and not self._locks.is_held(lock)]
         if lost:
             reason = "it has expired, or the connection to its broker was lost"
             if (error := lost[0].renewal_error) is not None:
                 reason = f"it could not be renewed: {error}"
             warn_of_redelivery(lost, "lost the lock of", reason)
-        return held
+        for lock in lost:
+            self._locks.remove(lock)
 
     def _unfinished_jobs(self) -> list[Job]:
-        """Return the oldest unfinished delivery of each job, in the order in which they were acquired."""
+        """Return the unfinished jobs, in the order in which they were acquired."""
         return [job for window in self._windows.values() if (job := self._schedule.oldest(window)) is not None]
 
     # ---- called by the consumer
@@ -284,8 +339,14 @@ class QueueSource:
         return {
             "registry": self._registry.describe_outage(),
             "handler": self.worker.describe_failing(self._windows.values()),
+            "dead_letters": self._last_deliveries.describe_problem(),
         }
 
 
-def _is_suspect(lock: RecordLock) -> bool:
-    return lock.record.delivery_count >= SUSPECT_DELIVERIES
+def _ending_of(job: Job, lock: RecordLock) -> Ending:
+    """Return what has become of a delivery that has left the schedule."""
+    if job.is_skipped:
+        return Ending.SKIPPED
+    if lock.acknowledged_as is not None:  # by the handler itself
+        return Ending.UNFINISHED if lock.acknowledged_as is AcknowledgeType.RELEASE else Ending.SUCCEEDED
+    return Ending.UNFINISHED if job.is_left_out else Ending.SUCCEEDED
