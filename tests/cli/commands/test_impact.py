@@ -2,11 +2,13 @@
 
 import asyncio
 import json
+from unittest.mock import AsyncMock
 
 import pytest
 
 from ottla.client import ProducerSettings, TopicPartition, sync
 from ottla.client.admin.configs import ConfigResource
+from ottla.client.admin.health import ClusterHealth
 from tests.cli.harness import Ottla
 from tests.console.support import submit, text_of, visiting
 
@@ -86,6 +88,7 @@ def test_a_harmful_change_stops_a_strict_command_and_is_one_warning_in_a_script(
         "groups forget plain",
         "groups forget g --force",
         f"configs set broker default {CAP}=9000000",
+        f"configs set broker default {CAP}=1100000 ottla.size.cap.policy=block",
         f"topics create u --config {REQUIRED}=a --config {REQUIRED}=[a]",
     ],
 )
@@ -102,6 +105,18 @@ def test_a_group_that_has_read_everything_can_leave_the_list(ottla, admin):
 def test_a_group_that_reads_only_other_topics_can_join_the_list(ottla_broker, ottla, admin):
     ottla_broker.produce("u", "v")
     assert ottla(f"configs set topic u {REQUIRED}=plain --strict").err == ""
+
+
+def test_a_cap_that_spares_the_backlog_is_silent(ottla_broker, ottla, admin):
+    for _ in range(30):
+        ottla_broker.produce("clicks", "v" * 200_000)
+    assert ottla(f"configs set broker default {CAP}=6000000 --strict").err == ""
+    assert UNREAD in ottla(f"configs set broker default {CAP}=3000000 --strict").err
+
+
+def test_a_cap_that_stops_blocking_counts_as_lower(ottla, admin):
+    ottla(f"configs set broker default {CAP}=1100000 ottla.size.cap.policy=block")
+    assert UNREAD in ottla("configs unset broker default ottla.size.cap.policy --strict").err
 
 
 def test_a_share_groups_jobs_are_counted(ottla, admin):
@@ -216,3 +231,9 @@ def test_the_console_requires_a_group_of_an_existing_topic(ottla_broker, press, 
     assert REQUIRED in press("/topics/u/settings/retention.ms", value="-1").text  # the list of settings follows
     assert press(f"/topics/u/settings/{REQUIRED}", value="[a,b]").status_code == 200
     assert required(admin, "u") == "a,b"
+
+
+def test_the_console_does_not_offer_the_setting_on_kafka(ottla_broker, press, monkeypatch):
+    ottla_broker.create_topic("u")
+    monkeypatch.setattr("ottla.console.queries.health.read_health", AsyncMock(return_value=ClusterHealth((), [1])))
+    assert REQUIRED not in press("/topics/u/settings/retention.ms", value="-1").text

@@ -26,8 +26,7 @@ CLUSTER_STORE: Final = "ottla.cluster.store"
 _CAP_POLICY: Final = "ottla.size.cap.policy"
 _CAP_SETTINGS: Final = (SINGLE_CAP, CLUSTER_CAP, _CAP_POLICY)
 _PARTITION_LIMITS: Final = ("retention.bytes", "log.retention.bytes")
-_SEGMENT_BYTES: Final = "segment.bytes"
-_TOPIC_SETTINGS: Final = ("cleanup.policy", "retention.ms", "retention.bytes", _SEGMENT_BYTES, MIRROR, REQUIRED_GROUPS)
+_TOPIC_SETTINGS: Final = ("cleanup.policy", "retention.ms", "retention.bytes", MIRROR, REQUIRED_GROUPS)
 
 
 class _Cap(NamedTuple):
@@ -42,7 +41,6 @@ class _Topic(NamedTuple):
 
     old: Retention
     new: Retention
-    segment_bytes: int
 
 
 @dataclass(frozen=True)
@@ -77,7 +75,7 @@ class SizeLimits:
         return endangered
 
     def _kept_bytes(self, backlog_bytes: Mapping[TopicPartition, int]) -> int:
-        """Estimate what the cap tries to spare: whole segments with a backlog, and topics without a time limit."""
+        """Estimate what the cap tries to spare: the backlogs, and topics without a time limit."""
         kept_bytes = 0
         for partition, size in self.sizes.items():
             topic = self.topics.get(partition.topic)
@@ -85,8 +83,8 @@ class SizeLimits:
                 continue
             if topic.new.has_no_time_limit:
                 kept_bytes += size
-            elif partition in backlog_bytes:
-                kept_bytes += min(size, backlog_bytes[partition] + topic.segment_bytes)
+            else:
+                kept_bytes += backlog_bytes.get(partition, 0)
         return kept_bytes
 
 
@@ -113,11 +111,7 @@ async def _find_limits(
     if not any(map(required_in, settings.values())):
         return None
     topics = {
-        name: _Topic(
-            retention_after(entries, resource, {}),
-            retention_after(entries, resource, changes),
-            int(entries[_SEGMENT_BYTES].value or 0),
-        )
+        name: _Topic(retention_after(entries, resource, {}), retention_after(entries, resource, changes))
         for name, entries in settings.items()
         if source_in(entries) is None  # a mirror follows its source
     }

@@ -139,7 +139,8 @@ async def _settings_of(visit: Visit) -> dict[str, ConfigEntry]:
     """A broker describes `ottla.required.groups` only when it is set, so it is added wherever it could be set."""
     topic = visit.text("topic")
     entries = only(await visit.admin.describe_configs([ConfigResource.topic(topic)]))
-    if REQUIRED_GROUPS not in entries:
+    is_kafka = bool(visit.health.without_report) and not visit.health.reports
+    if REQUIRED_GROUPS not in entries and not is_kafka:
         entries[REQUIRED_GROUPS] = ConfigEntry(REQUIRED_GROUPS, None, ConfigSource.DEFAULT, False, False, ())
     return dict(sorted(entries.items()))
 
