@@ -272,6 +272,9 @@ class ReadLimit:
         self.at_least_one_batch = at_least_one_batch
 
 
+StartOffsetsReply: TypeAlias = Callable[[dict[TopicPartition, int]], None]
+
+
 class RecordLog(Protocol):
     """The logs of all partitions. Any method raises `KafkaStorageError` if a log is corrupt or its disk failed.
 
@@ -296,6 +299,12 @@ class RecordLog(Protocol):
         """Use these settings from the next append on."""
 
     def offsets(self, partition: TopicPartition) -> LogOffsets: ...
+
+    def read_start_offsets(self, partitions: Sequence[TopicPartition], done: StartOffsetsReply) -> None:
+        """Read the stored log start offsets of logs that this broker cannot open or does not lead. Never raises.
+
+        `done` may be called at once. If a cluster's database fails, it gets no offsets, or is not called.
+        """
 
     def begin_append(
         self,

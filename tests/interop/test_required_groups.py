@@ -56,6 +56,23 @@ def read_with_ottla(address, kind, count):
     return [record.value.decode() for record in records]
 
 
+def test_a_reset_to_the_current_offset_keeps_the_backlog_of_a_group_without_offsets():
+    with EmbeddedBroker() as broker, sync.Admin(broker.address) as admin:
+        broker.create_topic("orders", 1, configs={"ottla.required.groups": "billing"})
+        broker.produce("orders", "unread")
+        assert admin.groups.committed("billing") == {}
+        flags = f"--bootstrap-server {broker.address} --group billing --topic orders --reset-offsets --to-current"
+        run(
+            java(
+                OUR_CLASS_PATH,
+                "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand",
+                *flags.split(),
+                "--execute",
+            )
+        )
+        assert [one.offset for one in admin.groups.committed("billing").values()] == [0]
+
+
 @pytest.mark.parametrize("kind", ["classic", "consumer", "share"])
 @pytest.mark.parametrize("read", [read_with_java, read_with_confluent, read_with_ottla])
 def test_a_group_that_starts_late_and_stays_away_gets_each_record_once(read, kind, caplog):

@@ -39,6 +39,7 @@ from ottla.engine import (
     Membership,
     Offload,
     RecordLog,
+    StartOffsetsReply,
     Ticket,
 )
 from ottla.errors import (
@@ -263,6 +264,10 @@ class Broker:
         """Return a topic's partitions, whichever brokers lead them; none if it does not exist."""
         found = self.topics.by_name.get(topic)
         return [] if found is None else found.partitions
+
+    def read_start_offsets(self, partitions: Sequence[TopicPartition], done: StartOffsetsReply) -> None:
+        """Read the stored log start offsets of partitions that this broker does not serve; see `RecordLog`."""
+        self._log.read_start_offsets(partitions, done)
 
     def on_topics_changed(
         self, created: Sequence[TopicImage], deleted: Sequence[TopicImage], reconfigured: Sequence[TopicImage]

@@ -177,6 +177,8 @@ class Coordinators:
 
     def on_topics_changed(self, deleted: Sequence[str], *, are_new: bool) -> None:
         """Follow a metadata change. With `are_new`, topics or partitions were created."""
+        if self.started_readers is not None:
+            self.started_readers.starts.on_topics_changed()
         if self._groups is not None and (are_new or deleted):
             self._groups.on_topics_changed(are_new=are_new)
         for name in COORDINATOR_TOPICS:

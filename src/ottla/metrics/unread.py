@@ -10,7 +10,7 @@ from ottla.metrics.scrape import Family, Scrape
 MISSED: Final = Family(
     "ottla_consumergroup_missed_records_total",
     "Records that the group had not read when they were deleted or its offsets expired. `cause` is the setting whose "
-    "limit was reached. Reported until a day after the last one.",
+    "limit was reached, or `DeleteRecords` for a trim. Reported until a day after the last one.",
     ("consumergroup", "topic", "cause"),
 )
 

@@ -27,6 +27,7 @@ from ottla.engine import (
     ReadLimit,
     ReadResult,
     RecordLog,
+    StartOffsetsReply,
     Ticket,
     TimestampOffset,
 )
@@ -53,7 +54,7 @@ from ottla.storage.flush.flusher import Flusher, flush_concurrency
 from ottla.storage.formats import LogFormats, segment_suffix
 from ottla.storage.fs.delayed_delete import DeletionQueue
 from ottla.storage.fs.file_cache import OpenFiles, SegmentSpan
-from ottla.storage.fs.file_names import is_log_file, log_directory_of
+from ottla.storage.fs.file_names import LOG_SUFFIX, file_offsets, is_log_file, log_directory_of
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.journal.journals import Journals
 from ottla.storage.loader import LogLoader
@@ -491,6 +492,20 @@ class LogManager:
 
     def offsets(self, partition: TopicPartition) -> LogOffsets:
         return self.log(partition).offsets()
+
+    def read_start_offsets(self, partitions: Sequence[TopicPartition], done: StartOffsetsReply) -> None:
+        done({partition: self._stored_start_offset(partition) for partition in partitions})
+
+    def _stored_start_offset(self, partition: TopicPartition) -> int:
+        """The checkpoint records only trims. What retention has deleted shows in the name of the first segment."""
+        location = self._registry.by_partition.get(partition)
+        if location is None or location.removal is not None:  # any files are those of a deleted topic
+            return 0
+        base_offsets = []
+        with suppress(OSError):
+            names = self._context.filesystem.list(location.directory.partition_path(partition))
+            base_offsets = file_offsets(names, LOG_SUFFIX)
+        return max(location.log_start_offset, min(base_offsets, default=0))
 
     def aborted_transactions(
         self, partition: TopicPartition, first_offset: int, up_to_offset: int

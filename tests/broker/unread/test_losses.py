@@ -8,6 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from tests.broker.unread.harness import LASTING_OFFSETS, on_scene
+from tests.simulation.audit import Auditor
 from tests.simulation.loop import DAY, HOUR, MINUTE
 
 
@@ -27,7 +28,7 @@ async def test_retention_reports_the_group_the_topic_and_the_count(scene, group,
 
 
 @on_scene(LASTING_OFFSETS)
-async def test_the_counter_omits_trimmed_records_and_lasts_a_day(scene):
+async def test_the_counter_of_retention_omits_trimmed_records_and_lasts_a_day(scene):
     await scene.world.machine.stop()
     scene.world.has_metrics = True
     await scene.world.machine.start()
@@ -39,6 +40,48 @@ async def test_the_counter_omits_trimmed_records_and_lasts_a_day(scene):
     assert (await scene.world.machine.metrics())[series] == 25
     await scene.start_after(DAY)
     assert series not in await scene.world.machine.metrics()
+
+
+@pytest.mark.parametrize("group", ["g", "share"])
+@pytest.mark.parametrize("is_required", [False, True])
+@on_scene()
+async def test_a_trim_reports_the_records_that_it_takes_from_a_group(scene, group, is_required):
+    await scene.create(group if is_required else "")
+    await scene.move(group, 8)
+    await scene.move("finished", 40)
+    await scene.client.trim(scene.partition, 8)
+    assert scene.warnings == []
+    for offset in (15, 15, 12):
+        await scene.client.trim(scene.partition, offset)
+    assert scene.missed() == {(group, "DeleteRecords"): 7}
+    (warning,) = scene.warnings
+    assert f"group {group!r} has not read 7 record(s) of t, and they were deleted due to DeleteRecords" in warning
+
+
+@on_scene()
+async def test_a_trimmed_marker_is_no_loss(scene):
+    await scene.create(segments=0)
+    await scene.transact(True)
+    await scene.move("g", 1)
+    await scene.client.trim(scene.partition, 2)
+    assert scene.warnings == []
+
+
+@on_scene()
+async def test_a_trim_that_outruns_its_review_spares_newer_records_and_is_reported_later(scene):
+    await scene.create("g")
+    await scene.move("g", 8)
+    positions, held = scene.broker.peers.positions, []
+    with patch.object(scene.broker.peers, "positions", lambda *call: held.append(call)):
+        topics = [{"name": "t", "partitions": [{"offset": -1}]}]
+        trim = asyncio.ensure_future(Auditor(scene.world, "other").call("DELETE_RECORDS", topics=topics))
+        await asyncio.sleep(0.5)
+        await scene.client.append(scene.partition, 10)
+        assert (await trim).topics[0].partitions[0].low_watermark == 40
+    assert scene.warnings == []
+    scene.world.machine.process.call_soon(lambda: positions(*held.pop()))
+    await asyncio.sleep(1)
+    assert "has not read up to 32 record(s)" in scene.warnings[0]
 
 
 @pytest.mark.parametrize(("retention_ms", "cause"), [(HOUR * 1000, "retention.ms"), (-1, "offsets.retention.minutes")])
@@ -87,7 +130,7 @@ async def test_a_marker_is_no_loss_if_it_is_deleted_during_the_count_for_expired
         assert read.called
         await scene.client.trim(scene.partition, 2)
         await scene.start_after(0)
-    assert scene.warnings == []
+    assert ("g", "offsets.retention.minutes") not in scene.missed()
 
 
 @on_scene()

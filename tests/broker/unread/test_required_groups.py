@@ -5,10 +5,10 @@ from unittest.mock import patch
 
 import pytest
 
-from ottla.errors import CoordinatorLoadInProgress, InvalidConfig, KafkaStorageError
+from ottla.errors import InvalidConfig, KafkaStorageError
+from ottla.model import NOT_COMMITTED
 from tests.broker.unread.harness import LASTING_OFFSETS, REQUIRED, on_scene
 from tests.simulation.loop import DAY, HOUR, MINUTE
-from tests.simulation.required_groups import fetch_offset
 from tests.simulation.size_cap import set_cap, total_bytes
 from tests.support.share import Queue, on_manual_clock
 
@@ -202,18 +202,53 @@ async def test_a_required_group_starts_at_the_first_record(scene):
     groups = ("new", "overtaken", "unlisted")
     assert [await scene.offset(one) for one in groups] == [12, 12, 5]
     assert [await scene.offset(one, 1) for one in groups] == [0, 0, -1]
-    stored = await scene.client.call("OFFSET_FETCH", 7, group_id="overtaken", topics=None)
-    assert [row.committed_offset for row in stored.topics[0].partitions] == [5]
+
+
+async def fetch_named(scene, group_id, numbers):
+    topics = [{"name": "t", "partition_indexes": numbers}]
+    response = await scene.client.call("OFFSET_FETCH", 7, group_id=group_id, topics=topics)
+    assert not response.error_code
+    return [(row.partition_index, row.committed_offset) for row in response.topics[0].partitions]
+
+
+async def fetch_all(scene, group_id):
+    response = await scene.client.call("OFFSET_FETCH", 7, group_id=group_id, topics=None)
+    return [(row.committed_offset, row.metadata) for topic in response.topics for row in topic.partitions]
 
 
 @on_scene()
-async def test_only_a_group_without_an_offset_waits_for_an_unavailable_leader(scene):
-    await scene.create("new,old")
+async def test_each_partition_gets_its_own_start_in_any_order_of_the_request(scene):
+    await scene.create("g", partitions=3, segments=1)
+    for partition, offset in zip(scene.topic.partitions, (2, 5, 8), strict=True):
+        await scene.client.trim(partition, offset)
+    await scene.offset("g")
+    assert await fetch_named(scene, "g", [2, 7, 0, 1]) == [(2, 8), (7, -1), (0, 2), (1, 5)]
+    assert await fetch_named(scene, "g", [1]) == [(1, 5)]
+
+
+@pytest.mark.parametrize(("trimmed", "start"), [(0, 30), (33, 33)])
+@on_scene()
+async def test_a_log_that_cannot_be_opened_gives_its_stored_start(scene, trimmed, start):
+    await scene.create("new,old", {"retention.bytes": 1})
     await scene.move("old", 5)
-    with patch.object(scene.broker.peers, "list_offset", lambda _, partition, reply: reply(KafkaStorageError())):
-        assert await scene.offset("old") == 5
-        with pytest.raises(CoordinatorLoadInProgress):
-            await fetch_offset(scene.client, "new", scene.partition)
+    assert await scene.start_after(HOUR) == 30
+    await scene.client.trim(scene.partition, trimmed)
+    with patch.object(type(scene.world.machine.logs.loader), "log", side_effect=KafkaStorageError):
+        assert [await fetch_named(scene, one, [0]) for one in ("new", "old")] == [[(0, start)]] * 2
+
+
+@on_scene()
+async def test_a_request_for_all_topics_gets_the_start_where_a_required_group_has_no_offset(scene):
+    await scene.create("new,old,share", partitions=2, segments=1)
+    await scene.move("old", 1, 1)
+    await scene.move("share", 1)
+    for partition in scene.topic.partitions:
+        await scene.client.trim(partition, 4)
+    assert await fetch_all(scene, "new") == [(4, NOT_COMMITTED)] * 2
+    assert await fetch_all(scene, "old") == [(1, ""), (4, NOT_COMMITTED)]
+    assert await fetch_all(scene, "share") == await fetch_all(scene, "later") == []
+    await scene.configure(REQUIRED, "later")
+    assert (await fetch_all(scene, "new"), len(await fetch_all(scene, "later"))) == ([], 2)
 
 
 @on_manual_clock()
@@ -248,7 +283,7 @@ async def test_retention_bytes_bounds_a_backlog(scene):
 @on_scene(LASTING_OFFSETS | {"log.cleaner.enable": "false", "log.retention.check.interval.ms": DAY * 1000})
 async def test_the_cap_takes_an_expired_backlog_before_older_records_of_other_topics(scene, policy, position, missed):
     (other,) = (await scene.client.create("other", 1, {"segment.ms": 1})).partitions
-    for _ in range(3):
+    for _ in range(2):  # so that the backlog takes more than half of the cap
         await scene.client.append(other, 10)
         await asyncio.sleep(20)
     await scene.create("g", {"retention.ms": 1, "cleanup.policy": policy})

@@ -73,7 +73,19 @@ async def test_a_backlog_outlasts_the_crash_of_any_broker(nodes, victim):
         assert await start_after_retention(nodes) == 10
     await nodes.expire(brokers[victim])
     await until_start_is(nodes, 20)
-    assert not any(map(missed, nodes.running))
+    assert all(cause == "DeleteRecords" for node in nodes.running for _, cause in missed(node))
+
+
+@clustered
+async def test_a_required_group_gets_its_start_while_the_leader_is_down(nodes):
+    queue, groups, leader, _ = await three_owners(nodes, "new,overtaken")
+    await queue.start_at({0: 40})
+    assert not await commit(groups.wire.peer, "overtaken", "t", 0, 3)
+    await leader.wire.delete_records("t", 12)
+    await until(lambda: missed(leader))
+    assert missed(leader) == {("new", "DeleteRecords"): 12, ("overtaken", "DeleteRecords"): 9}
+    await nodes.crash(leader)
+    assert [await committed(groups.wire.peer, one, "t") for one in ("new", "overtaken")] == [12, 12]
 
 
 @clustered

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from ottla.broker.metadata.controller import MetadataController
@@ -13,8 +13,9 @@ from ottla.broker.runtime.time_slices import TimeSlices
 from ottla.broker.topics import Topics
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
-from ottla.engine import Offload, Ticket
+from ottla.engine import Offload, StartOffsetsReply, Ticket
 from ottla.health.health import Health
+from ottla.model import TopicPartition
 
 
 class ShareHost(Protocol):
@@ -35,6 +36,8 @@ class ShareHost(Protocol):
     def partition(self, topic: str, number: int) -> Partition: ...
 
     def partitions_of(self, topic: str) -> list[Partition]: ...
+
+    def read_start_offsets(self, partitions: Sequence[TopicPartition], done: StartOffsetsReply) -> None: ...
 
     def append(self, partition: Partition, records: memoryview) -> Ticket: ...
 

@@ -12,6 +12,7 @@ from ottla.clock import Clock
 from ottla.config.topic_settings import REQUIRED_GROUPS
 
 OFFSET_EXPIRY: Final = "offsets.retention.minutes"
+TRIM: Final = "DeleteRecords"
 PAUSES_SECONDS: Final = (60, 3_600, 86_400)
 """The least time until a loss is logged again, after its first, its second and each later warning.
 
@@ -28,7 +29,7 @@ class Loss(NamedTuple):
     group_id: str
     topic: str
     cause: str
-    """The name of the setting whose limit was reached."""
+    """The name of the setting whose limit was reached, or `TRIM`."""
 
 
 @dataclass(slots=True)
@@ -82,8 +83,12 @@ class Losses:
 
 def _warn(loss: Loss, count: str) -> None:
     event = "its offsets have expired" if loss.cause == OFFSET_EXPIRY else "they were deleted"
-    is_by_age = loss.cause in (OFFSET_EXPIRY, "retention.ms")
-    remedy = f"add the group to the topic's {REQUIRED_GROUPS}" if is_by_age else "raise that limit"
+    if loss.cause in (OFFSET_EXPIRY, "retention.ms"):
+        remedy = f"add the group to the topic's {REQUIRED_GROUPS}"
+    elif loss.cause == TRIM:
+        remedy = "trim only the records that the group has read"
+    else:
+        remedy = "raise that limit"
     _log.warning(
         "group %r has not read %s record(s) of %s, and %s due to %s; to prevent this, %s",
         *(loss.group_id, count, loss.topic, event, loss.cause, remedy),

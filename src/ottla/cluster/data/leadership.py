@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import logging
 import time
+from collections.abc import Sequence
+from typing import Final
 from uuid import UUID
 
 from ottla.cluster.data.commit_watch import CommitWatch
@@ -17,11 +19,14 @@ from ottla.cluster.data.retention import advance_log_start
 from ottla.cluster.data.sealer import Sealer
 from ottla.cluster.data.tasks import Tasks, new_ticket
 from ottla.cluster.data.writer import LeaseWriter
-from ottla.cluster.errors import ClusterError, CommitsLost, LeaseLost, StoreError
+from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, LeaseLost, StoreError
 from ottla.cluster.leased_log import LeaseListener
-from ottla.engine import Ticket
+from ottla.engine import StartOffsetsReply, Ticket
 from ottla.errors import KafkaError, NotLeaderOrFollower
 from ottla.model import ProducerIdentity, TopicPartition
+
+_LOG_STARTS: Final = """select topic_id, number, coalesce(log_start, 0)
+    from unnest($1::bytea[], $2::int[]) as wanted (topic_id, number) left join partition using (topic_id, number)"""
 
 _log = logging.getLogger(__name__)
 
@@ -41,7 +46,8 @@ class PartitionLeadership:
         self.writer = LeaseWriter(resources.services, lease, self.commit_watch)
         sealer = Sealer(self.writer, resources.services.store, resources.context.clock, resources.cache_share_bytes)
         self.committer = Committer(resources, self.writer, sealer, self.tasks, self._on_discarded)
-        self.pager = Pager(self.writer, resources.services.database.session(), self.tasks, self._offload)
+        self._reads = resources.services.database.session()
+        self.pager = Pager(self.writer, self._reads, self.tasks, self._offload)
         self.maintenance = Maintenance(resources, self.writer, self.committer, self.pager, self.serving.values())
         self.loader = Loader(resources, self.writer, self.tasks, self.serving)
 
@@ -87,6 +93,22 @@ class PartitionLeadership:
             if batches := [one for one in state.batches if one.first_offset >= log.high_watermark]:
                 producer = ProducerIdentity(state.producer_id, state.producer_epoch)
                 self._listener.expect_retry(log.partition, producer, batches[0].first_sequence, expires_ms)
+
+    def read_start_offsets(self, partitions: Sequence[TopicPartition], done: StartOffsetsReply) -> None:
+        """See `RecordLog.read_start_offsets`. A leader commits a new log start offset before it applies it."""
+        known = self._resources.known
+        keys = {(known[name].topic_id, name.partition): name for name in partitions if name in known}
+
+        async def read() -> None:
+            try:
+                async with self._reads.use() as connection:
+                    rows = await connection.fetch(_LOG_STARTS, [key[0] for key in keys], [key[1] for key in keys])
+            except DatabaseError:
+                done({})
+            else:
+                done({keys[topic_id, number]: log_start for topic_id, number, log_start in rows})
+
+        self.tasks.spawn(read())
 
     def delete_records(self, led: LedPartition, before_offset: int) -> Ticket:
         """Commit a new log start offset. If an earlier change is in progress, return its ticket instead."""

@@ -24,6 +24,7 @@ from ottla.engine import (
     ReadResult,
     RecordLog,
     Review,
+    StartOffsetsReply,
     Ticket,
     TimestampOffset,
 )
@@ -284,6 +285,9 @@ class JafkaLogs:
 
     def offsets(self, partition: TopicPartition) -> LogOffsets:
         return self.of_topic(partition).offsets()
+
+    def read_start_offsets(self, partitions: Sequence[TopicPartition], done: StartOffsetsReply) -> None:
+        self._manager.read_start_offsets(partitions, done)
 
     def begin_append(
         self,

@@ -41,6 +41,7 @@ def delete(
     steps = delete_records.handle(DeleteRecordsRequest(topics=topics, timeout_ms=timeout_ms), harness.context(2))
     responses = []
     start(steps, responses.append)
+    harness.advance(0)  # lets the review of the groups' positions end
     meanwhile()
     harness.storage.run_all()
     (response,) = responses

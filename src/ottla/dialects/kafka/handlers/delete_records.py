@@ -1,22 +1,25 @@
 """DeleteRecords v0 to v2: delete the records below an offset.
 
 A partition that is listed twice gets one result, for its last offset. The response waits until the new offsets are
-durable, or for the timeout.
+durable, or for the timeout. Records that a group had not read are reported as its loss.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
+from itertools import chain
 
 from ottla.acls import Operation, Resource
-from ottla.broker.partition import HIGH_WATERMARK
+from ottla.broker.partition import HIGH_WATERMARK, Partition
 from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.unread.trims import WAIT_SECONDS, TrimReview
 from ottla.dialects.kafka.audit import log_request
 from ottla.dialects.kafka.pending_rows import PendingRows
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
 from ottla.engine import Pending
-from ottla.errors import TopicAuthorizationFailed, UnknownTopicOrPartition
-from ottla.model import NO_OFFSET, TopicId
+from ottla.errors import KafkaError, TopicAuthorizationFailed, UnknownTopicOrPartition
+from ottla.model import NO_OFFSET, TopicPartition
 from ottla.protocol.messages.delete_records import (
     DeleteRecordsPartition,
     DeleteRecordsPartitionResult,
@@ -31,63 +34,93 @@ def handle(request: DeleteRecordsRequest, context: RequestContext) -> Steps[Dele
     for topic in request.topics:
         for partition in topic.partitions:
             requested.setdefault(topic.name, {})[partition.partition_index] = partition
+    broker = context.broker
+    review = TrimReview(broker.coordinators.readers)
+    trims: dict[str, list[_Trim]] = {}
+    for name, partitions in requested.items():
+        trims[name] = yield from map_in_steps(partitions.values(), partial(_Trim, context, review, name))
+        if len(trims) % ITEMS_PER_STEP == 0:
+            yield
+    before_offsets = {trim.name: trim.offset for trim in chain(*trims.values()) if trim.deletes_records}
+    yield from review.prepare(before_offsets, broker.timers, broker.clock.monotonic() + WAIT_SECONDS)
+
     topics = []
     pending = PendingRows()
-    for name, partitions in requested.items():
-        rows = yield from map_in_steps(partitions.values(), partial(_row, context, pending, name))
+    for name, of_topic in trims.items():
+        rows = yield from map_in_steps(of_topic, partial(_row, pending))
         topics.append(DeleteRecordsTopicResult(name=name, partitions=rows))
         if len(topics) % ITEMS_PER_STEP == 0:
             yield
-    yield from pending.wait(context.broker, request.timeout_ms)
+    yield from pending.wait(broker, request.timeout_ms)
+    review.finish()
     return DeleteRecordsResponse(topics=topics)
 
 
-def _row(
-    context: RequestContext, pending: PendingRows, topic: str, requested: DeleteRecordsPartition
-) -> DeleteRecordsPartitionResult:
-    trim = _Trim(context, topic, requested)
+def _row(pending: PendingRows, trim: _Trim) -> DeleteRecordsPartitionResult:
     pending.fill(trim.row, trim.attempt)
     return trim.row
 
 
 class _Trim:
-    """One partition of a request. Records that arrive during its wait survive, as does a new topic of the same name."""
+    """One partition of a request. Records that arrive during its waits survive, as does a new topic of that name."""
 
-    __slots__ = ("_context", "_number", "_offset", "_topic", "_topic_id", "row")
-
-    def __init__(self, context: RequestContext, topic: str, requested: DeleteRecordsPartition) -> None:
+    def __init__(
+        self, context: RequestContext, review: TrimReview, topic: str, requested: DeleteRecordsPartition
+    ) -> None:
+        self.name = TopicPartition(topic, requested.partition_index)
+        self.offset = requested.offset
+        self.row = DeleteRecordsPartitionResult(partition_index=requested.partition_index, low_watermark=NO_OFFSET)
+        self.deletes_records = False
         self._context = context
-        self._topic = topic
-        self._number = requested.partition_index
-        self._offset = requested.offset
-        self._topic_id: TopicId | None = None
-        """Set when the wait begins."""
-        self.row = DeleteRecordsPartitionResult(partition_index=self._number, low_watermark=NO_OFFSET)
+        self._review = review
+        self._partition: Partition | KafkaError
+        self._is_logged = False
+        self._uncounted_from: int | None = None
+        """The log start offset before the first attempt, or after the last deletion that the review was told of."""
+        try:
+            self._partition = self._resolve()
+        except KafkaError as error:
+            self._partition = error.with_traceback(None)
+
+    def _resolve(self) -> Partition:
+        """Fix the partition and the offset before any wait."""
+        if not self._context.allows(Operation.DELETE, Resource.TOPIC, self.name.topic):
+            raise TopicAuthorizationFailed
+        partition = self._context.broker.partition(*self.name)
+        offsets = partition.offsets()
+        if self.offset == HIGH_WATERMARK:
+            self.offset = offsets.high_watermark
+        self.deletes_records = offsets.log_start_offset < self.offset <= offsets.high_watermark
+        return partition
 
     def attempt(self) -> None:
-        if self._topic_id is None:
-            self._begin()
-        elif self._context.broker.partition(self._topic, self._number).topic_id == self._topic_id:
-            self._delete()
-        else:
-            raise UnknownTopicOrPartition(f"{self._topic} was deleted and created again")
-
-    def _begin(self) -> None:
-        if not self._context.allows(Operation.DELETE, Resource.TOPIC, self._topic):
-            raise TopicAuthorizationFailed
+        partition = self._partition
+        if isinstance(partition, KafkaError):
+            raise partition
+        if self._context.broker.partition(*self.name).topic_id != partition.topic_id:
+            raise UnknownTopicOrPartition(f"{self.name.topic} was deleted and created again")
+        if self._uncounted_from is None:
+            self._uncounted_from = partition.offsets().log_start_offset
         try:
-            self._delete()
-        except Pending:
-            partition = self._context.broker.partition(self._topic, self._number)
-            self._topic_id = partition.topic_id
-            if self._offset == HIGH_WATERMARK:
-                self._offset = partition.offsets().high_watermark
-            self._log(self._offset)  # now, because the records can be gone although the wait fails
+            self.row.low_watermark = self._context.broker.delete_records(*self.name, self.offset)
+        except Pending as pending:
+            # The records can be gone although the wait fails or times out.
+            self._log(self.offset)
+            self._note_deleted(partition)
+            pending.ticket.on_done(partial(self._note_deleted, partition))
             raise
         self._log(self.row.low_watermark)
+        self._note_deleted(partition)
 
-    def _delete(self) -> None:
-        self.row.low_watermark = self._context.broker.delete_records(self._topic, self._number, self._offset)
+    def _note_deleted(self, partition: Partition) -> None:
+        with suppress(KafkaError):  # another broker leads the partition now
+            start = min(self.offset, partition.offsets().log_start_offset)
+            if self._uncounted_from is not None and self._uncounted_from < start:
+                self._review.note_deleted(self.name, range(self._uncounted_from, start))
+                self._uncounted_from = start
 
     def _log(self, offset: int) -> None:
-        log_request(self._context, "records deleted", topic=self._topic, partition=self._number, before_offset=offset)
+        if not self._is_logged:
+            self._is_logged = True
+            topic, number = self.name
+            log_request(self._context, "records deleted", topic=topic, partition=number, before_offset=offset)

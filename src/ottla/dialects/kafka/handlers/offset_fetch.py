@@ -5,7 +5,11 @@ errors on every partition (KAFKA-19246). The response waits until earlier commit
 offset that a power loss could undo.
 
 For a partition that the request names, a group in `ottla.required.groups` gets at least the log start offset. Its
-consumers therefore never apply their reset policy when they start. A request for all topics shows the stored offsets.
+consumers therefore never apply their reset policy when they start.
+
+A request for all topics comes from a tool. It gets the stored offsets unchanged, so that it can tell what a group has
+missed. Where a required group has none, it gets the log start offset with the metadata `NOT_COMMITTED`. Kafka's
+`--reset-offsets --to-current` would otherwise commit the end of that partition, and skip the backlog.
 """
 
 from __future__ import annotations
@@ -15,7 +19,7 @@ from functools import partial
 from typing import Final
 
 from ottla.acls import Operation, Resource
-from ottla.broker.groups.group import MemberClaim
+from ottla.broker.groups.group import GroupType, MemberClaim
 from ottla.broker.groups.offsets import NO_COMMITTED_OFFSET, CommittedOffset
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import overlap
@@ -29,7 +33,7 @@ from ottla.errors import (
     UnknownTopicId,
     UnstableOffsetCommit,
 )
-from ottla.model import TopicPartition
+from ottla.model import NO_OFFSET, NOT_COMMITTED, TopicPartition
 from ottla.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
@@ -88,6 +92,7 @@ class _OffsetReader:
     def __init__(self, context: RequestContext, *, require_stable: bool) -> None:
         self._broker = context.broker
         self._context = context
+        self._starts = context.broker.coordinators.readers.starts
         self._version = context.api_version
         self._require_stable = require_stable
 
@@ -122,49 +127,54 @@ class _OffsetReader:
         if name is None:
             row = partial(_unknown_row, UnknownTopicId.code)
         elif self._context.allows(Operation.DESCRIBE, Resource.TOPIC, name):
-            starts = yield from self._broker.coordinators.readers.start_offsets(
-                group_id, name, requested.partition_indexes
-            )
-            row = partial(self._partition, group_id, name, starts)
+            starts = yield from self._starts.find(group_id, name, requested.partition_indexes)
+            row = partial(self._partition, group_id, name, starts, "")
         else:
             row = partial(_unknown_row, TopicAuthorizationFailed.code)
         rows = yield from map_in_steps(requested.partition_indexes, row)
         return OffsetFetchResponseTopics(name=requested.name, topic_id=requested.topic_id, partitions=rows)
 
     def _all_topics(self, requested: OffsetFetchRequestGroup) -> Steps[list[OffsetFetchResponseTopics]]:
+        group_id = requested.group_id
+        group = self._broker.groups.find(group_id)
+        is_share = group is not None and group.group_type == GroupType.SHARE  # its positions are no committed offsets
+        required = dict.fromkeys(() if is_share else self._starts.topics_of(group_id))
         rows = []
-        for name, partitions in list(self._broker.groups.committed_offsets(requested.group_id).items()):
+        for name in dict.fromkeys([*self._broker.groups.committed_offsets(group_id), *required]):
             if not self._context.allows(Operation.DESCRIBE, Resource.TOPIC, name, log=False):
                 continue
             topic = self._broker.find_topic(name)
             if topic is None and self._version >= TOPIC_IDS_FROM_VERSION:
                 continue
-            rows.append(
-                OffsetFetchResponseTopics(
-                    name=name,
-                    topic_id=bytes(16) if topic is None else topic.topic_id,
-                    partitions=(
-                        yield from map_in_steps(
-                            list(partitions), partial(self._partition, requested.group_id, name, {})
-                        )
-                    ),
-                )
-            )
+            topic_id = bytes(16) if topic is None else topic.topic_id
+            partitions = yield from self._all_partitions(group_id, name, is_required=name in required)
+            rows.append(OffsetFetchResponseTopics(name=name, topic_id=topic_id, partitions=partitions))
         return rows
 
+    def _all_partitions(
+        self, group_id: str, topic: str, *, is_required: bool
+    ) -> Steps[list[OffsetFetchResponsePartitions]]:
+        stored = dict(self._broker.groups.committed_offsets(group_id).get(topic, {}))
+        numbers = range(len(self._broker.partitions_of(topic)) if is_required else 0)
+        uncommitted = (number for number in numbers if stored.get(number, NO_COMMITTED_OFFSET).offset < 0)
+        starts = yield from self._starts.find(group_id, topic, uncommitted)
+        row = partial(self._partition, group_id, topic, starts, NOT_COMMITTED)
+        return (yield from map_in_steps(list(dict.fromkeys([*stored, *starts])), row))
+
     def _partition(
-        self, group_id: str, topic: str, starts: Mapping[int, int | KafkaError], number: int
+        self, group_id: str, topic: str, starts: Mapping[int, int | None], start_metadata: str, number: int
     ) -> OffsetFetchResponsePartitions:
         groups = self._broker.groups
         partition = TopicPartition(topic, number)
         if self._require_stable and groups.is_offset_pending(group_id, partition):
             return _row(partition.partition, NO_COMMITTED_OFFSET, UnstableOffsetCommit.code)
         committed = groups.committed_offset(group_id, partition) or NO_COMMITTED_OFFSET
-        start = starts.get(number)
-        if isinstance(start, int) and committed.offset < start:
-            committed = CommittedOffset(start)
-        elif isinstance(start, KafkaError) and committed.offset < 0:
-            raise CoordinatorLoadInProgress  # every client retries this, whereas -1 could make it skip the backlog
+        start = starts.get(number, NO_OFFSET)
+        if start is None and committed.offset < 0:
+            # The database is unavailable. Every client retries this error, whereas -1 could make it skip the backlog.
+            raise CoordinatorLoadInProgress
+        if start is not None and start != NO_OFFSET and committed.offset < start:
+            committed = CommittedOffset(start, metadata=start_metadata)
         return _row(number, committed)
 
 
