@@ -27,7 +27,6 @@ import inspect
 from dataclasses import replace
 from typing import Final
 
-from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.producer.producer import Producer
 from ottla.client.runtime.logs import client_logger
 from ottla.client.worker.attempts import current_work
@@ -37,6 +36,7 @@ from ottla.client.worker.letters import letter_format
 from ottla.client.worker.options import ProcessOptions
 from ottla.client.worker.retries import raise_if_retry
 from ottla.errors import KafkaError
+from ottla.records.record import Record
 from ottla.system.timeouts import timeout_after
 
 _log = client_logger("ottla.client.consumer.replay")
@@ -62,7 +62,7 @@ class MarkHistory:
         self._group_id = group_id
         self._last_mark = IDLE
 
-    def read(self, record: ConsumerRecord) -> None:
+    def read(self, record: Record) -> None:
         """Take the next record of the topic, which may be a mark."""
         mark = dict(record.headers).get(MARK)
         if mark is None or letter_format.header_text(record, MARK_GROUP) != self._group_id:
