@@ -161,8 +161,10 @@ class Server:
         except BaseException:
             await self.stop(0)
             raise
+        # The brokers of a new cluster start one by one, so the first finds too few for its replication factors.
+        expected = readiness_problems(self.broker) if self.control is not None else []
         for problem in self.readiness_problems():
-            _log.error("not ready: %s", problem)
+            _log.log(logging.INFO if problem in expected else logging.ERROR, "not ready: %s", problem)
         self._next_check = asyncio.get_running_loop().call_later(HEALTH_CHECK_SECONDS, self._run_health_checks)
 
     async def create_declared_topics(self) -> None:

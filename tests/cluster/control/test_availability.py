@@ -202,3 +202,10 @@ async def test_a_client_that_connects_during_an_outage_of_the_database_does_not_
         async with Admin(node.server.address, cluster=ClusterSettings(api_timeout_ms=0)):
             pass
     node.proxy.restore()
+
+
+@clustered
+async def test_the_first_broker_of_a_cluster_logs_no_error_about_the_missing_ones(nodes, caplog):
+    first = await nodes.start(1, {"offsets.topic.replication.factor": "2"})
+    assert "start the missing brokers" in first.server.readiness_problems()[0]
+    assert [entry.message for entry in caplog.records if entry.levelname == "ERROR"] == []
