@@ -108,6 +108,7 @@ COMPILED: Final = (
     "dialects/kafka/request_monitor.py",
     "dialects/kafka/request_stats.py",
     "dialects/kafka/response_errors.py",
+    "dialects/kafka/response_queue.py",
     "dialects/kafka/session.py",
     "dialects/kafka/handlers/fetch.py",
     "dialects/kafka/handlers/fetch_decoding.py",

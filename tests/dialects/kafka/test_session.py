@@ -791,7 +791,7 @@ def test_a_disconnect_releases_the_files_of_a_response_that_awaits_its_write(tmp
         disk.run_loop()
         disk.run_work()
     connection.send(connection.frame(ApiKey.FETCH, 12, waiting))
-    connection.session.give_up_memory()
+    connection.session._queue.give_up_memory()
     connection.session.lost()
     disk.run_all()
     harness.controller.delete_topics([TopicReference(name=TOPIC)])

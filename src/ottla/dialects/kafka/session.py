@@ -1,24 +1,46 @@
 """One Kafka connection: decodes requests, passes them through admission to handlers, and sends responses in order.
 
-Requests are handled one at a time, as in Kafka. The exception is Produce: several may be appended and waiting for a
-flush at once. A response that cannot be sent yet keeps its place in the queue `_pending`. Large requests are decoded,
-handled and encoded in steps, and the connection lets the others run when its time slice ends.
+All connections share one event loop, so a session must neither block it nor keep it for long. A client also relies on
+order: each request sees the effects of the earlier ones, and the responses come in the order of the requests.
 
-The session handles received frames until one of these reasons makes it wait (`_must_wait`). Whatever clears a reason
-then calls `_advance`, which continues with the buffered frames. After a completed response they are handled only in the
-next event-loop iteration, because the code that completed it may be halfway through a change of state (`_settle`).
+Requests are therefore handled one at a time, as in Kafka. The exception is Produce: several may be appended and waiting
+for a flush at once. A response that cannot be sent yet keeps its place in `_queue` (see `response_queue.py`). On the
+listener for a cluster's other brokers, every API may have several requests in progress, like Produce.
+
+## The four paths of a request
+
+The first two paths exist only for speed, and must give the same results as the general path.
+
+| Path | Taken by | Starts in |
+| --- | --- | --- |
+| Fast Produce | A *run* of consecutive simple Produce requests, which are appended undecoded | `_try_fast_path` |
+| Direct Fetch | A simple Fetch, which is parsed straight into its handler's arguments | `_try_direct_fetch` |
+| General | Any other request: it is decoded, admitted and given to its handler | `_handle_general` |
+| Large | A request of many bytes or elements, which is even decoded in steps | `_handle_large` |
+
+A handler returns a response, a `DeferredResponse` that it completes later, or `Steps` (see `responses.py`). `_accept`
+passes the first two to `_respond`, and runs the steps. Every response ends in `_out`, which `_flush` writes.
+
+## Waiting
+
+The session handles received frames until one of the reasons below makes it wait (`_must_wait`). Whatever clears a
+reason then calls `_advance`, which continues with the buffered frames.
+
+A completed response is the exception. The code that completes it may be halfway through a change of state, as when a
+rebalance answers one JoinGroup after the other. A request that ran inside that call would see the unfinished change.
+So `_settle` leaves the buffered frames to the next event-loop iteration.
 
 | Reason to wait | Set when | Cleared when | Socket is read |
 | --- | --- | --- | --- |
-| `_blocks_later_requests` | A request other than Produce waits | `_pending` is empty | Yes |
+| `_blocks_later_requests` | A request other than Produce waits | `_queue` is empty | Yes |
 | The same, with `_response_in_steps` | Steps wait or outlast the slice | See below | Only if idle |
-| `_parked_frame` | A frame must follow pending responses | `_pending` is empty | Yes |
+| `_parked_frame` | A frame must follow pending responses | `_queue` is empty | Yes |
 | `_is_authenticating` | The authenticator gets a frame | It has responded | Yes |
 | `_awaits_time_slice` | The time slice has ended | The next slice begins | No |
 | `_throttle_timer` | A response has a throttle time | That time has passed | No |
 | `_delay_timer` | An injected fault delays a response | The delay has passed | Yes |
 | `Channel.is_congested` | The client is slow to read | The output is sent | Yes |
-| `_held_bytes` is large | The broker's response memory is full | A pending response is sent | Yes |
+| `_queue.held_bytes` is large | The broker's response memory is full | A pending response is sent | Yes |
 | `MAX_IN_FLIGHT` | That many requests are pending | A pending response is sent | Yes |
 | `_is_finishing` | Shutdown, or an error after pending requests | Never | Yes |
 | `_is_closed` | Either side closes the connection | Never | No |
@@ -26,15 +48,15 @@ next event-loop iteration, because the code that completed it may be halfway thr
 "Yes" means until more than `HELD_BYTES` are buffered; reading on is how the session notices a disconnect. A socket
 that an earlier reason has paused may stay paused, and `RequestMemory` pauses sockets independently of this table.
 
-`_held_bytes` is the memory that this connection's pending responses keep. Up to `ResponseMemory.exempt_bytes` it is no
-reason to wait, so a client with small requests is served even while others have filled the budget.
+Up to `ResponseMemory.exempt_bytes`, the memory that the queue holds is no reason to wait. So a client with small
+requests is served even while others have filled the budget.
 
-Any request that is handled in steps blocks later ones, even a Produce. The block ends once `_pending` is empty, or as
-soon as the steps of a Produce have appended its batches and only the flush remains. Steps are idle while they only
-wait, for example for a flush. The socket is then read until more bytes arrive, unless the request is larger than
-`LARGE_REQUEST_BYTES`.
+Any request that is handled in steps blocks later ones, even a Produce, since a later Produce could otherwise be
+appended first. The block ends once `_queue` is empty, or as soon as the steps of a Produce have appended its batches
+and only the flush remains. Steps are *idle* while they only wait, for example for a flush. The socket is then read
+until more bytes arrive, unless the request is larger than `LARGE_REQUEST_BYTES`.
 
-On the listener for a cluster's other brokers, every API may have several requests in progress, like Produce.
+## Errors
 
 A malformed or unsupported request closes the connection, as in Kafka. Only ApiVersions gets a response in any version.
 """
@@ -42,10 +64,9 @@ A malformed or unsupported request closes the connection, as in Kafka. Only ApiV
 from __future__ import annotations
 
 import logging
-from collections import deque
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
-from typing import Final, cast, final
+from typing import Final, cast
 
 from ottla.broker.runtime.time_slices import LongWork, Steps
 from ottla.clock import Timer
@@ -54,6 +75,7 @@ from ottla.dialects.kafka.errors import CloseConnection, unsupported_request
 from ottla.dialects.kafka.handlers.fetch import serve_fetch
 from ottla.dialects.kafka.handlers.fetch_decoding import FetchArguments
 from ottla.dialects.kafka.handlers.produce_fast_path import RUN_REQUESTS, AppendedRun, append_run
+from ottla.dialects.kafka.response_queue import ResponseQueue, discard, frame_of, release
 from ottla.dialects.kafka.responses import Authenticator, DeferredResponse, HandlerResult, RequestContext, Settled
 from ottla.dialects.kafka.router import Route, Router
 from ottla.dialects.request_memory import LARGE_REQUEST_BYTES, expected_size
@@ -97,21 +119,6 @@ _FAST_PATH_HEADER: Final = RequestHeader(_PRODUCE, -1, -1, None)
 _log = logging.getLogger(__name__)
 
 
-@final
-class PendingResponse:
-    """A response that keeps its place in request order until it is complete and the earlier ones are sent.
-
-    A run of Produce requests on the fast path shares one. `extra_requests` counts the run's requests after the first.
-    """
-
-    __slots__ = ("deferred", "exchange", "extra_requests")
-
-    def __init__(self, exchange: Exchange, deferred: DeferredResponse, extra_requests: int = 0) -> None:
-        self.exchange = exchange
-        self.deferred = deferred
-        self.extra_requests = extra_requests
-
-
 class KafkaSession:
     """The `Session` of a Kafka connection."""
 
@@ -123,9 +130,7 @@ class KafkaSession:
         "_channel",
         "_context",
         "_delay_timer",
-        "_extra_requests",
         "_fast_exchange",
-        "_held_bytes",
         "_is_advancing",
         "_is_authenticating",
         "_is_closed",
@@ -133,11 +138,11 @@ class KafkaSession:
         "_is_finishing",
         "_out",
         "_parked_frame",
-        "_pending",
+        "_queue",
         "_reader",
         "_request_bytes_in_steps",
         "_response_in_steps",
-        "_responses",
+        "_response_memory",
         "_router",
         "_routes",
         "_steps_are_idle",
@@ -153,28 +158,37 @@ class KafkaSession:
         self._context = context
         self._channel = channel
         self._reader = reader
-        self._out: list[Part] = []  # encoded responses that `_flush` has not written yet
-        self._pending: deque[PendingResponse] = deque()
-        self._extra_requests = 0  # the sum over `_pending`
-        self._fast_exchange = Exchange(context, _FAST_PATH_HEADER, 0)  # shared by all runs; no interceptor sees it
-        self._parked_frame: memoryview | None = None  # handled once all earlier responses are sent
         self._time_slices = context.broker.time_slices
-        self._responses = context.broker.responses
-        self._held_bytes = 0  # the memory that the pending responses keep
-        self._api_key = -1  # of the latest request, on the fast or the general path
+        self._response_memory = context.broker.responses
+
+        # Requests
+        self._fast_exchange = Exchange(context, _FAST_PATH_HEADER, 0)  # shared by all runs; no interceptor sees it
+        self._api_key = -1  # of the latest request, to name it if it stalls the event loop
         self._unchecked_bytes = 0  # received since the time slice was last checked
-        self._awaits_time_slice = False
-        self._response_in_steps: DeferredResponse | None = None  # reserved in `_pending` for the unfinished steps
-        self._request_bytes_in_steps = 0  # the size of the request that those steps handle
+        self._is_advancing = False
+        """Whether `_advance` is running. A callback can call it again from inside a request, for example when a step of
+        the authentication ends at once. That must not start the next request in the middle of the current one."""
+
+        # The request that is being handled in steps, if there is one
+        self._response_in_steps: DeferredResponse | None = None  # its place in the queue
+        self._request_bytes_in_steps = 0
         self._steps_are_idle = False  # the steps have only waited so far, and have not needed a second time slice
+
+        # Responses
+        self._queue = ResponseQueue(self._response_memory)
+        self._out: list[Part] = []  # encoded responses that `_flush` has not written yet
+        self._is_continue_scheduled = False  # `_continue` will write `_out` and handle the next requests
+
+        # The reasons to wait, which the table at the top of the module explains
+        self._blocks_later_requests = False
+        self._parked_frame: memoryview | None = None  # a copy, because the receive buffer is reused
+        self._is_authenticating = False
+        self._awaits_time_slice = False
         self._throttle_timer: Timer | None = None
         self._delay_timer: Timer | None = None
-        self._blocks_later_requests = False
-        self._is_authenticating = False
-        self._is_advancing = False  # `_advance` is running, and must not be entered again
-        self._is_continue_scheduled = False  # `_continue` will write `_out` and handle the next requests
         self._is_finishing = False
         self._is_closed = False
+
         self._admission.on_connect(context)
 
     # -- called by the stream -------------------------------------------------------------------------------------
@@ -202,22 +216,16 @@ class KafkaSession:
 
     def finish(self) -> None:
         self._is_finishing = True
-        for pending in list(self._pending):
-            pending.exchange.delay_seconds = 0.0
-            if pending.deferred.finish_now is not None and not pending.deferred.is_complete:
-                pending.deferred.finish_now()
+        self._queue.hurry()
         if self._delay_timer is not None:
             self._settle()
         self._maybe_close()
 
     def lost(self) -> None:
         self._is_closed = True
-        self._hold(-self._held_bytes)
-        abandoned, self._pending = self._pending, deque()
-        for pending in abandoned:
-            _discard(pending.exchange, pending.deferred)
+        self._queue.abandon()
         gathered, self._out = self._out, []
-        _release(gathered)
+        release(gathered)
         for timer in (self._throttle_timer, self._delay_timer):
             if timer is not None:
                 timer.cancel()
@@ -230,29 +238,7 @@ class KafkaSession:
         self._context.broker.on_disconnect(self._context)
         self._admission.on_disconnect(self._context)
 
-    # -- memory and stalls ----------------------------------------------------------------------------------------
-
-    def give_up_memory(self) -> None:
-        """Free memory by responding to a waiting Fetch now. A waiting Produce frees its memory when its flush ends."""
-        for pending in list(self._pending):
-            if pending.deferred.finish_now is not None and not pending.deferred.is_complete:
-                pending.deferred.finish_now()
-
-    def _hold(self, more_bytes: int) -> None:
-        """Count memory that pending responses keep, or release it if `more_bytes` is negative."""
-        if more_bytes and self._held_bytes + more_bytes >= 0:  # a lost connection has released everything
-            before = self._held_bytes
-            self._held_bytes += more_bytes
-            if max(before, self._held_bytes) > self._responses.exempt_bytes:
-                self._responses.hold(self, self._held_bytes, self._api_key == _FETCH)
-
-    def _report_stall(self, started_at: float) -> None:
-        context = self._context
-        api = API.get(self._api_key)
-        client = f"{context.peer.host}:{context.peer.port} {context.client_id or ''}"
-        self._time_slices.stalls.report(started_at, "authentication" if api is None else api.name, client)
-
-    # -- requests -------------------------------------------------------------------------------------------------
+    # -- taking turns: when the next request may start ------------------------------------------------------------
 
     def _must_wait(self) -> bool:
         """True if the next frame must not be handled yet. The table at the top of the module has the reasons."""
@@ -265,9 +251,9 @@ class KafkaSession:
             or self._throttle_timer is not None
             or self._delay_timer is not None
             or self._channel.is_congested
-            or (self._parked_frame is not None and bool(self._pending))
-            or (self._held_bytes > self._responses.exempt_bytes and self._responses.is_full)
-            or len(self._pending) + self._extra_requests >= MAX_IN_FLIGHT
+            or (self._parked_frame is not None and self._queue.in_flight > 0)
+            or (self._queue.held_bytes > self._response_memory.exempt_bytes and self._response_memory.is_full)
+            or self._queue.in_flight >= MAX_IN_FLIGHT
         )
 
     def _advance(self) -> None:
@@ -283,12 +269,12 @@ class KafkaSession:
             self._is_advancing = False
 
     def _handle_frames(self) -> None:
-        unchecked = 0
+        unchecked_cost = 0
         stalls = self._time_slices.stalls
         started_at = stalls.begin()
         while not self._must_wait():
             cost = self._handle_next()
-            if not cost:
+            if not cost:  # no whole frame is left
                 self._flush()
                 self._channel.resume_reading()
                 return
@@ -296,13 +282,15 @@ class KafkaSession:
                 self._flush()
             if stalls.is_stall(started_at):
                 self._report_stall(started_at)
-            unchecked += cost
-            if unchecked >= CHECK_SLICE_AFTER or self._unchecked_bytes >= CHECK_SLICE_AFTER_BYTES:
+            unchecked_cost += cost
+            if unchecked_cost >= CHECK_SLICE_AFTER or self._unchecked_bytes >= CHECK_SLICE_AFTER_BYTES:
                 self._unchecked_bytes = 0
-                unchecked = CHECK_SLICE_AFTER - GENERAL_COST
+                unchecked_cost = CHECK_SLICE_AFTER - GENERAL_COST  # from now on, check after each general request
                 if self._time_slices.is_over():
                     self._awaits_time_slice = True
                     self._time_slices.wait(self._next_slice)
+
+        # The session must wait. Decide whether the socket is read meanwhile, as in the table's last column.
         reader = self._reader
         self._flush()
         reader.hold()
@@ -319,9 +307,17 @@ class KafkaSession:
         elif self._blocks_later_requests and not reader.pending_bytes:
             self._channel.resume_reading()  # to notice a disconnect during the wait
 
+    def _report_stall(self, started_at: float) -> None:
+        context = self._context
+        api = API.get(self._api_key)
+        client = f"{context.peer.host}:{context.peer.port} {context.client_id or ''}"
+        self._time_slices.stalls.report(started_at, "authentication" if api is None else api.name, client)
+
     def _next_slice(self) -> None:
         self._awaits_time_slice = False
         self._advance()
+
+    # -- starting a request ---------------------------------------------------------------------------------------
 
     def _handle_next(self) -> int:
         """Start the next request, or a run of Produce requests.
@@ -335,7 +331,7 @@ class KafkaSession:
         appended: Sequence[Ticket] = ()
         if frame is None:
             run = self._try_fast_path()
-            if run is not None and not run.count:
+            if run is not None and not run.count:  # it has stopped inside its first request
                 appended = run.tickets
             elif run is not None:
                 self._api_key = _PRODUCE
@@ -351,7 +347,7 @@ class KafkaSession:
     def _authenticate(self, authenticator: Authenticator, frame: memoryview | None) -> int:
         if frame is None:
             return 0
-        if self._pending:
+        if self._queue.in_flight:
             self._parked_frame = memoryview(bytes(frame))
         else:
             self._flush()  # the authenticator writes to the channel itself
@@ -364,11 +360,12 @@ class KafkaSession:
         self._advance()
 
     def _try_fast_path(self) -> AppendedRun | None:
+        """Append the next Produce requests without decoding them. Returns None if the next frame needs another path."""
         admission, context, reader = self._admission, self._context, self._reader
         pending_bytes = reader.pending_bytes
         if not pending_bytes or context.api_key == _FETCH:  # after a Fetch, another one is far more likely
             return None
-        max_requests = min(RUN_REQUESTS, MAX_IN_FLIGHT - len(self._pending) - self._extra_requests)
+        max_requests = min(RUN_REQUESTS, MAX_IN_FLIGHT - self._queue.in_flight)
         if not admission.watches_fast_path:
             return append_run(reader, context, max_requests)
         if not admission.allows_fast_path(context):
@@ -382,14 +379,12 @@ class KafkaSession:
         return run
 
     def _respond_to_run(self, run: AppendedRun) -> None:
-        if not self._pending and run.is_settled():
+        if not self._queue.in_flight and run.is_settled():
             self._out.append(run.encode())
             return
         deferred = run.defer()
         deferred.listen(self._settle)
-        self._pending.append(PendingResponse(self._fast_exchange, deferred, run.count - 1))
-        self._extra_requests += run.count - 1
-        self._hold(deferred.held_bytes)
+        self._queue.add(self._fast_exchange, deferred, run.count)
 
     def _handle_general(self, frame: memoryview, appended: Sequence[Ticket]) -> None:
         """Decode a request and call its handler.
@@ -401,7 +396,7 @@ class KafkaSession:
         route = self._routes.get(header.api_key) or self._router.find(header.api_key)
         if route is None:
             raise unsupported_request(header)
-        if self._pending and not route.is_pipelined:
+        if self._queue.in_flight and not route.is_pipelined:
             self._parked_frame = memoryview(bytes(frame))
             return
         if not route.min_version <= header.api_version <= route.max_version:
@@ -445,8 +440,9 @@ class KafkaSession:
         return True
 
     def _accept(self, exchange: Exchange, route: Route, result: HandlerResult) -> None:
+        """Send, queue or run what a handler has returned."""
         if isinstance(result, DeferredResponse) and result.frame:
-            assert not self._pending, "a direct Fetch would overtake earlier responses"
+            assert not self._queue.in_flight, "a direct Fetch would overtake earlier responses"
             self._send(exchange, None, result.frame)
         elif result is None or isinstance(result, (Message, DeferredResponse)):
             self._respond(exchange, route, result)
@@ -485,6 +481,14 @@ class KafkaSession:
         self._out += cast("list[Part]", frame)
 
     # -- requests that are processed in steps ---------------------------------------------------------------------
+    #
+    # 1. `_run_steps` starts the steps. If they end at once, their result is treated like that of any other handler.
+    # 2. Otherwise a place in the queue is reserved for the response, and later requests are blocked.
+    # 3. `_on_steps_done` puts the result in that place.
+    # 4. The result may be a `DeferredResponse` that still waits, as for a flush or for records. `_wait_for` then fills
+    #    the place when that wait ends. If the handler has more steps after its wait, they lead to 3 again.
+    #
+    # This is no class of its own, because nearly every line decides whether the session waits, or uses its queue.
 
     def _run_steps(self, exchange: Exchange, route: Route, steps: Steps[Settled]) -> None:
         """Run the latest request's steps. If they wait or outlast the time slice, later requests wait for them."""
@@ -496,16 +500,18 @@ class KafkaSession:
 
     def _start(self, exchange: Exchange, route: Route, steps: Steps[Settled]) -> LongWork:
         done = partial(self._on_steps_done, exchange, route)
-        return self._time_slices.run(self._responses.meter(steps), done, self._on_steps_failed, self._report_stall)
+        metered = self._response_memory.meter(steps)
+        return self._time_slices.run(metered, done, self._on_steps_failed, self._report_stall)
 
     def _reserve_response(self, exchange: Exchange) -> DeferredResponse:
         """Keep a place in request order. Completing the returned object fills that place."""
         deferred = DeferredResponse()
         deferred.listen(self._settle)
-        self._pending.append(PendingResponse(exchange, deferred))
+        self._queue.add(exchange, deferred)
         return deferred
 
     def _handle_large(self, exchange: Exchange, route: Route, frame: memoryview, body_at: int) -> Steps[Settled]:
+        """Decode, handle and encode a request in steps. `frame` must not be a view of the receive buffer."""
         request = yield from decode_in_steps(route.request, exchange.header.api_version, frame, body_at, MAX_ELEMENTS)
         self._context.is_long = True
         result = self._dispatch(exchange, route, request)
@@ -556,13 +562,14 @@ class KafkaSession:
         return encoded
 
     def _on_steps_done(self, exchange: Exchange, route: Route, result: Settled) -> None:
+        """Pass on the result of the steps. No place is reserved if they have ended within `_run_steps`."""
         reserved, self._response_in_steps = self._response_in_steps, None
         self._request_bytes_in_steps = 0
-        if self._is_closed:
+        if self._is_closed:  # steps run to their end even if the client has gone
             if isinstance(result, DeferredResponse):
-                _discard(exchange, result)
+                discard(exchange, result)
             else:
-                _release(_frame_of(exchange, result))
+                release(frame_of(exchange, result))
         elif isinstance(result, DeferredResponse) and not result.is_complete:
             self._wait_for(exchange, route, result, reserved or self._reserve_response(exchange))
         elif reserved is None:
@@ -577,8 +584,7 @@ class KafkaSession:
         """The steps returned a `result` that is not complete yet. Pass it on to `reserved` once it is."""
         self._blocks_later_requests = not route.is_pipelined
         reserved.cancel, reserved.finish_now = result.cancel, result.finish_now
-        reserved.held_bytes += result.held_bytes
-        self._hold(result.held_bytes)
+        self._queue.set_held_bytes(reserved, result.held_bytes)
         result.listen(partial(self._after_wait, exchange, route, result, reserved))
         if self._is_finishing and reserved.finish_now is not None:
             reserved.finish_now()
@@ -588,6 +594,7 @@ class KafkaSession:
     def _after_wait(
         self, exchange: Exchange, route: Route, result: DeferredResponse, reserved: DeferredResponse
     ) -> None:
+        """Fill the reserved place with the completed `result`, or start the steps that build the response."""
         remaining = result.take_steps()
         if remaining is None:
             reserved.complete(result.response)
@@ -595,16 +602,14 @@ class KafkaSession:
         assert self._response_in_steps is None, "only one request at a time is handled in steps"
         self._response_in_steps = reserved
         reserved.cancel = reserved.finish_now = None
-        self._hold(-reserved.held_bytes)  # the steps claim this memory again, and would wait for themselves
-        reserved.held_bytes = 0
+        self._queue.set_held_bytes(reserved, 0)  # the steps claim this memory again, and would wait for themselves
         self._start(exchange, route, self._remaining_steps(exchange, remaining))
 
     def _on_steps_failed(self, error: Exception) -> None:
         if self._response_in_steps is not None:
             self._response_in_steps = None
             self._request_bytes_in_steps = 0
-            if self._pending:  # empty if the connection was lost
-                self._pending.pop()
+            self._queue.drop_last()  # the place that was reserved for the response
         self._close_because(error, after_responses=True)
 
     # -- responses ------------------------------------------------------------------------------------------------
@@ -612,16 +617,15 @@ class KafkaSession:
     def _respond(self, exchange: Exchange, route: Route, result: Settled) -> None:
         """Send a handler's result, or queue it until it is complete and next in order."""
         if isinstance(result, DeferredResponse) and not result.is_complete:
-            self._pending.append(PendingResponse(exchange, result))
+            self._queue.add(exchange, result)
             self._blocks_later_requests = not route.is_pipelined
-            self._hold(result.held_bytes)
             result.listen(self._settle)
             return
         response = result.response if isinstance(result, DeferredResponse) else result
-        if response is not None and (self._pending or exchange.delay_seconds):
+        if response is not None and (self._queue.in_flight or exchange.delay_seconds):
             deferred = DeferredResponse()
             deferred.complete(response)
-            self._pending.append(PendingResponse(exchange, deferred))
+            self._queue.add(exchange, deferred)
         else:
             self._send(exchange, response, ())
 
@@ -636,7 +640,8 @@ class KafkaSession:
             return
         if self._is_advancing or self._is_continue_scheduled:
             return
-        may_complete_more = bool(self._out and self._pending)  # by the same fsync; each write wakes the client
+        # The fsync that has completed these responses may complete more. Each write wakes the client, so gather them.
+        may_complete_more = bool(self._out) and self._queue.in_flight > 0
         # The caller may be halfway through a change of state, such as a rebalance, which no request may see.
         has_next_request = self._parked_frame is not None or self._reader.pending_bytes > 0
         if may_complete_more or has_next_request:
@@ -653,24 +658,22 @@ class KafkaSession:
             self._maybe_close()
 
     def _send_completed(self) -> None:
-        queue = self._pending
-        while queue and queue[0].deferred.is_complete and not queue[0].exchange.delay_seconds:
-            pending = queue.popleft()
-            self._extra_requests -= pending.extra_requests
-            self._hold(-pending.deferred.held_bytes)
-            self._send(pending.exchange, pending.deferred.response, pending.deferred.frame)
-        if not queue:
-            assert not self._extra_requests, "requests count as in flight although none is pending"
-            self._blocks_later_requests = False
+        queue = self._queue
+        while queue.in_flight:
+            ready = queue.take_ready()
+            if ready is None:
+                return
+            self._send(ready.exchange, ready.deferred.response, ready.deferred.frame)
+        self._blocks_later_requests = False
 
     def _send(self, exchange: Exchange, response: Message | None, frame: Sequence[Part]) -> None:
         """Add a response to the output that `_flush` writes. `frame` is its encoding, or empty if it has none yet."""
         if not frame:
             if exchange.is_observed:
                 self._admission.on_response(exchange, response)
-            frame = _frame_of(exchange, response)
+            frame = frame_of(exchange, response)
         if exchange.drops_response:
-            _release(frame)
+            release(frame)
         else:
             self._out += frame
         if exchange.closes_connection:
@@ -706,8 +709,10 @@ class KafkaSession:
         else:
             self._channel.write_parts(out)
 
+    # -- closing --------------------------------------------------------------------------------------------------
+
     def _maybe_close(self) -> None:
-        if self._is_finishing and not self._pending and not self._is_closed:
+        if self._is_finishing and not self._queue.in_flight and not self._is_closed:
             self._close()
 
     def _close_because(self, error: Exception, *, after_responses: bool = False) -> None:
@@ -721,7 +726,7 @@ class KafkaSession:
             _log.info("connection ended: %s", error, extra={"peer": peer})
         elif not isinstance(error, CloseConnection):
             _log.error("connection ended: internal error in a request", exc_info=error, extra={"peer": peer})
-        if after_responses and self._pending:
+        if after_responses and self._queue.in_flight:
             self._flush()  # finished responses must not wait, nor hold their spans if the client disconnects first
             self._is_finishing = True
         else:
@@ -733,25 +738,3 @@ class KafkaSession:
         self._flush()
         self._is_closed = True
         self._channel.close()
-
-
-def _frame_of(exchange: Exchange, response: Message | None) -> Sequence[Part]:
-    if response is None:
-        return ()
-    header = exchange.header
-    frame = encode_response_frame(header.api_key, header.api_version, header.correlation_id, response)
-    return cast("list[Part]", frame)
-
-
-def _discard(exchange: Exchange, deferred: DeferredResponse) -> None:
-    """Cancel a response that can no longer be sent, or release its file spans."""
-    if deferred.is_complete:
-        _release(deferred.frame or _frame_of(exchange, deferred.response))
-    elif deferred.cancel is not None:
-        deferred.cancel()
-
-
-def _release(frame: Sequence[Part]) -> None:
-    for part in frame:
-        if not isinstance(part, (bytes, memoryview)):
-            part.release()
