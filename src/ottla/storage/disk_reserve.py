@@ -14,8 +14,9 @@ another program. So it shares out the reserve by two rules:
 * A topic that takes more than half of the volume has filled the disk, and gets nothing.
 
 Asking for the free space can hang on a network volume. So `DirectoryWatch` asks on a thread, once a second, and the
-appends since then are subtracted from its answer. Only if that estimate reaches the reserve does an append ask the
-volume itself. A producer can therefore not overrun the reserve, however fast it is.
+appends since then are subtracted from its answer. An append asks its own volume only if that estimate reaches the
+reserve, or if several megabytes have been appended since the answer, because another program may be writing too. A
+producer can therefore not overrun the reserve, however fast it is.
 
 `logdir/reserve.py` has a much smaller reserve, for a disk that fills nevertheless.
 """
@@ -41,6 +42,8 @@ from ottla.storage.partitions.registry import PartitionRegistry
 RESERVE_BYTES = 64 << 20  # not `Final`: the simulation lowers it
 _VOLUME_DIVISOR: Final = 8
 _BROKERS_DIVISOR: Final = 4
+_LOOK_BYTES: Final = 8 << 20
+_LOOK_DIVISOR: Final = 64
 _COPIES: Final = 2
 """The estimate counts each appended byte twice, to allow for indexes, the journal and partly used blocks."""
 
@@ -59,9 +62,14 @@ class Volume(NamedTuple):
     def reserve_bytes(self) -> int:
         return min(RESERVE_BYTES, self.total_bytes // _VOLUME_DIVISOR)
 
+    @property
+    def trusted_bytes(self) -> int:
+        """How much may be appended before the next look. That is an eighth of the reserve."""
+        return _LOOK_BYTES if self.total_bytes <= 0 else min(_LOOK_BYTES, self.total_bytes // _LOOK_DIVISOR)
+
     def has_room(self, size_bytes: int) -> bool:
         """Return whether a batch fits without the reserve."""
-        return self.free_bytes - size_bytes >= self.reserve_bytes
+        return self.total_bytes <= 0 or self.free_bytes - size_bytes >= self.reserve_bytes
 
     def bytes_until_reserve(self, accepted_bytes: int) -> int:
         """Return how much can certainly be appended before the reserve is reached. Negative once it may be."""
@@ -123,11 +131,15 @@ class DiskReserve:
     def _admit(self, partition: TopicPartition, config: LogConfig, size_bytes: int) -> int:
         accepted_bytes = self._space.accepted_bytes + size_bytes
         location = self._registry.by_partition.get(partition)
-        if location is not None and self._volumes[location.directory].bytes_until_reserve(accepted_bytes) < 0:
-            self._admit_near_reserve(partition.topic, config, location.directory, size_bytes)
-        return min(volume.bytes_until_reserve(accepted_bytes) for volume in self._volumes.values())
+        if location is None:  # the append will fail
+            return 0
+        volume = self._volumes[location.directory]
+        is_outdated = accepted_bytes - volume.accepted_bytes > volume.trusted_bytes
+        if is_outdated or volume.bytes_until_reserve(accepted_bytes) < 0:
+            self._look_and_admit(partition.topic, config, location.directory, size_bytes)
+        return min(volume.trusted_bytes, *(one.bytes_until_reserve(accepted_bytes) for one in self._volumes.values()))
 
-    def _admit_near_reserve(self, topic: str, config: LogConfig, directory: LocalLogDirectory, size_bytes: int) -> None:
+    def _look_and_admit(self, topic: str, config: LogConfig, directory: LocalLogDirectory, size_bytes: int) -> None:
         volume = self._volumes[directory] = self.look_at(directory)
         if volume.has_room(size_bytes):
             return

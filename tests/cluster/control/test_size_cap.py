@@ -8,8 +8,14 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from ottla.client.admin.admin import NewTopic
 from ottla.client.admin.configs import ConfigResource
 from ottla.cluster.data.usage import CAP_SETTING
-from tests.cluster.control.harness import clustered
+from ottla.errors import KafkaStorageError
+from tests.cluster.control.harness import clustered, until_reported
+from tests.support.batches import batch
 from tests.support.polling import until
+
+TOPICS = ("orders", "outputs")
+BACKLOG_RECORDS = 24
+"""At 500 kB each, they exceed the cap and all its headroom."""
 
 
 @clustered
@@ -48,3 +54,35 @@ async def test_a_cap_of_a_few_bytes_stops_only_producers_and_spares_compacted_to
     assert not await asyncio.to_thread(waiting.flush, 60)
     assert [one.key() for one in await asyncio.to_thread(consumer.consume, 2, 60)] == [b"during"] * 2
     await asyncio.to_thread(consumer.close)
+
+
+@clustered
+async def test_a_block_survives_a_handover_and_leaves_room_for_outputs_until_the_group_has_caught_up(nodes):
+    async def error_of(node, topic):
+        return (await node.wire.produce(topic, batch(b"small"))).error_code
+
+    async def is_writable():
+        return not await error_of(second, "orders")
+
+    first, second = await nodes.start_all(2)
+    admin = await nodes.admin(first)
+    await admin.create_topics([NewTopic(name, 1, 1, configs={"ottla.required.groups": "g"}) for name in TOPICS])
+    for topic in TOPICS:
+        await nodes.move(topic, first)
+    for _ in range(BACKLOG_RECORDS):
+        await first.wire.append("orders", os.urandom(500_000))
+    cap = {CAP_SETTING: "1000000", "ottla.size.cap.policy": "block"}
+    await admin.alter_configs({ConfigResource.broker(None): cap})
+    await until_reported(nodes, "producers to orders wait, because the required group 'g'")
+    await until(lambda: any(one.topic == "orders" for one in first.server.broker.health.problems()))
+    assert [await error_of(first, topic) for topic in TOPICS] == [KafkaStorageError.code, 0]
+
+    await nodes.move("orders", second)
+    assert await error_of(second, "orders") == KafkaStorageError.code
+    assert await second.wire.bounds("orders") == (0, BACKLOG_RECORDS)
+
+    consumer = Consumer({"bootstrap.servers": first.server.address, "group.id": "g"})
+    await asyncio.to_thread(consumer.commit, offsets=[TopicPartition("orders", 0, BACKLOG_RECORDS)], asynchronous=False)
+    await asyncio.to_thread(consumer.close)
+    await until(is_writable)
+    assert await first.wire.bounds("outputs") == (0, 1)

@@ -8,6 +8,8 @@ import pytest
 from ottla.cluster.data import size_cap, usage
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
+from ottla.engine import ALL_FINISHED
+from ottla.storage.log.no_readers import NoReaders
 from tests.cluster.data.harness import OTHER, TP, completed, durable, on_loop, topic_id, transactional
 from tests.support.polling import until
 
@@ -84,6 +86,21 @@ async def test_a_log_with_more_old_segments_than_one_check_loads_costs_the_other
     await write_segments(node, 6)
     await write_segments(node, 2, OTHER)
     for expected in (2, 4, 5, 5):
+        await node.jobs.cap.check()
+        assert (start_of(node), start_of(node, OTHER)) == (expected, 0)
+
+
+@on_loop
+async def test_finished_segments_that_a_check_has_not_loaded_cost_the_others_nothing(cluster, monkeypatch):
+    monkeypatch.setattr(usage, "OLDEST_ROWS", 0)
+    readers = NoReaders()
+    readers.finished_offset = lambda partition: 7 if partition == TP else ALL_FINISHED
+    node = await cluster.start(TP, OTHER, settings=cap_of(4.5))
+    node.log.consult(readers)
+    node.log.configure(TP, LogConfig(ottla_required_groups=("g",)))
+    await write_segments(node, 8)
+    await write_segments(node, 3, OTHER)
+    for expected in (2, 4, 6, 7, 7):
         await node.jobs.cap.check()
         assert (start_of(node), start_of(node, OTHER)) == (expected, 0)
 

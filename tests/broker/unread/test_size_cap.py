@@ -1,0 +1,197 @@
+"""Kept records at a single broker's size cap, with real groups. `tests/storage/cleanup/` has the cap's rules."""
+
+import asyncio
+
+import pytest
+
+from ottla.errors import KafkaStorageError
+from ottla.storage.cleanup.cap_rules import PATIENCE_SECONDS
+from ottla.testing.clock import ManualClock
+from tests.broker.unread.harness import LASTING_OFFSETS, REQUIRED, on_scene
+from tests.simulation.loop import DAY, MINUTE
+from tests.simulation.size_cap import segment_sizes, set_cap, total_bytes
+from tests.support.batches import batch
+from tests.support.polling import until
+from tests.support.wire import on_broker
+
+CAP, POLICY = "ottla.log.max.total.bytes", "ottla.size.cap.policy"
+BLOCK = {POLICY: "block"}
+MIB = 1 << 20
+each_type = pytest.mark.parametrize("group", ["g", "share"])
+
+
+async def other_topic(scene, segments, settings=None):
+    (other,) = (await scene.client.create("other", 1, {"segment.ms": 1} | (settings or {}))).partitions
+    for _ in range(segments):
+        await scene.client.append(other, 10)
+        await asyncio.sleep(5)
+    return other
+
+
+async def set_policy(scene, policy):
+    resource = {"resource_type": 4, "resource_name": "", "configs": [{"name": POLICY, "value": policy}]}
+    await scene.client.call("INCREMENTAL_ALTER_CONFIGS", resources=[resource])
+
+
+async def is_refused(scene, partition=None):
+    try:
+        await scene.client.append(partition or scene.partition, 1)
+    except KafkaStorageError:
+        return True
+    return False
+
+
+def cap_problems(scene):
+    return [one for one in scene.broker.health.problems() if one.kind == "size-cap"]
+
+
+async def fill_the_cap(scene, group):
+    """The topic has twice the cap, and the group has finished its first five records."""
+    await scene.create(group, segments=30)
+    await scene.move(group, 5)
+    await set_cap(scene.client, sum(segment_sizes(scene.world)["t-0"]) // 2)
+    assert await scene.start_after(MINUTE) == 0
+    assert await is_refused(scene)
+
+
+# -- The policy `delete`
+
+
+@each_type
+@on_scene()
+async def test_a_busy_topic_costs_a_required_group_only_what_it_has_finished(scene, group):
+    await scene.create(group)
+    await scene.move(group, 15)
+    other = await other_topic(scene, 20)
+    await set_cap(scene.client, limit_bytes := total_bytes(scene.world) * 2 // 3)
+    assert await scene.start_after(MINUTE) == 10
+    assert await scene.client.list_offset(other, -2) > 0
+    assert total_bytes(scene.world) <= limit_bytes
+    assert scene.missed() == {}
+
+
+@on_scene()
+async def test_a_forgotten_group_does_not_empty_the_other_topics(scene):
+    await scene.create("g", segments=20)
+    other = await other_topic(scene, 4)
+    await set_cap(scene.client, total_bytes(scene.world) * 2 // 3)
+    assert await scene.start_after(MINUTE) > 0
+    assert await scene.client.list_offset(other, -2) == 0
+    assert not await is_refused(scene)
+
+
+@on_scene()
+async def test_an_unavailable_coordinator_delays_the_deletion_of_kept_records_by_a_minute(scene):
+    await scene.create("g", segments=10)
+    await scene.move("g", 100)
+    scene.broker.groups.shards.unload(0)
+    await set_cap(scene.client, total_bytes(scene.world) * 2 // 3)
+    await asyncio.sleep(PATIENCE_SECONDS - 10)
+    assert await scene.client.list_offset(scene.partition, -2) == 0
+    assert await scene.start_after(MINUTE) > 0
+
+
+@on_scene(LASTING_OFFSETS | {"log.cleaner.enable": "false"})
+async def test_the_cap_takes_only_the_expired_part_of_a_compacted_backlog(scene):
+    await scene.create("g", {"cleanup.policy": "compact,delete"}, segments=2)
+    await scene.world.loop.leap(8 * DAY)
+    for _ in range(3):
+        await scene.client.append(scene.partition, 10)
+        await asyncio.sleep(5)
+    await set_cap(scene.client, 1)
+    assert await scene.start_after(MINUTE) == 20
+
+
+# -- The policy `block`
+
+
+@each_type
+@on_scene(BLOCK)
+async def test_producers_of_the_full_topic_wait_until_its_group_has_caught_up(scene, group):
+    letters = await other_topic(scene, 1, {"retention.ms": -1})
+    await fill_the_cap(scene, group)
+    (problem,) = cap_problems(scene)
+    assert (problem.topic, problem.group, problem.is_outage) == ("t", group, False)
+    assert f"producers to t wait, because the required group {group!r} has not finished" in problem.message
+    assert not await is_refused(scene, letters)
+    await scene.move(group, 300)
+    assert await scene.start_after(MINUTE) > 0
+    assert not await is_refused(scene)
+    assert (cap_problems(scene), scene.missed()) == ([], {})
+    assert await scene.client.list_offset(letters, -2) == 0
+
+
+@pytest.mark.parametrize("remedy", ["policy", "higher cap", "no cap", "unlisting", "trim", "deletion"])
+@on_scene(BLOCK)
+async def test_each_remedy_ends_a_block(scene, remedy):
+    await fill_the_cap(scene, "g")
+    match remedy:
+        case "policy":
+            await set_policy(scene, "delete")
+        case "higher cap":
+            await set_cap(scene.client, MIB)
+        case "no cap":
+            await set_cap(scene.client, None)
+        case "unlisting":
+            await scene.configure(REQUIRED, "")
+        case "trim":
+            await scene.client.trim(scene.partition, 290)
+            await asyncio.sleep(10)
+        case "deletion":
+            await scene.client.delete(scene.topic)
+            await scene.create("g", segments=0)
+    await asyncio.sleep(1)
+    assert not await is_refused(scene)
+    await asyncio.sleep(20)
+    assert not cap_problems(scene)
+
+
+@on_scene()
+async def test_the_policy_can_be_set_at_run_time(scene):
+    await set_policy(scene, "block")
+    await fill_the_cap(scene, "g")
+
+
+@on_scene(BLOCK)
+async def test_a_restart_lifts_no_block_although_the_backlog_is_in_an_unopened_active_segment(scene):
+    await scene.create("g", {"segment.ms": DAY * 1000}, segments=30)
+    await scene.move("g", 5)
+    await scene.world.machine.stop()
+    scene.world.settings[CAP] = total_bytes(scene.world) // 2
+    await scene.world.machine.start()
+    await asyncio.sleep(5)
+    assert [one.topic for one in cap_problems(scene)] == ["t"]
+    await scene.world.machine.stop()
+    scene.world.threads.slowest_seconds = 0.5
+    await scene.world.machine.start()
+    assert await scene.client.must(is_refused, scene)
+
+
+@on_broker(BLOCK | {CAP: str(4 * MIB)}, clock=lambda: ManualClock(1_700_000_000_000))
+async def test_a_fast_producer_is_refused_without_waiting_for_the_next_regular_check(broker):
+    await broker.create("t", configs={REQUIRED: "g"})
+
+    async def produce():
+        return await broker.produce("t", batch(bytes(50_000), timestamp_ms=broker.wall_ms()))
+
+    async def is_accepted():
+        return not (await produce()).error_code
+
+    await until(is_accepted)  # after the first check
+    accepted = 1
+    while not (row := await produce()).error_code:
+        accepted += 1
+        assert accepted < 1000
+    assert (row.error_code, CAP in row.error_message) == (KafkaStorageError.code, True)
+    assert await broker.bounds("t") == (0, accepted)
+    assert accepted * 50_000 > 3.9 * MIB
+
+
+@on_broker({CAP: str(4 * MIB)}, clock=lambda: ManualClock(1_700_000_000_000))
+async def test_a_burst_is_stored_in_small_segments_so_that_its_finished_part_can_be_deleted(broker):
+    await broker.create("t", configs={REQUIRED: "g"})
+    for size_bytes in (100_000, 100_000, 100_000, 900_000, 100):
+        await broker.append("t", bytes(size_bytes), timestamp_ms=broker.wall_ms())
+    partition = broker.running.server.broker.partition("t", 0)
+    segments = partition._log.log(partition.topic_partition).segments
+    assert [segment.base_offset for segment in segments] == [0, 2, 3, 4]

@@ -1,0 +1,134 @@
+"""The reserve of a nearly full disk: who is refused, who may use it, and when writes resume."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+
+from ottla.config.broker_config import BrokerConfig
+from ottla.errors import KafkaStorageError
+from ottla.server import Server
+from ottla.storage.disk_reserve import RESERVE_BYTES
+from tests.support.batches import batch
+from tests.support.polling import until
+from tests.support.small_disk import BLOCK_BYTES, SmallDisk
+from tests.support.wire import broker_at
+
+MIB = 1 << 20
+DISK_BYTES = 16 * MIB
+RESERVE = DISK_BYTES // 8
+REQUIRED = {"ottla.required.groups": "billing"}
+SETTINGS = {"listeners": "PLAINTEXT://127.0.0.1:0", "ottla.flush.policy": "os", "log.segment.delete.delay.ms": "0"}
+
+
+class Scene:
+    def __init__(self, directory, disk):
+        self.directory, self.disk = directory, disk
+
+    @asynccontextmanager
+    async def running(self, settings=None):
+        properties = SETTINGS | {"log.dirs": str(self.directory)} | (settings or {})
+        self.server = Server(BrokerConfig.from_properties(properties), filesystem=self.disk)
+        await self.server.start()
+        try:
+            async with broker_at(self.server.address) as self.client:
+                yield self.client
+        finally:
+            await self.server.stop()
+
+    @property
+    def free_bytes(self):
+        return self.disk.free_blocks * BLOCK_BYTES
+
+    def leave_free(self, size_bytes):
+        """Act as another program on the volume."""
+        ballast = str(self.directory / "ballast")
+        self.disk.take(ballast, self.disk.space_for(ballast) - size_bytes)
+
+    async def accepts(self, topic, size_bytes=50_000):
+        row = await self.client.produce(topic, batch(bytes(size_bytes)))
+        assert row.error_code in (0, KafkaStorageError.code)
+        return not row.error_code
+
+    async def fill(self, topic):
+        while await self.accepts(topic):
+            pass
+
+    def problems(self):
+        return self.server.broker.health.problems()
+
+
+@pytest.fixture
+def scene(tmp_path):
+    return Scene(tmp_path, SmallDisk(DISK_BYTES // BLOCK_BYTES))
+
+
+@pytest.mark.parametrize("configs", [REQUIRED, {}], ids=["required", "plain"])
+def test_the_topic_that_fills_the_disk_stops_at_the_reserve_also_after_a_restart(scene, configs):
+    async def scenario():
+        async with scene.running() as client:
+            await client.create("orders", configs=configs)
+            await client.create("outputs", configs=REQUIRED)
+            await scene.fill("orders")
+            assert RESERVE - 10_000 <= scene.free_bytes < RESERVE + 60_000
+            (problem,) = scene.problems()
+            assert (problem.kind, problem.topic, problem.is_outage) == ("disk-space", "orders", False)
+            assert ("'billing'" in problem.message) == bool(configs)
+            assert await scene.accepts("outputs")
+        async with scene.running():
+            assert [await scene.accepts("orders", 100_000), await scene.accepts("outputs")] == [False, True]
+
+    asyncio.run(scenario())
+
+
+def test_busy_topics_leave_room_for_a_small_one_and_for_the_broker_itself(scene):
+    async def scenario():
+        async with scene.running() as client:
+            topics = [f"busy-{number}" for number in range(10)]
+            for topic in (*topics, "letters"):
+                await client.create(topic)
+            scene.leave_free(RESERVE)
+            for topic in topics[:2]:
+                await scene.fill(topic)
+            assert await scene.accepts("letters")
+            for topic in topics[2:]:
+                await scene.fill(topic)
+            assert scene.free_bytes > RESERVE // 4 - 30_000
+            assert not scene.server.readiness_problems()
+
+            scene.leave_free(4 * RESERVE)
+            assert await scene.accepts("busy-0")
+            await until(lambda: not scene.problems(), "the end of all problems")
+
+    asyncio.run(scenario())
+
+
+def test_a_large_disk_has_no_larger_reserve(tmp_path):
+    scene = Scene(tmp_path, SmallDisk((1 << 40) // BLOCK_BYTES))
+    scene.leave_free(RESERVE_BYTES + 4 * MIB)
+
+    async def scenario():
+        async with scene.running() as client:
+            await client.create("t")
+            assert all([await scene.accepts("t") for _ in range(40)])
+            assert not scene.problems()
+
+    asyncio.run(scenario())
+
+
+def test_only_the_log_directory_that_is_full_refuses_producers(tmp_path):
+    class TwoVolumes(SmallDisk):
+        def volume_bytes(self, path):
+            return DISK_BYTES, BLOCK_BYTES if path.endswith("full") else DISK_BYTES
+
+    scene = Scene(tmp_path, TwoVolumes(DISK_BYTES))
+
+    async def scenario():
+        async with scene.running({"log.dirs": f"{tmp_path / 'empty'},{tmp_path / 'full'}"}) as client:
+            for topic in "ab":
+                await client.create(topic)
+            is_accepted = {topic: await scene.accepts(topic) for topic in "ab"}
+            assert is_accepted == {topic: not (tmp_path / "full" / f"{topic}-0").exists() for topic in "ab"}
+            assert set(is_accepted.values()) == {True, False}
+
+    asyncio.run(scenario())
