@@ -230,30 +230,56 @@ def _validate_segment(log: LoadingLog, segment_index: int, resume: ResumePoint |
 
 
 def _sync_validated(log: LoadingLog, scope: _Scope, stored_epochs: list[EpochEntry]) -> int | None:
-    """Make the validated records durable. Returns the offset from which that is left to the log's next flush."""
+    """Make the validated records durable. Returns the offset from which that is left to the log's next flush.
+
+    That a record can be read does not show that it is on disk. After a kill, it may be only in the page cache:
+
+    * The process may have died before its fsync. Syncing the segment is then enough.
+    * The fsync may have failed, and the process died before it could record that. Linux then treats the pages as clean,
+      so another fsync would succeed without writing them. Such records are *in doubt*, and must first be written again.
+
+    An idempotent producer that got no response sends those records again. The log recognizes the duplicate, and
+    acknowledges it without an append. If the records were not durable by then, a power cut would lose them.
+    """
     validated = log.segments[scope.segment_index :]
     if not validated:
         return None
     end_offset = validated[-1].next_offset
-    is_on_disk = not log.truncated_bytes and (scope.is_synced or end_offset <= log.recovery_point)
+
+    # The records have been synced if startup has synced the whole volume, or if the recovery point covers them all.
+    # A truncation has changed the files since, so it needs a sync in either case.
+    was_synced = scope.is_synced or end_offset <= log.recovery_point
+    is_on_disk = was_synced and not log.truncated_bytes
+
+    # Only records above the durable offset can be in doubt. They matter only if the log promises durable appends.
     certain_offset = max(log.durable_offset, log.log_start_offset)
     is_in_doubt = (
         log.last_run.may_hide_failed_fsync and log.context.syncs(log.partition) and end_offset > certain_offset
     )
     if is_in_doubt:
         _write_again_from(log, certain_offset, scope.resume)
-        if not is_on_disk:  # a retry of these records is acknowledged without a flush
+        if not is_on_disk:
+            # The segments are synced below, so a retry of these records will be acknowledged without a flush.
+            # The file with the topic id was also written again, and so it cannot wait for that flush either.
             with suppress(FileNotFoundError):
                 log.filesystem.sync_file(f"{log.directory}/{PARTITION_METADATA}")
-    if not is_on_disk or any(len(segment.txn_index) for segment in validated):  # those were rebuilt
+
+    # Validation has rebuilt the transaction indexes and may have changed the epochs. No earlier sync covers that.
+    has_rebuilt_txn_index = any(len(segment.txn_index) for segment in validated)
+    if not is_on_disk or has_rebuilt_txn_index:
         _sync_segments(log, validated)
     if not is_on_disk or log.epochs.entries != stored_epochs:
         log.write_epochs(log.epochs.store)
-    return certain_offset if is_in_doubt and is_on_disk else None  # syncing each of so many logs would stall the loop
+
+    if is_in_doubt and is_on_disk:
+        # These records were written again after the sync of the volume. After a crash this can apply to thousands of
+        # logs, and syncing each one here would block all clients. The next flush does it, and retries wait for that.
+        return certain_offset
+    return None
 
 
 def _write_again_from(log: LoadingLog, offset: int, resume: ResumePoint | None) -> None:
-    """The killed process may have had no time to record that its last fsync failed."""
+    """Write the topic id and the validated records from `offset` on again, so that the next fsync covers them."""
     write_file_again(log.filesystem, f"{log.directory}/{PARTITION_METADATA}")
     for segment in log.segments[log.segment_index_of(max(offset, resume.base_offset if resume else 0)) :]:
         if segment.next_offset > offset:
