@@ -69,7 +69,10 @@ def _parse_entry(entry: str) -> DeclaredTopic:
             raise ConfigError("too many fields")
         partitions, replicas, policy = [*positional, "", "", ""][:3]
         configs = {"cleanup.policy": policy} if policy else {}
-        configs.update(field.partition("=")[::2] for field in fields if "=" in field)
+        for field in fields:
+            if "=" in field:
+                setting, value = field.split("=", 1)
+                configs[setting] = value
         validate_topic_configs(configs)
         return DeclaredTopic(name, _parse_count("partitions", partitions), _parse_count("replicas", replicas), configs)
     except (ConfigError, InvalidConfig) as error:

@@ -153,13 +153,26 @@ def _is_json(text: str) -> bool:
 
 def _indent_json(text: str) -> str:
     """Change only whitespace: parsing and printing would round numbers and drop duplicate keys."""
-    parts, depth = [], 0
+    parts: list[str] = []
+    depth = 0
     for token in _JSON_TOKEN.findall(text):
-        opens, closes = token in ("{", "["), token in ("}", "]")
-        depth += opens - closes
-        new_line = "\n" + "  " * min(depth, MAX_INDENT)
-        parts += [new_line * closes, ": " if token == ":" else token, new_line * (opens or token == ",")]
+        if token in ("{", "["):
+            depth += 1
+            parts += [token, _new_line(depth)]
+        elif token in ("}", "]"):
+            depth -= 1
+            parts += [_new_line(depth), token]
+        elif token == ",":
+            parts += [token, _new_line(depth)]
+        elif token == ":":
+            parts.append(": ")
+        else:
+            parts.append(token)
     return "".join(parts)
+
+
+def _new_line(depth: int) -> str:
+    return "\n" + "  " * min(depth, MAX_INDENT)
 
 
 def _hex_dump(data: bytes) -> str:

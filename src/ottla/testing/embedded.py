@@ -74,7 +74,9 @@ class EmbeddedBroker:
         max_versions: Annotated[Mapping[str, int | None] | None, to_versions] = None,
     ) -> None:
         self._settings = settings or {}
-        for name in self._settings.keys() & {"secure", "brokers", "kafka_version", "max_versions"}:
+        misplaced = self._settings.keys() & {"secure", "brokers", "kafka_version", "max_versions"}
+        if misplaced:
+            name = min(misplaced)
             raise ConfigError(f"{name!r} is not a broker setting; pass {name}={self._settings[name]!r} as an argument")
         self._options = Options(_PASSWORD if secure else None, brokers, kafka_version, max_versions or {})
         if not 1 <= brokers <= MAX_BROKERS:
