@@ -56,7 +56,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Requests on {{ $labels.instance }} fail with storage errors."
+          summary: "Requests on {{ $labels.instance }} fail with storage errors, or producers wait for space; see its log."
       - alert: OttlaDiskAlmostFull
         expr: ottla_disk_free_bytes / ottla_disk_size_bytes < 0.15
         for: 5m

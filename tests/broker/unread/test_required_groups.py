@@ -286,7 +286,7 @@ async def test_the_cap_takes_an_expired_backlog_before_older_records_of_other_to
     for _ in range(2):  # so that the backlog takes more than half of the cap
         await scene.client.append(other, 10)
         await asyncio.sleep(20)
-    await scene.create("g", {"retention.ms": 1, "cleanup.policy": policy})
+    await scene.create("g", {"retention.ms": 1, "cleanup.policy": policy}, segments=8)  # more than half of the cap
     await scene.move("g", position)
     await set_cap(scene.client, total_bytes(scene.world) - 1)
     assert (await scene.start_after(MINUTE), await scene.client.list_offset(other, -2)) == (10, 0)
