@@ -2,8 +2,11 @@
 
 import logging
 
+import pytest
+
 from ottla.health.health import Problem, ProblemKind
 from tests.cluster.brokers import Cluster
+from tests.cluster.services import Postgres
 from tests.console.support import text_of, visiting
 from tests.metrics.harness import monitored
 from tests.security.support import asynchronous
@@ -38,3 +41,13 @@ def test_a_frozen_broker_never_looks_healthy(tmp_path, cluster_settings, databas
         assert "Broker 2: no response" in page or "Broker 2 has stopped" in page
         assert "no problems" not in page
         wait_until(lambda: "Broker 2 has stopped or lost its lease" in overview(), "the broker is fenced")
+
+
+@pytest.mark.postgres
+def test_a_console_that_starts_during_an_outage_of_the_database_names_the_outage(tmp_path, database_store):
+    with Postgres() as postgres:
+        services = {"ottla.cluster.database": postgres.create_database(), "ottla.cluster.store": database_store}
+        with Cluster(tmp_path, services, node_ids=(1,)) as cluster, standalone_console(cluster.address) as console:
+            postgres.stop()
+            wait_until(lambda: "cannot exchange" in cluster.printed, "the broker notices")
+            wait_until(lambda: "The database fails" in request(console, "/").text, "the console says so")

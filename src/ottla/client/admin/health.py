@@ -62,14 +62,15 @@ async def read_health(cluster: Cluster, seconds: float) -> ClusterHealth:
         except TimeoutError:
             unanswered[node_id] = f"no response within {seconds:g} s"
 
-    known = set(cluster.brokers)
-    await asyncio.gather(find_brokers(), *map(ask, known))
-    await asyncio.gather(*map(ask, cluster.brokers.keys() - known))
-    if not known and not cluster.brokers:  # a broker without its database gives no metadata, but can say why
+    if not cluster.brokers:
+        # A broker without its database can say so, but only until a request for metadata blocks the connection.
         with suppress(KafkaError, TimeoutError):
             async with timeout_after(seconds):
                 if (report := await _ask(cluster, None)) is not None:
                     answers[report.node_id] = report
+    await asyncio.gather(find_brokers(), *map(ask, cluster.brokers))
+    newly_found = cluster.brokers.keys() - answers.keys() - unanswered.keys()
+    await asyncio.gather(*map(ask, newly_found))
 
     return ClusterHealth(
         reports=[report for _, report in sorted(answers.items()) if report is not None],
