@@ -14,7 +14,7 @@ from ottla.console.formats import moment
 from ottla.console.queries.health import SILENCE_PAUSE_SECONDS, HealthWatch
 from ottla.console.remedies import ADVICE
 from ottla.dialects.kafka.health_report import MAX_ALIKE
-from ottla.health.health import Problem, ProblemKind
+from ottla.health.health import Problem, ProblemKind, problem_of_topic
 from ottla.model import TopicPartition
 from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import running_broker
@@ -29,6 +29,7 @@ CALM = "The broker reports no problems."
 FULL = Problem(ProblemKind.APPEND, TopicPartition(TOPIC, 0), f"{TOPIC}-0: No space left on device", is_outage=True)
 BLOCKED = Problem(ProblemKind.QUEUE_BLOCKED, "q", f"{GROUP} has stopped in {TOPIC}-0@7", topic=TOPIC, group=GROUP)
 UNREADABLE = Problem(ProblemKind.SCRUB, "path", f"/data/{TOPIC}-0/0.log cannot be read")
+TWO_GROUPS = problem_of_topic(ProblemKind.DISK_SPACE, "d", f"other and {GROUP} are behind", TOPIC, ["other", GROUP])
 FREE_TEXT = Problem(ProblemKind.SIZE_CAP, "size", f"{GROUP} keeps records")
 
 
@@ -89,6 +90,7 @@ async def test_long_texts_markup_and_a_kind_of_a_later_release_are_shown_as_text
     [
         (FULL, "DESCRIBE_CONFIGS cluster, DESCRIBE topic"),
         (BLOCKED, "DESCRIBE group, DESCRIBE topic"),
+        (TWO_GROUPS, "DESCRIBE group, DESCRIBE group:other, DESCRIBE topic"),
         (UNREADABLE, "DESCRIBE_CONFIGS cluster, DESCRIBE cluster, DESCRIBE topic"),
         (FREE_TEXT, "DESCRIBE_CONFIGS cluster, DESCRIBE cluster"),
     ],

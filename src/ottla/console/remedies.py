@@ -26,6 +26,10 @@ _SEE_LOG: Final = "See the broker's log."
 ADVICE: Final[Mapping[str, Advice]] = {
     # A partition's files
     ProblemKind.APPEND: Advice("Records cannot be written", f"{_FREE_SPACE} Writing then resumes by itself."),
+    ProblemKind.DISK_SPACE: Advice(
+        "Producers wait, because a disk is nearly full",
+        "Enlarge the disk, or free some space: trim a topic, or run the required groups that keep expired records.",
+    ),
     ProblemKind.CREATION: Advice("A partition cannot be created", _FIX_DISK),
     ProblemKind.OPEN: Advice("A partition cannot be opened", "Check the disk, and the permissions of the files."),
     ProblemKind.READ: Advice("Records cannot be read", "Check the disk or, in a cluster, the object store."),
@@ -60,7 +64,10 @@ ADVICE: Final[Mapping[str, Advice]] = {
     ProblemKind.MOVE: Advice("A partition cannot be moved", "Check the target directory's disk and its free space."),
     ProblemKind.RETENTION: Advice("Expired records cannot be deleted", _FIX_DISK),
     ProblemKind.SCRUB: Advice("The check for corruption cannot read the logs", _FIX_DISK),
-    ProblemKind.SIZE_CAP: Advice("The size cap cannot be met", "Raise the cap, or delete records that it must keep."),
+    ProblemKind.SIZE_CAP: Advice(
+        "The size cap is reached, so producers may have to wait",
+        "Raise the cap, or reduce what it must keep: trim a topic, or run the required groups that are behind.",
+    ),
     # The broker
     ProblemKind.CERTIFICATE: Advice(
         "A TLS certificate cannot be used", "Replace the key store with a valid one. That needs no restart."

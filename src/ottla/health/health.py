@@ -156,7 +156,7 @@ class ProblemKind(StrEnum):
 class Problem(NamedTuple):
     """`message` gives cause and remedy.
 
-    The console links to `topic` and `group`, and shows the message only to those who may describe both.
+    The console links to `topic` and `group`, and shows the message only to those who may describe all it names.
     A `subject` that is a partition implies its topic.
     """
 
@@ -166,13 +166,14 @@ class Problem(NamedTuple):
     is_outage: bool = False
     topic: str | None = None
     group: str | None = None
+    other_groups: tuple[str, ...] = ()
+    """Further groups that the message names."""
 
 
 def problem_of_topic(kind: ProblemKind, subject: str, message: str, topic: str, groups: Sequence[str]) -> Problem:
-    """Return a warning whose message names a topic and these groups. The console can check the access to one group."""
-    if len(groups) > 1:
-        return Problem(kind, subject, message)
-    return Problem(kind, subject, message, topic=topic, group=groups[0] if groups else None)
+    """Return a warning whose message names a topic and these groups."""
+    first_group = groups[0] if groups else None
+    return Problem(kind, subject, message, topic=topic, group=first_group, other_groups=tuple(groups[1:]))
 
 
 class DatedProblem(NamedTuple):

@@ -70,7 +70,7 @@ def _may_read(context: RequestContext, problem: Problem) -> bool:
     if (topic := _topic_of(problem)) is not None:
         needed.append((Resource.TOPIC, topic))
     if problem.group is not None:
-        needed.append((Resource.GROUP, problem.group))
+        needed += [(Resource.GROUP, name) for name in (problem.group, *problem.other_groups)]
     if topic is None and problem.group is None:
         # The message could name any group or log. Describe on the cluster lets a client list all of them anyway.
         needed.append((Resource.CLUSTER, CLUSTER_NAME))
