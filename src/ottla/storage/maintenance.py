@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final
 
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
-from ottla.config.size_cap import CapSettings
+from ottla.config.size_cap import CapSettings, may_keep
 from ottla.config.values import INT64_MAX
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.health.health import Problem, ProblemKind
@@ -246,7 +246,9 @@ class LogMaintenance:
 
             self._size_cap = SizeCap(self, self._retention_manager(), self._context, self._background)
         if is_startup:
-            self._size_cap.blocked.block_until_checked()
+            locations = self._registry.by_partition.items()
+            keeping_topics = {partition.topic for partition, one in locations if may_keep(partition, one.config)}
+            self._size_cap.blocked.block_until_checked(keeping_topics)
         self._size_cap.check()
 
     def _roll_without_timestamps(self) -> None:

@@ -11,7 +11,6 @@ from tests.broker.unread.harness import LASTING_OFFSETS, REQUIRED, on_scene
 from tests.simulation.loop import DAY, MINUTE
 from tests.simulation.size_cap import segment_sizes, set_cap, total_bytes
 from tests.support.batches import batch
-from tests.support.polling import until
 from tests.support.wire import on_broker
 
 CAP, POLICY = "ottla.log.max.total.bytes", "ottla.size.cap.policy"
@@ -174,11 +173,7 @@ async def test_a_fast_producer_is_refused_without_waiting_for_the_next_regular_c
     async def produce():
         return await broker.produce("t", batch(bytes(50_000), timestamp_ms=broker.wall_ms()))
 
-    async def is_accepted():
-        return not (await produce()).error_code
-
-    await until(is_accepted)  # after the first check
-    accepted = 1
+    accepted = 0
     while not (row := await produce()).error_code:
         accepted += 1
         assert accepted < 1000

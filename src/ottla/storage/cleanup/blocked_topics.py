@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from ottla.config.log_config import LogConfig
 from ottla.config.size_cap import POLICY_SETTING, may_keep
@@ -25,15 +25,15 @@ class BlockedTopics:
         self._setting = setting
         self._log = log
         self._holders: Mapping[str, Holder] = {}
-        self._is_undecided = False
+        self._refused: Collection[str] = ()
         space.add_guard(self._admit)
 
     def close(self) -> None:
         self._space.remove_guard(self._admit)
 
-    def block_until_checked(self) -> None:
-        """Refuse every topic that can keep records, or each restart would let the waiting producers exceed the cap."""
-        self._is_undecided = True
+    def block_until_checked(self, topics: Collection[str]) -> None:
+        """Refuse the topics that may have been blocked before a restart, or each restart would let producers in."""
+        self._refused = topics
         self._space.ask_guards_again()
 
     def update(self, holders: Mapping[str, Holder]) -> None:
@@ -42,8 +42,7 @@ class BlockedTopics:
             self._health.resolve(ProblemKind.SIZE_CAP, _subject(topic))
         for topic, holder in holders.items():
             self._health.report(self._describe(topic, holder), self._log)
-        self._holders = holders
-        self._is_undecided = False
+        self._holders = self._refused = holders
         self._space.ask_guards_again()
 
     def forget(self, topic: str) -> None:
@@ -52,9 +51,9 @@ class BlockedTopics:
             self.update({name: holder for name, holder in self._holders.items() if name != topic})
 
     def _admit(self, partition: TopicPartition, config: LogConfig, size_bytes: int) -> int:
-        if (self._is_undecided or partition.topic in self._holders) and may_keep(partition, config):
+        if partition.topic in self._refused and may_keep(partition, config):
             raise OutOfSpace(f"{self._setting} leaves no room for more records that {partition.topic} must keep")
-        return 0 if self._is_undecided or self._holders else UNLIMITED_BYTES
+        return 0 if self._refused else UNLIMITED_BYTES
 
     def _describe(self, topic: str, holder: Holder) -> Problem:
         if holder.groups:

@@ -164,7 +164,7 @@ class PartitionLog:
         self._unflushed_batches = 0
         self.active = segments[-1]
         self._flush_messages: int = min(config.flush_messages, _MAX_UNBOXED)
-        self._roll_limits = self._find_roll_limits()
+        self._roll_limits = RollLimits(self.partition, self.active, self.config, self._context.cap)
 
     # ---- offsets
 
@@ -237,7 +237,7 @@ class PartitionLog:
             raise self._undo_append(error, size_bytes) from error
         self.log_end_offset = last_offset + 1
         if active.size_bytes == size_bytes:
-            self._roll_limits = self._find_roll_limits()
+            self._roll_limits = RollLimits(self.partition, self.active, self.config, self._context.cap)
         if produced is not None:
             produced.apply(self.producers, active)
         ticket = self._new_ticket(base_offset, last_offset, log_append_time_ms)
@@ -417,10 +417,7 @@ class PartitionLog:
         self.config = config
         self._flush_messages = min(config.flush_messages, _MAX_UNBOXED)
         self.active.configure(config)
-        self._roll_limits = self._find_roll_limits()
-
-    def _find_roll_limits(self) -> RollLimits:
-        return RollLimits(self.active, self.config, self._context.cap.segment_bytes(self.partition, self.config))
+        self._roll_limits = RollLimits(self.partition, self.active, self.config, self._context.cap)
 
     def _roll_for(self, size_bytes: int, origin: AppendOrigin) -> Segment:
         """Roll for a batch that does not fit. Raises `RecordListTooLarge` if it exceeds the segment size."""
@@ -458,7 +455,7 @@ class PartitionLog:
         self.active = new
         if self.on_roll is not None:
             self.on_roll(old)
-        self._roll_limits = self._find_roll_limits()
+        self._roll_limits = RollLimits(self.partition, self.active, self.config, self._context.cap)
         if self._syncs_appends or len(self.pending_flush.rolled) >= _MAX_UNFLUSHED_SEGMENTS:
             context.schedule_flush(self)
         if self.journal is not None and self.config.is_compacted:

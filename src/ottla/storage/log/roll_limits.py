@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Final, final
 
 from ottla.config.log_config import LogConfig
+from ottla.config.size_cap import CapSettings
+from ottla.model import TopicPartition
 from ottla.records.crc32c import crc32c
 from ottla.storage.log.index import MAX_RELATIVE_OFFSET
 from ottla.storage.log.segment import Segment
@@ -18,11 +20,11 @@ class RollLimits:
 
     __slots__ = ("_active", "_max_offset", "_max_timestamp_ms", "_roll_bytes", "max_bytes")
 
-    def __init__(self, active: Segment, config: LogConfig, roll_bytes: int) -> None:
-        """The size cap can make `roll_bytes` smaller than the topic's segments. A single batch may then exceed it."""
+    def __init__(self, partition: TopicPartition, active: Segment, config: LogConfig, cap: CapSettings) -> None:
         self._active = active
         self.max_bytes: int = config.max_segment_bytes
-        self._roll_bytes = roll_bytes
+        self._roll_bytes = cap.segment_bytes(partition, config)
+        """The size cap can make this smaller than `max_bytes`. A single batch may then exceed it."""
         self._max_offset = active.base_offset + MAX_RELATIVE_OFFSET
         self._max_timestamp_ms = _NEVER_MS
         if active.size_bytes:
