@@ -87,7 +87,7 @@ def suspects_in(script):
 async def test_each_further_replay_gets_past_one_more_killing_letter(script, options):
     await store_letters(script, 8)
     program = Program({0, 3, 4}, **options)
-    assert [await program.run() for _ in range(5)] == [None] * 5
+    assert [await program.run() for _ in range(6)] == [None] * 6
     assert set(program.finished) == {1, 2, 5, 6, 7}
     assert suspects_in(script) == {"dead-0@0", "dead-0@3", "dead-0@4"}
     program.killers.clear()
@@ -98,18 +98,20 @@ async def test_each_further_replay_gets_past_one_more_killing_letter(script, opt
 async def test_a_letter_that_hangs_until_each_stop_is_postponed(script):
     await store_letters(script, 3)
     program = Program({0})
-    for _ in range(3):
+    for _ in range(4):
         await program.run(is_stopped=True)
     assert (program.finished, suspects_in(script)) == ([1, 2], {"dead-0@0"})
 
 
 @staged
-async def test_one_kill_keeps_the_order_and_blames_no_letter(script):
+async def test_kills_in_different_letters_keep_the_order_and_blame_none(script):
     await store_letters(script, 4)
-    program = Program({1})
-    await program.run()
+    program = Program()
+    for offset in (1, 2, 3):
+        program.killers = {offset}
+        await program.run()
     program.killers.clear()
-    assert (await program.run(), program.finished, script.warnings) == ((3, 0), [0, 1, 2, 3], [])
+    assert (await program.run(), program.finished, script.warnings) == ((1, 0), [0, 1, 2, 3], [])
 
 
 @staged
@@ -117,7 +119,7 @@ async def test_kills_while_a_letter_waits_for_its_retry_keep_the_order(script):
     await store_letters(script, 3)
     program = Program()
     program.errors[0] = Bug()
-    for _ in range(3):
+    for _ in range(4):
         await program.run(seconds=3)
     program.errors.clear()
     assert (await program.run(), program.finished, suspects_in(script)) == ((3, 0), [0, 1, 2], set())
@@ -127,7 +129,7 @@ async def test_kills_while_a_letter_waits_for_its_retry_keep_the_order(script):
 async def test_a_wrongly_suspected_letter_gets_its_turn_beside_one_that_always_kills(script):
     await store_letters(script, 3)
     program = Program({0, 1})
-    for _ in range(3):
+    for _ in range(4):
         await program.run()
     program.killers.remove(1)
     for _ in range(2):
@@ -139,10 +141,10 @@ async def test_a_wrongly_suspected_letter_gets_its_turn_beside_one_that_always_k
 async def test_a_suspect_that_turns_out_to_be_bad_is_no_suspect_any_more(script):
     await store_letters(script, 1)
     program = Program({0})
-    for _ in range(2):
+    for _ in range(3):
         await program.run()
     program.killers, program.errors = set(), {0: BadOrder()}
-    assert await program.run() == (0, 1)
+    assert (await program.run(), suspects_in(script)) == ((0, 1), {"dead-0@0"})
     script.warnings.clear()
     assert (await program.run(), suspects_in(script)) == ((0, 1), set())
 
@@ -215,7 +217,7 @@ def test_a_letter_that_kills_the_process_in_its_deserializer_is_found(ottla_brok
     for offset, value in enumerate(["huge", "no number", "2"]):
         ottla_broker.produce("dead", value, headers=letter_headers(offset))
     command = [sys.executable, "-c", REPLAY, ottla_broker.address]
-    runs = [subprocess.run(command, capture_output=True, text=True, timeout=60, check=False) for _ in range(3)]
-    assert [(run.returncode, run.stdout) for run in runs] == [(137, ""), (137, ""), (137, "2\n")]
+    runs = [subprocess.run(command, capture_output=True, text=True, timeout=60, check=False) for _ in range(4)]
+    assert [(run.returncode, run.stdout) for run in runs] == [(137, "")] * 3 + [(137, "2\n")]
     assert "dead letter dead-0@0 (record 't-0@0')" in runs[-1].stderr
     assert "dead-0@1 is still bad" in runs[-1].stderr

@@ -664,7 +664,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         out. Those behind an open transaction wait for the next replay; with `producer`, this one waits for them.
 
         A letter that kills or hangs the process blocks no other for good. After a replay has died, the next one begins
-        with one letter at a time. If that one dies too, later replays log the letter at fault, and run it last.
+        with one letter at a time. If two of those die in the same letter, later replays log it, and run it last.
 
         Args:
             handler: As for `process`. Its record has the topic, partition, offset and timestamp of the one that failed.

@@ -8,10 +8,12 @@ dead-letter topic before it takes a risk, and the next replay reads which mark w
 |---|---|---|
 | `idle` | It has ended, or no handler was running | It runs as usual |
 | `started` | It was running letters, perhaps many at once | It *searches*: it runs letters alone, and marks each |
-| A letter's id | It was running only that letter, now a *suspect* | It runs the suspect after all other letters |
+| A letter's id | It was running only that letter | It searches again, unless the letter was a suspect already |
 
-A suspect is only postponed. It gets no receipt until its handler has finished, so a wrong suspicion loses nothing.
-Later letters of its key do overtake it. That is why one death makes no suspect: a replay may be killed for any reason.
+A letter in which two replays have died is a *suspect*, and runs after all other letters. One death is not enough,
+because a replay may be killed for any reason, such as a scheduler's time limit, and later letters of the same key
+overtake a suspect. While there is a suspect, one death is enough for other letters, since such letters seldom come
+alone. A suspect gets no receipt until its handler has finished, so a wrong suspicion loses nothing.
 
 A usual replay stores two marks, however many letters it runs. Marking each letter would grow the topic without bound,
 because the letters that are still bad run in every replay.
@@ -46,6 +48,7 @@ MARK_GROUP: Final = MARK + ".group"
 """With the group header of a letter, other groups' workers would warn that they handle a foreign letter."""
 STARTED: Final = b"started"
 IDLE: Final = b"idle"
+DEATHS_OF_SUSPECT: Final = 2
 MARK_PARTITION: Final = 0
 MARK_SECONDS: Final = 5.0
 """How long a mark may delay a replay, or its stop."""
@@ -55,12 +58,18 @@ class MarkHistory:
     """What the marks of one group say about its earlier replays. No I/O."""
 
     def __init__(self, group_id: str | None) -> None:
-        self.suspects: list[bytes] = []
-        """The ids of the letters in which a replay has died. The one that was tried longest ago comes first."""
         self.needs_search = False
         """Whether the last replay has died, other than in a letter that was a suspect already."""
         self._group_id = group_id
         self._last_mark = IDLE
+        self._deaths: dict[bytes, int] = {}
+        """For a letter's id, how many replays have died in it. The letter that was tried longest ago comes first."""
+
+    @property
+    def suspects(self) -> list[bytes]:
+        """The ids of the letters that must run last, in the order in which to try them."""
+        is_any_confirmed = any(count >= DEATHS_OF_SUSPECT for count in self._deaths.values())
+        return list(self._deaths) if is_any_confirmed else []
 
     def read(self, record: Record) -> None:
         """Take the next record of the topic, which may be a mark."""
@@ -68,14 +77,12 @@ class MarkHistory:
         if mark is None or letter_format.header_text(record, MARK_GROUP) != self._group_id:
             return
         # Each replay begins with `started`. Any other mark shows that the same replay has survived its previous letter.
-        if mark != STARTED and self._last_mark in self.suspects:
-            self.suspects.remove(self._last_mark)
+        if mark != STARTED:
+            self._deaths.pop(self._last_mark, None)
         self._last_mark = mark
         self.needs_search = mark != IDLE and mark not in self.suspects
-        if mark in self.suspects:
-            self.suspects.remove(mark)
-        if mark not in (STARTED, IDLE):
-            self.suspects.append(mark)
+        if mark not in (STARTED, IDLE):  # this counts as a death, until the next mark shows otherwise
+            self._deaths[mark] = self._deaths.pop(mark, 0) + 1
 
 
 class MarkWriter:
