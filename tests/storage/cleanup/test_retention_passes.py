@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.storage.cleanup.size_cap import SETTING
 from ottla.testing.clock import START_WALL_MS
@@ -167,7 +168,7 @@ def test_a_cap_that_was_removed_deletes_nothing(logs, tmp_path):
     harness = logs(HOURLY, *[START_WALL_MS] * 3, properties={SETTING: str(1 << 20)})
     harness.advance(PASS_SECONDS)
     cap = harness.manager._maintenance._size_cap
-    cap.configure(-1)
+    harness.manager.configure_maintenance(BrokerConfig.from_properties({}))
     cap.check()
     harness.offload.run_all()
     assert bases(tmp_path) == [0, 1, 2]
