@@ -31,6 +31,8 @@ class Exchange:
         self.request: Message | None = None
         """Set if interceptors saw the request. Its record bytes are valid only during `on_request`."""
         self.handler: Handler | None = None
+        self.has_begun = False
+        """Whether the fast path has already appended the first batches of this Produce request."""
         self.is_observed = False
         """Whether interceptors see the response."""
         self.started_at = 0.0

@@ -9,6 +9,9 @@ expires closes the connection. Nothing waits for a lease that has lapsed, becaus
 
 While a commit is late, Produce waits too, so that the broker does not store each of a producer's attempts. A request
 with acks=0 is exempt: its producer never repeats it, and would not learn of a refusal.
+
+The fast path checks the same conditions before it appends the first batch of a request. If it then leaves the rest to
+the general path, the gate lets that rest pass. A refusal would also cover the batches that are stored already.
 """
 
 from __future__ import annotations
@@ -56,7 +59,7 @@ class ClusterGate(Interceptor):
 
     def on_request(self, exchange: Exchange) -> HandlerResult:
         api, request, is_long = SERVED_APIS[exchange.header.api_key], exchange.request, exchange.context.is_long
-        if api.waits_for is Awaited.NOTHING:
+        if api.waits_for is Awaited.NOTHING or exchange.has_begun:
             return None
         if api.needs_lease and not self._lease.is_valid():
             return self._handle_when_renewed(exchange)

@@ -412,6 +412,7 @@ class KafkaSession:
         context.client_id = header.client_id
         context.is_long = False
         exchange = Exchange(context, header, len(frame))
+        exchange.has_begun = bool(appended)
         if len(frame) > MAX_INLINE_BYTES:
             self._run_steps(exchange, route, self._handle_large(exchange, route, self._reader.detach(frame), body_at))
             return

@@ -173,13 +173,15 @@ def append_run(reader: FrameReader, context: RequestContext, max_requests: int) 
     if len(first.batches) == 1:
         requests = _read_run(reader, first, max_requests)
         tickets = _append_to_one(requests, topic, partition, reader, context)
+    elif partition.lease is not None and not _are_all_served(topic, first):
+        return None
     else:
         requests = [first]
         tickets = _append_to_several(first, topic, reader, context)
     if not tickets:
         return None
     run = AppendedRun(requests, tickets, topic.name, context.stats, started_at)
-    if partition.lease is not None and not run.is_settled():
+    if partition.lease is not None and run.count and not run.is_settled():
         run.expire_after(context.broker, read_timeout_ms(reader))
     for index in range(run.count):
         reader.skip(requests[index].frame_bytes)
@@ -223,6 +225,17 @@ def _find_partition(topic: Topic, batch: BatchRange) -> Partition | None:
     return None if partition.rules.is_append_time or not partition.is_led else partition
 
 
+def _are_all_served(topic: Topic, request: ProduceFrame) -> bool:
+    """Return whether a cluster's broker may begin a request for several partitions.
+
+    A request must wait at the `ClusterGate` while one of its partitions is loading, and one that has begun cannot wait.
+    """
+    for batch in request.batches:
+        if not 0 <= batch.partition < len(topic.partitions) or not topic.partitions[batch.partition].is_led:
+            return False
+    return True
+
+
 def _append_to_one(
     requests: list[ProduceFrame], topic: Topic, partition: Partition, reader: FrameReader, context: RequestContext
 ) -> list[Ticket]:
@@ -257,8 +270,7 @@ def _append_to_several(
         partition = _find_partition(topic, batch)
         if partition is None or (tickets and _find_topic(request, context) is not topic):
             break
-        # A first append creates files. A cluster's gate could reject the request after a part was appended.
-        if not partition.is_epoch_written or partition.rules.codec is not None or partition.lease is not None:
+        if not partition.is_epoch_written or partition.rules.codec is not None:  # a first append creates files
             break
         try:
             tickets.append(broker.append(partition, reader.view(batch.start, batch.end)))
