@@ -223,7 +223,7 @@ def test_a_form_stops_at_the_same_doubts(ottla, press, admin, path, fields, harm
     before = state(ottla)
     stopped = press(path, **fields)
     assert (stopped.status_code, harm in text_of(stopped.text), state(ottla)) == (400, True, before)
-    assert press(path, **fields, anyway="on").status_code == 200
+    assert press(path, **fields, anyway="on").history  # only a form that has made its change redirects
 
 
 def test_the_console_requires_a_group_of_an_existing_topic(ottla_broker, press, admin):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
@@ -12,8 +13,10 @@ from ottla.client.admin.sizes import partitions_of
 from ottla.client.network.connection import Connection
 from ottla.client.requests.leaders import call_leaders
 from ottla.errors import KafkaError
-from ottla.model import ZERO_TOPIC_ID, TopicPartition
+from ottla.model import TopicPartition
+from ottla.protocol.apis import ApiKey
 
+_LAST_FETCH_BY_NAME: Final = 12
 _MARKER_BYTES: Final = 128
 """Enough for the batch of one transaction marker."""
 
@@ -78,24 +81,34 @@ async def count_unread(admin: Admin, standing: Standing, before: Mapping[TopicPa
 
 async def _count_markers(admin: Admin, offsets: Mapping[TopicPartition, int]) -> int:
     """Count the offsets that are known to hold a transaction marker. That takes the permission to read the topic."""
-    if not offsets:
-        return 0
+    with suppress(KafkaError):
+        results = await call_leaders(admin.cluster, offsets, partial(_are_markers, offsets), waits_for_leaders=False)
+        return sum(result is True for result in results.values())
+    return 0
+
+
+async def _are_markers(
+    offsets: Mapping[TopicPartition, int], connection: Connection, partitions: list[TopicPartition]
+) -> dict[TopicPartition, bool | KafkaError]:
+    """Fetch the first batch at the offset of each of these partitions, which belong to one topic."""
     # These imports would slow down every command that changes something.
-    from ottla.client.consumer.fetch_session import FetchPosition
-    from ottla.client.consumer.single_fetch import records_of, send_fetch, without_session
+    from ottla.protocol.messages.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
     from ottla.records.batch import RecordBatch
     from ottla.records.reading import split_readable
 
-    async def inspect(connection: Connection, keys: list[TopicPartition]) -> dict[TopicPartition, bool | KafkaError]:
-        plan = without_session({key: FetchPosition(ZERO_TOPIC_ID, offsets[key], -1, _MARKER_BYTES) for key in keys})
-        fetched = await send_fetch(admin.cluster, connection, plan, max_bytes=_MARKER_BYTES * len(keys), max_wait_ms=0)
-        is_marker: dict[TopicPartition, bool | KafkaError] = dict.fromkeys(keys, False)
-        for key, data in fetched.partitions.items():
-            batches, _ = split_readable(records_of(data), with_legacy=False)
-            is_marker[key] = any(isinstance(batch, RecordBatch) and batch.is_control for batch in batches[:1])
-        return is_marker
-
-    with suppress(KafkaError):
-        results = await call_leaders(admin.cluster, offsets, inspect, waits_for_leaders=False)
-        return sum(result is True for result in results.values())
-    return 0
+    wanted = [
+        FetchPartition(partition=one.partition, fetch_offset=offsets[one], partition_max_bytes=_MARKER_BYTES)
+        for one in partitions
+    ]
+    request = FetchRequest(topics=[FetchTopic(topic=partitions[0].topic, partitions=wanted)])
+    response = await connection.send(ApiKey.FETCH, request, connection.version_for(ApiKey.FETCH, _LAST_FETCH_BY_NAME))
+    assert isinstance(response, FetchResponse)
+    is_marker: dict[TopicPartition, bool | KafkaError] = dict.fromkeys(partitions, False)
+    for topic in response.responses:
+        for row in topic.partitions:
+            if isinstance(row.records, memoryview):
+                batches, _ = split_readable(row.records, with_legacy=False)
+                first = batches[0] if batches else None
+                partition = TopicPartition(topic.topic, row.partition_index)
+                is_marker[partition] = isinstance(first, RecordBatch) and first.is_control
+    return is_marker
