@@ -7,7 +7,9 @@ from random import Random
 
 import pytest
 
+from ottla.storage.journal.file import partition_paths
 from ottla.storage.journal.replay import replay_journal
+from ottla.storage.logdir.checkpoint_files import read_topic_id
 from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.testing.faults import PowerCut
 from tests.storage.journal.harness import JOURNAL, A, Storage, elect, flip, lose_last_records, segment, set_aside
@@ -112,6 +114,17 @@ def test_the_entries_of_a_deleted_topic_are_dropped(unmounted):
     disk, _ = unmounted
     assert not problems(Storage(disk, has_topic=is_deleted))
     assert not set_aside(disk) and not disk.exists(JOURNAL)
+
+
+@pytest.mark.parametrize(("has_topic", "expected"), [(is_deleted, []), (exists, ["data-loss"])])
+def test_entries_that_do_not_continue_a_discarded_log_are_lost_only_if_its_topic_exists(has_topic, expected):
+    """A power cut can bring back the half-removed copy that a move has left, under the name of the deleted log."""
+    disk, _ = lose_last_records()
+    disk.replace(segment(A), b"")
+    topic_id = read_topic_id(disk, f"/data/{A}")
+    _, discarded = partition_paths(LocalLogDirectory(disk, "/data"), A, topic_id)
+    disk.rename(f"/data/{A}", discarded)
+    assert problems(Storage(disk, has_topic=has_topic)) == expected
 
 
 def test_waiting_entries_outlast_a_restore_of_metadata_without_their_topic(unmounted):

@@ -214,7 +214,7 @@ class _Replay:
                 if not is_intact and not self._fits(target, file, extent, found):
                     if self._is_waiting:
                         self._missing.append(segment)
-                    else:
+                    elif _is_served(target) or not self._is_topic_deleted(segment.topic_id):
                         self._problems.append(f"{target.path} does not continue at byte {extent.position}")
                     return
                 if self._is_waiting or (self._is_late and not is_intact):
