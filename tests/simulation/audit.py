@@ -154,6 +154,7 @@ class Auditor(Admin):
         for group in (await self.must(self.call, "LIST_GROUPS")).groups:
             require((group.group_type, group.group_state) == ("share", "Empty"), "groups do not expire", group)
         await self.world.eventually(self._check_files)
+        await self.world.machine.look_at_free_space()
         if self.world.has_metrics:
             problems = [one for one in await self.world.machine.metrics() if one.startswith("ottla_problems")]
             require(all("stray-log" in one or "truncation" in one for one in problems), "false alarm", problems)

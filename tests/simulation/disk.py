@@ -37,10 +37,12 @@ class Device:
         self.on_operation = lambda operation, path: None
         self.delay = lambda path: None
         """Lets an operation hang; see `hangs.py`."""
+        self.size_bytes = None
+        """The capacity without a fault. None is unlimited."""
         self.heal()
 
     def heal(self):
-        self.capacity_bytes = self.max_open_files = None
+        self.capacity_bytes, self.max_open_files = self.size_bytes, None
         self.error_rate = self.sync_error_rate = self.close_error_rate = 0
         self.after_failed_sync = None
         """A function to call just before the operation that follows a failed sync."""

@@ -112,6 +112,15 @@ class Machine:
         if self.is_running:
             self.process.exit()
 
+    async def look_at_free_space(self):
+        """Stands in for the check of each second, which `SimulatedThreads` leaves out."""
+
+        async def look():
+            for directory in self.logs.all_directories:
+                self.logs.reserve.note(directory, self.logs.reserve.look_at(directory))
+
+        await self.process.run(look())
+
     def readiness_problems(self):
         return self.process.server.readiness_problems()
 

@@ -57,7 +57,7 @@ class RequiredGroups(Client):
     async def step(self):
         group_id, end_offset = self.random.choice(list(self.positions)), self.partition.end_offset
         offset = self.random.choice((end_offset, self.random.randint(0, end_offset)))
-        await self.retry(self.append, self.partition, 2)
+        await self.add_records()
         if self.world.chance(0.15):
             await self.move(group_id, 0)  # a retry that finds no group does not show that the deletion is durable
             await self.retry(delete_group, self, group_id)
@@ -66,6 +66,9 @@ class RequiredGroups(Client):
         else:
             await self._move_in_transaction(group_id, offset)
         await self.check_start()
+
+    async def add_records(self):
+        await self.retry(self.append, self.partition, 2)
 
     async def move(self, group_id, offset):
         self._allow(group_id, offset)
@@ -108,14 +111,18 @@ class RequiredGroups(Client):
         return start_offset
 
 
+def choose_group_ids(world):
+    serial = next(world.model.serials)
+    return world.random.sample([f"first{serial}", f"second{serial}", f"share{serial}"], world.random.randint(1, 2))
+
+
 async def required_groups(world, auditor):
     """Age deletes only what all required groups have finished, and their offsets outlast any pause."""
-    serial = next(world.model.serials)
-    group_ids = world.random.sample([f"first{serial}", f"second{serial}", f"share{serial}"], world.random.randint(1, 2))
+    group_ids = choose_group_ids(world)
     settings = {"ottla.required.groups": ", ".join(group_ids), "retention.ms": 1, "segment.ms": 1}
     topic = await auditor.must(auditor.create, "required", 1, settings)
     groups = RequiredGroups(world, topic.partitions[0], group_ids)
-    await _work_under_faults(world, groups)
+    await work_under_faults(world, groups)
 
     await groups.must(groups.append, groups.partition)
     await world.loop.leap(100 * DAY)
@@ -145,7 +152,7 @@ async def required_groups(world, auditor):
     await auditor.must(auditor.delete, topic)
 
 
-async def _work_under_faults(world, groups):
+async def work_under_faults(world, groups):
     async def check_retention_often():
         while True:
             await asyncio.sleep(world.random.uniform(0, 6))

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from random import Random
 
 from ottla.errors import NetworkException
 from tests.simulation.audit import Auditor
@@ -33,6 +34,7 @@ from tests.simulation.hangs import hang_disk
 from tests.simulation.loop import DAY, HOUR, MINUTE
 from tests.simulation.mirror import mirror
 from tests.simulation.model import require
+from tests.simulation.out_of_space import out_of_space
 from tests.simulation.power_cuts import power_cuts, unmounted_partition
 from tests.simulation.required_groups import required_groups
 from tests.simulation.settings import JAFKA_TOPIC, topic_settings, vary_coordinators
@@ -55,6 +57,8 @@ DRILLS = {
     required_groups: 0.06,
 }
 """The probability of each after an episode."""
+OUT_OF_SPACE_PROBABILITY = 0.3
+"""That drill ends a run, because it leaves the broker short of space."""
 MEMBERS = {"classic": ClassicMember, "consumer": ConsumerMember, "mixed": any_member, "streams": StreamsMember}
 CLIENTS = {"producer": Producer, "transactional": TransactionalProducer, "reader": Consumer, "session": SessionConsumer}
 
@@ -90,6 +94,10 @@ class Scenario:
         await auditor.check_records()
         await auditor.check_offsets()
         await auditor.check_background_jobs()
+        is_drilled = Random(f"space {world.seed}").random() < OUT_OF_SPACE_PROBABILITY
+        if is_drilled and out_of_space.__name__ not in world.excluded:
+            world.trace("drill:", out_of_space.__name__)
+            await out_of_space(world, auditor)
 
     def _choose_clients(self):
         """Some clients return after weeks, and others use a coordinator for the first time."""

@@ -8,18 +8,23 @@ from tests.simulation.model import require
 from tests.simulation.network import check
 
 BROKER_RESOURCE, DELETE = 4, 1
+CAP, POLICY = "ottla.log.max.total.bytes", "ottla.size.cap.policy"
 SEGMENT = re.compile(r"/\w+/(?!__cluster_metadata)(?P<partition>[\w-]+-\d+)/\d+\.log")
 
 
-async def set_cap(client, limit_bytes):
+async def set_cap(client, limit_bytes, policy=None):
+    """Set the cap and its policy. None stands for the default."""
     world = client.world
     if "log.cleaner.dedupe.buffer.size" in world.settings:  # so small that, as in Kafka, no dynamic change is valid
-        world.settings["ottla.log.max.total.bytes"] = -1 if limit_bytes is None else limit_bytes
+        world.settings[CAP] = -1 if limit_bytes is None else limit_bytes
+        world.settings[POLICY] = policy or "delete"
         await world.machine.stop()
         require(await world.machine.start() is None, "startup failed")
         return
-    change = {"config_operation": DELETE} if limit_bytes is None else {"value": str(limit_bytes)}
-    configs = [{"name": "ottla.log.max.total.bytes", **change}]
+    configs = [
+        {"name": name, "config_operation": DELETE} if value is None else {"name": name, "value": str(value)}
+        for name, value in ((CAP, limit_bytes), (POLICY, policy))
+    ]
     resource = {"resource_type": BROKER_RESOURCE, "resource_name": "", "configs": configs}
     check((await client.call("INCREMENTAL_ALTER_CONFIGS", resources=[resource])).responses[0].error_code)
 

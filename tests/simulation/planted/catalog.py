@@ -25,6 +25,7 @@ class Planted(NamedTuple):
 WRITER, REPLAY = "storage/journal/writer.py", "storage/journal/replay.py"
 SWAP, RECOVERY = "storage/log/swap.py", "storage/log/recovery.py"
 LOG, WINDOW = "storage/log/partition_log.py", "broker/share/window.py"
+CAP = "storage/cleanup/cap_rules.py"
 PLANTED = {
     # The journal
     "frame_is_not_synced": Planted(WRITER, "self._context.offload.sync([(file.frames, done)])", "done(None)"),
@@ -71,6 +72,14 @@ PLANTED = {
         "broker/groups/offsets.py", "return min(one.offset for", "return max(one.offset for", 9
     ),
     "required_offsets_expire": Planted("broker/groups/offset_commits.py", "partition.topic not in kept", "True", 9),
+    "cap_does_not_spare_a_small_backlog": Planted(CAP, "kept_bytes <= cap.limit_bytes // 2", "False"),
+    "blocking_cap_deletes_a_large_backlog": Planted(CAP, "cap.blocks or is_patient or", "is_patient or"),
+    "blocking_cap_refuses_nobody": Planted(
+        CAP, "if cap.blocks and ordinary_bytes + spared_bytes > room_bytes", "if False"
+    ),
+    "one_topic_takes_the_whole_reserve": Planted(
+        "storage/disk_reserve.py", "self.taken_bytes[topic] + size_bytes <= left_bytes", "True"
+    ),
     "retention_deletes_early": Planted(
         "storage/cleanup/retention.py", "config.retention_ms, now_ms)", "config.retention_ms // 2, now_ms)", 3
     ),
