@@ -2,10 +2,12 @@
 
 A job is "NUMBER SECONDS". The worker prints `start`, `done` or `failed` with each job's number and delivery count, and
 with asyncio also `held` with its number of locks when a job ends. Its handler fails while the file GATE exists.
+The job "NUMBER kill" ends the process at once.
 """
 
 import asyncio
 import os
+import signal
 import sys
 import time
 
@@ -19,6 +21,8 @@ def say(*words):
 def main(address, topic, client, concurrency, gate, until_end=""):
     def begin(job):
         number, seconds = job.value.decode().split()
+        if seconds == "kill":
+            os.kill(os.getpid(), signal.SIGKILL)
         if os.path.exists(gate):
             say("failed", number, job.delivery_count)
             raise ConnectionError

@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 
-from ottla.client import ProducerSettings, sync
+from ottla.client import DeadLetters, ProducerSettings, sync
 from ottla.client.admin import ConfigResource, ResourceType
 from ottla.errors import TopicAlreadyExists
 from ottla.model import TopicPartition
@@ -122,6 +122,13 @@ class Queue(ExitStack):
     def lag(self):
         return sum(one.lag or 0 for one in self.admin.share_groups.offsets(self.topic).values())
 
+    def replay(self):
+        """Return the numbers of the jobs that a replay finds."""
+        letters = []
+        with sync.Consumer(self.address, group=self.topic) as consumer:
+            consumer.replay(letters.append, DeadLetters(f"{self.topic}.dead"))
+        return [int(letter.value.split()[0]) for letter in letters]
+
     def wait_for_exit(self, *workers):
         for worker in workers:
             wait_until(lambda worker=worker: not worker.is_running, lambda: f"the end; {self.warnings()}", seconds=50)
@@ -209,6 +216,42 @@ def test_a_restart_of_the_broker_loses_no_job(queue, brokers, ending):
     queue.send(30)
     repeats = queue.finish()
     assert repeats == 0 or any("jobs may be delivered again" in line for line in queue.warnings())
+
+
+# ---- last deliveries
+
+
+@pytest.mark.parametrize("limit", [2, 5])
+def test_a_job_that_kills_its_worker_loses_neither_itself_nor_the_jobs_that_wait_for_a_retry(queue, limit):
+    queue.create(1, delivery_count_limit=str(limit))
+    queue.admin.create_topic(f"{queue.topic}.dead", partitions=3)
+    queue.gate.touch()
+    queue.send(10)
+    queue.send(1, "kill")
+    queue.send(3)
+    for _ in range(limit):
+        worker = queue.start(16)
+        wait_until(lambda worker=worker: not worker.is_running, "the job kills its worker")
+    queue.gate.unlink()
+    queue.wait_for_exit(queue.start(16, until_end=True))
+    assert sorted([*queue.done(), *queue.replay()]) == [*range(queue.sent)]
+
+
+@pytest.mark.timeout(300)
+def test_restarts_of_the_broker_lose_no_job_that_waits_for_a_retry(queue, brokers):
+    queue.create(1, delivery_count_limit="2")
+    queue.admin.create_topic(f"{queue.topic}.dead", partitions=1)
+    queue.gate.touch()
+    queue.send(5)
+    worker = queue.start()
+    wait_until(lambda: len(dict(queue.events("failed"))) == queue.sent, "each job has failed")
+    for _ in range(2):
+        brokers.restart()
+        time.sleep(LOCK_SECONDS)  # the jobs are delivered again meanwhile, unless the broker has given them up
+    queue.gate.unlink()
+    wait_until(lambda: queue.lag() == 0, "no job is waiting")
+    assert worker.stop() == 0
+    assert {*queue.done(), *queue.replay()} == set(range(queue.sent))
 
 
 # ---- until_end

@@ -35,6 +35,8 @@ class Webhooks(Crew):
         self.is_endpoint_down = True
         self.killers = set()
         """The jobs that kill each worker that runs them."""
+        self.is_rate_limited = False
+        """Whether all other jobs are told to wait."""
 
     def let_all_jobs_end(self):
         self.is_endpoint_down = self.max_attempts is not None
@@ -50,6 +52,8 @@ class Caller(CrewMember):
             self.trace("is killed by its job")
             self.kill()
             await self.loop.create_future()
+        if self.queue.is_rate_limited:
+            return Retry(self.random.choice((1000, 3000)))
         if any(map(is_slow, jobs)):
             await asyncio.sleep(LOCK_SECONDS + 5)
         if not self.queue.is_endpoint_down or not any(map(always_fails, jobs)):
@@ -123,8 +127,10 @@ class Deployments:
         partition = self.random.choice(self.partitions)
         offsets = self.random.sample(range(partition.end_offset, partition.end_offset + 22), self.random.choice((1, 2)))
         self.queue.killers = {(partition.topic.topic_id, partition.index, offset) for offset in offsets}
+        self.queue.is_rate_limited = self.world.chance(0.7)
         await self._add_jobs(22, partition)
         await self.world.within_limit(self.world.loop.spawn(self._supervise()), "killer stays", self._describe)
+        self.queue.is_rate_limited = False
 
     async def _supervise(self):
         while not self.queue.killers.isdisjoint(self._unfinished()):
