@@ -88,6 +88,7 @@ class Deployments:
         await self._add_jobs(16)
         for _ in range(self.queue.delivery_limit + len(self.workers)):
             await self._restart_oldest()
+        await self._lose_locks()
         await self._survive_killers()
         if self.queue.max_attempts is None:
             await self._block_a_partition()
@@ -121,6 +122,15 @@ class Deployments:
             await asyncio.sleep(2)
             await self._add_jobs(2)
             await self.world.eventually(self._check_healthy_jobs)
+
+    async def _lose_locks(self):
+        """Cut the workers off while a slow job runs and failing jobs wait, so that those jobs are delivered again."""
+        await self._add_jobs(22)
+        await asyncio.sleep(LOCK_SECONDS)
+        for worker in self.workers:
+            worker.cut_off()
+        await asyncio.sleep(LOCK_SECONDS)
+        await self.world.eventually(self._check_healthy_jobs)
 
     async def _survive_killers(self):
         """Mix crashes, lost locks and stops while other jobs run or wait for a retry, until the killers are gone."""
