@@ -149,7 +149,7 @@ PLANTED_IN_CLIENT = {
     ),
     # A queue's `process`
     "stop_accepts_unfinished_jobs": Planted(
-        LAST, "(AcknowledgeType.RELEASE, others)", "(AcknowledgeType.ACCEPT, others)", 86
+        LAST, "(AcknowledgeType.RELEASE, others)", "(AcknowledgeType.ACCEPT, others)", 60
     ),
     "stop_waits_for_no_job": Planted(QUEUE + "source.py", "worker.drain(windows)", "worker.drain(set())", 35),
     "worker_renews_no_lock": Planted(
@@ -163,7 +163,7 @@ PLANTED_IN_CLIENT = {
         "self._report_lost(self._lock_of.values())",
         "self._acknowledgements.send(AcknowledgeType.RELEASE, "
         "[lock for job, lock in self._lock_of.items() if job.outage and self._locks.is_held(lock)])",
-        86,
+        60,
     ),
     "second_delivery_runs_beside_the_first": Planted(
         QUEUE + "source.py", "if lock.record[:3] in self._windows:", "if False:", 60
@@ -174,7 +174,7 @@ PLANTED_IN_CLIENT = {
     "job_that_has_not_run_is_accepted_in_its_second_delivery": Planted(
         QUEUE + "source.py", "if endings[lock] is not Ending.UNFINISHED:", "if True:", 60
     ),
-    "job_starts_without_its_lock": Planted("client/worker/assembly.py", " and locks.may_start(record)", "", 31),
+    "job_starts_without_its_lock": Planted("client/worker/assembly.py", " and locks.may_start(record)", "", 35),
     "fetch_drops_its_acknowledgements": Planted(
         "client/share/session.py", "_fetch_topics(added, carried)", "_fetch_topics(added, carried[1:])", 45
     ),
@@ -202,7 +202,7 @@ PLANTED_IN_CLIENT = {
     "failure_counts_twice": Planted(LETTERS, "job.counted_failures += 1", "job.counted_failures += 2", 89),
     "returned_retry_finishes_its_job": Planted("client/worker/retries.py", "raise RetryRequested(entry)", "pass", 89),
     "returned_retry_loses_its_delay": Planted(LETTERS, "return error.retry", "return retry", 89),
-    "split_batch_does_not_wait": Planted(ATTEMPTS, "and work.rest is not None:", "and False:", 89),
+    "split_batch_does_not_wait": Planted(ATTEMPTS, "and work.rest is not None:", "and False:", 69),
     "blockage_is_silent": Planted("broker/share/share_partition.py", "self._blockage.begin(window)", "pass", 60),
     # Last deliveries
     "last_delivery_is_not_stored": Planted(LAST, "delivery_count < limit", "delivery_count <= limit", 60),
@@ -215,14 +215,14 @@ PLANTED_IN_CLIENT = {
         "client/worker/assembly.py", "return last_deliveries.may_start_jobs()", "return True", 60
     ),
     "job_without_its_lock_gets_a_receipt": Planted(ATTEMPTS, "job.is_left_out = True", "pass", 60),
-    "bad_job_gets_a_receipt": Planted(ATTEMPTS, "work.jobs[0].is_skipped = True", "pass", 89),
+    "bad_job_gets_a_receipt": Planted(ATTEMPTS, "work.jobs[0].is_skipped = True", "pass", 67),
     "stopped_job_gets_a_receipt": Planted(
         LAST, "self.end(lock, Ending.UNFINISHED, job)", "self.end(lock, Ending.SUCCEEDED, job)", 60
     ),
     "finished_job_gets_no_receipt": Planted(
-        LETTERS, "await self._sender.send_receipt(letter.letter_id, letter.partition)", "pass", 60
+        LETTERS, "await self._sender.send_receipt(letter.letter_id, letter.partition)", "pass", 67
     ),
-    "stop_waits_for_no_letter": Planted(QUEUE + "source.py", "await self._last_deliveries.wait()", "pass", 87),
+    "stop_waits_for_no_letter": Planted(QUEUE + "source.py", "await self._last_deliveries.wait()", "pass", 60),
     "stop_stores_only_if_all_jobs_were_redelivered": Planted(
         LAST,
         "others = [lock for lock in jobs if lock not in self._deliveries]",

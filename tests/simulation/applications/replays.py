@@ -269,7 +269,9 @@ class Replayer(WorkerApplication):
         require(letter.group == self.archive.name, "letter of another group", self, letter)
         require(letter.may_be_committed, "uncommitted letter", self, letter)
         require(record[:4] == (ORIGIN, 0, letter.offset, 5), "wrong origin", self, record)
-        require(letter not in self._finished, "letter runs twice in one replay", self, letter)
+        # After the broker's clock has jumped back, it refuses the outputs of finished letters, which then run again.
+        is_retry = any("is retried" in one and "InvalidTimestamp" in one for one in self.warnings)
+        require(letter not in self._finished or is_retry, "letter runs twice in one replay", self, letter)
         require(not letter.is_confirmed or self.archive.may_repeat(letter), "finished letter runs again", self, letter)
         self._tried.add(letter)
 
