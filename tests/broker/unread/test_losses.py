@@ -7,6 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
+from ottla.storage.logdir.checkpointer import Checkpointer
 from tests.broker.unread.harness import LASTING_OFFSETS, on_scene
 from tests.simulation.audit import Auditor
 from tests.simulation.loop import DAY, HOUR, MINUTE
@@ -82,6 +83,25 @@ async def test_a_trim_that_outruns_its_review_spares_newer_records_and_is_report
     scene.world.machine.process.call_soon(lambda: positions(*held.pop()))
     await asyncio.sleep(1)
     assert "has not read up to 32 record(s)" in scene.warnings[0]
+
+
+@on_scene()
+async def test_a_trim_is_reported_although_the_group_commits_beyond_it_before_the_trim_is_durable(scene):
+    await scene.create("g")
+    await scene.move("g", 8)
+    begin_write, held = Checkpointer._begin, []
+    with patch.object(Checkpointer, "_begin", lambda *call: held.append(call)):
+        topics = [{"name": "t", "partitions": [{"offset": 15}]}]
+        call = Auditor(scene.world, "other").call("DELETE_RECORDS", topics=topics, timeout_ms=30_000)
+        trim = asyncio.ensure_future(call)
+        await asyncio.sleep(0.5)
+        assert await scene.offset("g") == 15
+        await scene.move("g", 20)
+        assert not trim.done()
+    scene.world.machine.process.call_soon(lambda: begin_write(*held[0]))
+    assert (await trim).topics[0].partitions[0].low_watermark == 15
+    assert scene.missed() == {("g", "DeleteRecords"): 7}
+    assert "has not read 7 record(s)" in scene.warnings[0]
 
 
 @pytest.mark.parametrize(("retention_ms", "cause"), [(HOUR * 1000, "retention.ms"), (-1, "offsets.retention.minutes")])

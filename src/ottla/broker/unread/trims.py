@@ -30,7 +30,9 @@ class TrimReview:
         self._review: Review | None = None
         self._has_review: Promise[None] = Promise()
         self._is_finished = False
-        self._deleted: list[tuple[TopicPartition, range]] = []
+        self._has_counted = False
+        self._uncounted: list[tuple[TopicPartition, range]] = []
+        """What was deleted before the review ended."""
 
     def prepare(self, before_offsets: Mapping[TopicPartition, int], timers: Timers, deadline: float) -> Steps[None]:
         """Start the review of these trims, and wait for it until `deadline` (monotonic seconds)."""
@@ -39,24 +41,33 @@ class TrimReview:
         return self._has_review.wait_until(timers, deadline, None)
 
     def note_deleted(self, name: TopicPartition, offsets: range) -> None:
-        self._deleted.append((name, offsets))
-        self._report()
+        """Count the losses at once, without waiting until the trim is durable.
+
+        The records are already gone, so a group can start after them and commit. It would then seem to have read them.
+        """
+        if self._review is None:
+            self._uncounted.append((name, offsets))
+            return
+        self._review.note_deleted(name, offsets, TRIM)
+        self._has_counted = True
+        self._log_if_finished()
 
     def finish(self) -> None:
-        """End the request. Losses are logged only from now on, so that one warning sums up all its partitions."""
+        """End the request. Its losses are logged only now, so that one warning sums up all its partitions."""
         self._is_finished = True
-        self._report()
-
-    def _report(self) -> None:
-        if self._is_finished and self._review is not None and self._deleted:
-            while self._deleted:
-                self._review.note_deleted(*self._deleted.pop(), TRIM)
-            self._readers.losses.report()
+        self._log_if_finished()
 
     def _on_review(self, review: Review) -> None:
         self._review = review
+        for name, offsets in self._uncounted:
+            review.note_deleted(name, offsets, TRIM)
+            self._has_counted = True
+        self._log_if_finished()
         self._has_review.resolve(None)
-        self._report()
+
+    def _log_if_finished(self) -> None:
+        if self._is_finished and self._has_counted:
+            self._readers.losses.report()
 
 
 def _fixed_plan(before_offset: int, finished_offset: int) -> int:
