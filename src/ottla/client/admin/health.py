@@ -51,7 +51,7 @@ async def read_health(cluster: Cluster, seconds: float) -> ClusterHealth:
     async def find_brokers() -> None:
         with suppress(KafkaError, TimeoutError):
             async with timeout_after(seconds):
-                await cluster.refresh()
+                cluster.update(await cluster.ask_metadata([]))
 
     async def ask(node_id: int) -> None:
         try:
