@@ -410,35 +410,74 @@ class SharedLog(RecordLog, Protocol):
         """Return a ticket that producers must wait for while too much is uncommitted, otherwise None."""
 
 
-DeletionPlan: TypeAlias = Callable[[int], int]
-"""Takes the offset below which the required groups have finished, and returns the one below which to delete, or 0."""
 ALL_FINISHED: Final = INT64_MAX
+"""The finished offset of a partition without required groups. No record is protected."""
 
 
-class Review(Protocol):
+class PlannedDeletion(Protocol):
+    """What an engine means to delete from the start of one log, before it knows where the groups stand."""
+
+    def deletable_before(self, protected_from: int) -> int:
+        """Return the offset below which the engine would delete, or 0 if it would delete nothing.
+
+        The required groups still need the records from the offset `protected_from` on. For example, take two segments
+        that are older than `retention.ms`, with the offsets 0 to 9 and 10 to 19. The result is 20 for `ALL_FINISHED`,
+        10 for the offset 15, and 0 for the offset 5.
+        """
+
+
+@final
+class FixedDeletion:
+    """A `PlannedDeletion` whose end has already been chosen, by a size cap or by a trim."""
+
+    __slots__ = ("_end_offset",)
+
+    def __init__(self, end_offset: int) -> None:
+        self._end_offset = end_offset
+
+    def deletable_before(self, protected_from: int) -> int:
+        return self._end_offset
+
+
+NO_DELETION: Final = FixedDeletion(0)
+"""For a review that is only to look up the groups' positions."""
+
+
+class DeletionReview(Protocol):
     """Where the groups stand in the partitions of some planned deletions."""
 
     def finished_offset(self, name: TopicPartition) -> int:
-        """Return the offset below which all required groups have finished. Ask immediately before deleting."""
+        """Return the offset below which all required groups have finished.
+
+        Ask immediately before deleting, because the result falls if a group has been reset since the review began.
+        """
 
     def slowest_groups(self, name: TopicPartition) -> Sequence[str]:
-        """Return the required groups that have finished least."""
+        """Return the required groups whose position is the `finished_offset`."""
 
     def is_complete(self) -> bool:
         """Return False if a coordinator was unavailable, so that positions may be missing."""
 
     def note_deleted(self, name: TopicPartition, offsets: range, cause: str) -> None:
-        """Count the deleted records that groups had not read. `cause` is the name of a setting."""
+        """Count the deleted records that groups had not read. `cause` names the setting or request that deleted."""
 
 
-class Readers(Protocol):
-    """The groups that read the logs. The broker implements this, and retention and the size caps call it."""
+class RetentionGuard(Protocol):
+    """What retention and the size caps consult before they delete, since an engine knows nothing of groups.
 
-    def review(self, plans: Mapping[TopicPartition, DeletionPlan], done: Callable[[Review], None]) -> None:
-        """Call `done` within seconds, possibly at once. This never fails: an unknown position counts as 0."""
+    The broker implements it in `broker/unread/`, whose `__init__.py` gives the steps of a deletion.
+    """
+
+    def review(
+        self, deletions: Mapping[TopicPartition, PlannedDeletion], done: Callable[[DeletionReview], None]
+    ) -> None:
+        """Look up the groups' positions, and call `done` within seconds, possibly at once.
+
+        This never fails. A required group whose position cannot be found out has finished nothing.
+        """
 
     def report(self) -> None:
-        """Warn of the losses and backlogs that reviews have found. Call it at the end of each check."""
+        """Warn of the losses and backlogs that reviews have found. Call it after each pass over the logs."""
 
 
 UNLIMITED_BYTES: Final = 1 << 60

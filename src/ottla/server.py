@@ -199,7 +199,7 @@ class Server:
         review_security(self._broker.metadata)
         parts.health.add_check(self._check_membership)
         parts.health.add_check(check_descriptors)
-        self._engine.start_background_tasks(lambda: self.broker.coordinators.readers)
+        self._engine.start_background_tasks(lambda: self.broker.coordinators.unread.guard)
         if self._with_metrics:
             from ottla.metrics.broker import BrokerMetrics
 

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from ottla.broker.share.coordinator import ShareCoordinator
     from ottla.broker.share.host import ShareHost
     from ottla.broker.transactions.coordinator import TransactionCoordinator
-    from ottla.broker.unread.readers import GroupReaders
+    from ottla.broker.unread.parts import UnreadRecords
 
 _log = logging.getLogger(__name__)
 
@@ -60,7 +60,7 @@ class Coordinators:
         self._groups: GroupCoordinator | None = None
         self._transactions: TransactionCoordinator | None = None
         self._share_state: ShareCoordinator | None = None
-        self.started_readers: GroupReaders | None = None
+        self.started_unread: UnreadRecords | None = None
         self.background = BackgroundWork(broker.time_slices, broker.timers, broker.clock)
         self.is_closed = False
         self._is_started = False
@@ -79,7 +79,7 @@ class Coordinators:
                 services=GroupServices(self._broker.clock, self._metadata.settings, new_uuid=lambda: str(uuid4())),
                 metadata=self._metadata.view,
                 share_calls=self._broker.share_calls,
-                on_expired=self.readers.note_expired,
+                on_expired=self.unread.expired_offsets.add,
                 is_read_only=self._metadata.is_read_only,
             )
         return self._groups
@@ -117,14 +117,13 @@ class Coordinators:
         return self._share_state
 
     @property
-    def readers(self) -> GroupReaders:
-        """What the groups have read of each partition."""
-        if self.started_readers is None:
-            from ottla.broker.unread.positions import LocalPositions
-            from ottla.broker.unread.readers import GroupReaders
+    def unread(self) -> UnreadRecords:
+        """The parts that keep records for required groups, and report the records that any group misses."""
+        if self.started_unread is None:
+            from ottla.broker.unread.parts import UnreadRecords
 
-            self.started_readers = GroupReaders(self._broker, self._peers, LocalPositions(self._broker, self.started))
-        return self.started_readers
+            self.started_unread = UnreadRecords(self._broker, self._peers, self.started)
+        return self.started_unread
 
     def shards_of(self, topic: str) -> ShardSet[Any]:
         """Return the coordinator shards of one of `COORDINATOR_TOPICS`. Raises `CoordinatorNotAvailable`."""
@@ -177,8 +176,8 @@ class Coordinators:
 
     def on_topics_changed(self, deleted: Sequence[str], *, are_new: bool) -> None:
         """Follow a metadata change. With `are_new`, topics or partitions were created."""
-        if self.started_readers is not None:
-            self.started_readers.starts.on_topics_changed()
+        if self.started_unread is not None:
+            self.started_unread.starts.on_topics_changed()
         if self._groups is not None and (are_new or deleted):
             self._groups.on_topics_changed(are_new=are_new)
         for name in COORDINATOR_TOPICS:
@@ -195,8 +194,8 @@ class Coordinators:
         """Unload all shards for good."""
         self.is_closed = True
         self._retries.close()
-        if self.started_readers is not None:
-            self.started_readers.close()
+        if self.started_unread is not None:
+            self.started_unread.close()
         if self._groups is not None:
             self._groups.write_tombstones()
         for shards in self.started().values():

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from ottla.broker.runtime.peers import (
     AddPartitions,
-    GapsReply,
+    EmptyOffsetsReply,
     OffsetReply,
     PartitionRef,
     PartitionsReply,
@@ -50,14 +50,18 @@ class LocalPeers:
     def list_offset(self, timestamp: int, partition: TopicPartition, reply: OffsetReply) -> None:
         self._deliver(lambda: self._list_offset(timestamp, partition), reply)
 
-    def read_gaps(self, partition: PartitionRef, offsets: range, max_bytes: int, reply: GapsReply) -> None:
-        self._deliver(lambda: self._broker.coordinators.readers.read_gaps(partition, offsets, max_bytes), reply)
+    def read_empty_offsets(
+        self, partition: PartitionRef, offsets: range, max_bytes: int, reply: EmptyOffsetsReply
+    ) -> None:
+        self._deliver(
+            lambda: self._broker.coordinators.unread.inspector.read_empty_offsets(partition, offsets, max_bytes), reply
+        )
 
     def coordinator_ids(self) -> list[int]:
         return [self._broker.config.node_id]
 
     def positions(self, partitions: Collection[PartitionRef], node_id: int, reply: PositionsReply) -> None:
-        self._deliver(lambda: self._broker.coordinators.readers.positions.durable(partitions), reply)
+        self._deliver(lambda: self._broker.coordinators.unread.positions.durable(partitions), reply)
 
     def produce(self, partition: TopicPartition, batch: bytes, reply: OffsetReply) -> None:
         self._deliver(lambda: self._produce(partition, batch), reply)

@@ -12,7 +12,7 @@ from ottla.broker.local_peers import LocalPeers
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.image import ListenerImage
 from ottla.broker.runtime.peers import Peers
-from ottla.engine import CoordinatorStore, LogDirectories, Membership, Readers, RecordLog
+from ottla.engine import CoordinatorStore, LogDirectories, Membership, RecordLog, RetentionGuard
 from ottla.health.health import Health
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ class Engine(Protocol):
     async def activate(self, listeners: Sequence[ListenerImage]) -> None:
         """Format or recover the stored data, and register the broker with these listeners."""
 
-    def start_background_tasks(self, readers: Callable[[], Readers]) -> None:
+    def start_background_tasks(self, guard: Callable[[], RetentionGuard]) -> None:
         """Start retention, compaction and checkpoints. Called once the broker has loaded its topics."""
 
     def observe_durations(self, observer_for: ObserverFactory) -> None:

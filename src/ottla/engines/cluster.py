@@ -21,7 +21,7 @@ from ottla.cluster.errors import ClusterError
 from ottla.cluster.limits import Limits
 from ottla.cluster.services import Services, open_services
 from ottla.config.broker_config import SINGLE_CAP_IN_CLUSTER, BrokerConfig
-from ottla.engine import Offload, Readers
+from ottla.engine import Offload, RetentionGuard
 from ottla.engines.base import EngineParts, ObserverFactory, StartError
 from ottla.health.health import Health
 from ottla.records.compression import Codec
@@ -106,10 +106,10 @@ class ClusterEngine:
             async with naming_missing_standby(self.services.database):
                 await self.control.activate(listeners)
 
-    def start_background_tasks(self, readers: Callable[[], Readers]) -> None:
+    def start_background_tasks(self, guard: Callable[[], RetentionGuard]) -> None:
         self.control.metadata.settings.watch(self.log.apply_settings)
         self.control.metadata.settings.watch(self._warn_of_ignored_cap)
-        self.log.consult(readers())  # now, because a failed import in a job would end the lease
+        self.log.consult(guard())  # now, because a failed import in a job would end the lease
         self.log.start_maintenance()
 
     def _warn_of_ignored_cap(self, settings: BrokerConfig) -> None:

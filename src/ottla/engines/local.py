@@ -28,7 +28,7 @@ from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.config.resource_type import ResourceType
-from ottla.engine import Offload, Readers, StateRecord
+from ottla.engine import Offload, RetentionGuard, StateRecord
 from ottla.engines.base import EngineParts, ObserverFactory, StartError
 from ottla.engines.host_name import local_host_name
 from ottla.errors import KafkaError, KafkaStorageError
@@ -192,9 +192,9 @@ class LocalEngine:
         self._metadata.watch_snapshot_age(self._timers, self._clock)
         self._log.health.add_check(self._metadata.problems)
 
-    def start_background_tasks(self, readers: Callable[[], Readers]) -> None:
+    def start_background_tasks(self, guard: Callable[[], RetentionGuard]) -> None:
         if not self._is_read_only:
-            self._log.consult(readers)
+            self._log.consult(guard)
             self._log.start_maintenance(self._timers, self._metadata.settings.values)
             self._watch.start()
         if not self._filesystem.is_temporary():  # test brokers, whose clocks leap, and read-only ones

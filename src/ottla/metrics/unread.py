@@ -16,7 +16,7 @@ MISSED: Final = Family(
 
 
 async def collect_missed(scrape: Scrape, broker: Broker) -> None:
-    if (readers := broker.coordinators.started_readers) is not None:
-        for labels, tally in list(readers.losses.tallies.items()):
+    if (unread := broker.coordinators.started_unread) is not None:
+        for labels, tally in list(unread.losses.tallies.items()):
             await scrape.pause()
             scrape.add(MISSED, tally.records, *labels)

@@ -23,10 +23,10 @@ from ottla.engine import (
     Offload,
     Pending,
     ProducerSummary,
-    Readers,
     ReadLimit,
     ReadResult,
     RecordLog,
+    RetentionGuard,
     StartOffsetsReply,
     Ticket,
     TimestampOffset,
@@ -226,9 +226,9 @@ class LogManager:
         for log_format in self.formats.in_use():
             log_format.recover()
 
-    def consult(self, readers: Callable[[], Readers]) -> None:
-        """Make retention and the size cap ask these readers before they delete."""
-        self._context.readers = readers
+    def consult(self, guard: Callable[[], RetentionGuard]) -> None:
+        """Make retention and the size cap ask this guard before they delete."""
+        self._context.retention_guard = guard
 
     def start_maintenance(self, timers: Timers, settings: BrokerConfig) -> None:
         """Start the periodic tasks and resume interrupted moves."""

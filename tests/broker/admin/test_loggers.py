@@ -50,7 +50,12 @@ def test_every_broker_module_with_a_logger_is_listed() -> None:
         if "getLogger(__name__)" in path.read_text(encoding="utf-8") and not of_others & set(path.parents)
     }
     names = [".".join(path.relative_to(SOURCE).with_suffix("").parts) for path in logging_files]
-    named_otherwise = ["ottla.health", "ottla.cluster.migrations", "ottla.cluster.stalled_sessions"]
+    named_otherwise = [
+        "ottla.health",
+        "ottla.cluster.migrations",
+        "ottla.cluster.stalled_sessions",
+        "ottla.broker.unread.readers",
+    ]
     assert sorted([*names, *named_otherwise]) == list(MODULES)
 
 

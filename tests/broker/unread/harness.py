@@ -71,7 +71,7 @@ class Scene(logging.Handler):
         return [one.message for one in self.broker.health.problems() if one.kind == "backlog"]
 
     def missed(self):
-        tallies = self.broker.coordinators.readers.losses.tallies
+        tallies = self.broker.coordinators.unread.losses.tallies
         return {(loss.group_id, loss.cause): tally.records for loss, tally in tallies.items()}
 
 

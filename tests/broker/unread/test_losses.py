@@ -144,7 +144,7 @@ async def test_a_marker_is_no_loss_if_it_is_deleted_during_the_count_for_expired
     await scene.create(settings={"retention.ms": -1}, segments=0)
     await scene.transact(True)
     await scene.move("g", 1)
-    with patch.object(scene.broker.peers, "read_gaps") as read:
+    with patch.object(scene.broker.peers, "read_empty_offsets") as read:
         await scene.world.loop.leap(8 * DAY)
         await asyncio.sleep(1)
         assert read.called
@@ -158,13 +158,13 @@ async def test_the_count_for_expired_offsets_pauses_between_its_reads(scene):
     await scene.create(settings={"retention.ms": -1})
     for group in "abcd":
         await scene.move(group, 3)
-    broker, read_gaps, times = scene.broker, scene.broker.peers.read_gaps, []
+    broker, read_empty_offsets, times = scene.broker, scene.broker.peers.read_empty_offsets, []
 
     def read_in_10_ms(*arguments):
         times.append(broker.clock.monotonic())
-        broker.timers.call_at(times[-1] + 0.01, partial(read_gaps, *arguments))
+        broker.timers.call_at(times[-1] + 0.01, partial(read_empty_offsets, *arguments))
 
-    with patch.object(broker.peers, "read_gaps", read_in_10_ms):
+    with patch.object(broker.peers, "read_empty_offsets", read_in_10_ms):
         await scene.start_after(8 * DAY)
     assert list(scene.missed().values()) == [37] * 4
     assert min(later - earlier for earlier, later in pairwise(times)) >= 0.05
@@ -186,7 +186,7 @@ async def test_an_abandoned_group_is_logged_ever_more_rarely_and_no_record_is_le
 async def test_a_count_beyond_the_inspected_records_is_an_upper_bound(scene):
     await scene.create()
     await scene.move("g", 3)
-    with patch("ottla.broker.runtime.peer_calls.GAP_READS_BYTES", [1]):
+    with patch("ottla.broker.runtime.peer_calls.INSPECTION_READS_BYTES", [1]):
         await scene.start_after()
     assert "up to 37 record(s)" in scene.warnings[0]
 
@@ -201,7 +201,7 @@ async def test_an_unavailable_coordinator_does_not_stop_the_retention_of_other_t
     assert "cannot tell whether a group has missed records of t" in warning
 
 
-@pytest.mark.parametrize("call", ["positions", "read_gaps"])
+@pytest.mark.parametrize("call", ["positions", "read_empty_offsets"])
 @on_scene()
 async def test_a_call_that_is_never_answered_stops_neither_a_size_limit_nor_a_shutdown(scene, call):
     await scene.create("g")

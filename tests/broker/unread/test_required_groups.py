@@ -112,9 +112,9 @@ def _offset_of_t(offset):
 async def test_a_change_during_a_retention_check_keeps_the_records(scene, group, change):
     await scene.create(group)
     await scene.move(group, 40)
-    readers, held = scene.broker.coordinators.readers, []
-    review = readers.review
-    with patch.object(readers, "review", lambda plans, done: review(plans, lambda it: held.append((done, it)))):
+    guard, held = scene.broker.coordinators.unread.guard, []
+    review = guard.review
+    with patch.object(guard, "review", lambda deletions, done: review(deletions, lambda it: held.append((done, it)))):
         assert await scene.start_after() == 0
     if change == "rewind":
         await scene.move(group, 5)

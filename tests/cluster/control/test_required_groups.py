@@ -51,7 +51,7 @@ async def until_start_is(nodes, offset):
 
 
 def missed(node):
-    tallies = node.broker.coordinators.readers.losses.tallies
+    tallies = node.broker.coordinators.unread.losses.tallies
     return {(loss.group_id, loss.cause): tally.records for loss, tally in tallies.items()}
 
 

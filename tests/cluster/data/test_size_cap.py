@@ -9,7 +9,7 @@ from ottla.cluster.data import size_cap, usage
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.engine import ALL_FINISHED
-from ottla.storage.log.no_readers import NoReaders
+from ottla.storage.log.guard_without_broker import GuardWithoutBroker
 from tests.cluster.data.harness import OTHER, TP, completed, durable, on_loop, topic_id, transactional
 from tests.support.polling import until
 
@@ -93,10 +93,10 @@ async def test_a_log_with_more_old_segments_than_one_check_loads_costs_the_other
 @on_loop
 async def test_finished_segments_that_a_check_has_not_loaded_cost_the_others_nothing(cluster, monkeypatch):
     monkeypatch.setattr(usage, "OLDEST_ROWS", 0)
-    readers = NoReaders()
-    readers.finished_offset = lambda partition: 7 if partition == TP else ALL_FINISHED
+    guard = GuardWithoutBroker()
+    guard.finished_offset = lambda partition: 7 if partition == TP else ALL_FINISHED
     node = await cluster.start(TP, OTHER, settings=cap_of(4.5))
-    node.log.consult(readers)
+    node.log.consult(guard)
     node.log.configure(TP, LogConfig(ottla_required_groups=("g",)))
     await write_segments(node, 8)
     await write_segments(node, 3, OTHER)

@@ -11,7 +11,7 @@ from ottla.config.log_config import LogConfig
 from ottla.engine import ALL_FINISHED
 from ottla.errors import OutOfSpace
 from ottla.model import TopicPartition
-from ottla.storage.log.no_readers import NoReaders
+from ottla.storage.log.guard_without_broker import GuardWithoutBroker
 from tests.support.batches import writable_batch
 
 HOUR_MS = 3_600_000
@@ -66,8 +66,8 @@ class Log:
         )
 
 
-class Model(NoReaders):
-    """Random logs under a random cap. It is also the engine's `Readers`, which know the groups' positions."""
+class Model(GuardWithoutBroker):
+    """Random logs under a random cap. It is also the engine's `RetentionGuard`, which knows the groups' positions."""
 
     def __init__(self, random, now_ms):
         self.logs = []

@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
+from ottla.broker.runtime.empty_offsets import EmptyOffsets
 from ottla.broker.runtime.peers import PartitionRef, Peers, Positions
-from ottla.broker.runtime.record_gaps import RecordGaps
 from ottla.broker.runtime.share_state import ShareState, StateCall
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise
@@ -24,8 +24,8 @@ from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 
 BACKOFF_MS: Final = 100
 CONCURRENT_CALLS: Final = 128
-GAP_READS_BYTES: Final = (1024, *[64 * 1024] * 16)
-"""The reads of one search for gaps. The first is enough to pass a few markers."""
+INSPECTION_READS_BYTES: Final = (1024, *[64 * 1024] * 16)
+"""The size of each read in one search for empty offsets. The first is enough to pass a few markers."""
 _TRANSIENT: Final = (
     CoordinatorLoadInProgress,
     CoordinatorNotAvailable,
@@ -68,14 +68,21 @@ class PeerCalls(NamedTuple):
             for node_id, reply in zip(node_ids, replies, strict=True)
         }
 
-    def gaps(self, partition: PartitionRef, offsets: range, *, until_record: bool = False) -> Steps[RecordGaps]:
-        """Inspect the first of these offsets, up to `GAP_READS_BYTES`, an open transaction or an error."""
-        found = RecordGaps(range(offsets.start, offsets.start))
-        for max_bytes in GAP_READS_BYTES:
+    def empty_offsets(
+        self, partition: PartitionRef, offsets: range, *, until_record: bool = False
+    ) -> Steps[EmptyOffsets]:
+        """Ask the partition's leader which of these offsets hold no record.
+
+        The search ends early after `INSPECTION_READS_BYTES`, at an open transaction or at an error, and with
+        `until_record` also at the first record. The result says how far it has come.
+        """
+        found = EmptyOffsets.nothing_inspected(offsets.start)
+        for max_bytes in INSPECTION_READS_BYTES:
             rest = range(found.inspected.stop, offsets.stop)
-            if not rest or (until_record and found.first_record < rest.start):
+            has_found_record = found.first_record in found.inspected
+            if not rest or (until_record and has_found_record):
                 break
-            send: Send[int, RecordGaps] = partial(self.peers.read_gaps, partition, rest)
+            send: Send[int, EmptyOffsets] = partial(self.peers.read_empty_offsets, partition, rest)
             (more,) = yield from self._call_all(send, [max_bytes])
             if isinstance(more, KafkaError) or not more.inspected:
                 break

@@ -14,7 +14,7 @@ from ottla.errors import KafkaError
 from ottla.model import ProducerIdentity, TopicId, TopicPartition, TxnMarker
 
 if TYPE_CHECKING:
-    from ottla.broker.runtime.record_gaps import RecordGaps
+    from ottla.broker.runtime.empty_offsets import EmptyOffsets
     from ottla.broker.runtime.share_state import ShareState, StateCall
 
 PEER_TIMEOUT_MS: Final = 10_000
@@ -25,7 +25,7 @@ PartitionErrors = Mapping[TopicPartition, KafkaError]
 PartitionsReply = Callable[[PartitionErrors], None]
 OffsetReply = Callable[[int | KafkaError], None]
 StateReply = Callable[["ShareState | KafkaError"], None]
-GapsReply = Callable[["RecordGaps | KafkaError"], None]
+EmptyOffsetsReply = Callable[["EmptyOffsets | KafkaError"], None]
 PositionsReply = Callable[["Positions"], None]
 
 
@@ -90,8 +90,10 @@ class Peers(Protocol):
     def list_offset(self, timestamp: int, partition: TopicPartition, reply: OffsetReply) -> None:
         """Send ListOffsets for `EARLIEST_TIMESTAMP` or `LATEST_TIMESTAMP`."""
 
-    def read_gaps(self, partition: PartitionRef, offsets: range, max_bytes: int, reply: GapsReply) -> None:
-        """Send Fetch for the first of these offsets, and reply with the gaps in the batches that it returns."""
+    def read_empty_offsets(
+        self, partition: PartitionRef, offsets: range, max_bytes: int, reply: EmptyOffsetsReply
+    ) -> None:
+        """Send Fetch for the first of these offsets, and reply with the empty offsets among those that it returns."""
 
     def coordinator_ids(self) -> list[int]:
         """Return the brokers that store positions of groups, with -1 if a shard has no leader."""

@@ -1,4 +1,12 @@
-"""`Backlogs`: reports each required group that keeps records of a topic beyond their retention."""
+"""`Backlogs`: reports each required group that keeps records of a topic beyond their retention.
+
+A required group that nobody runs any more makes its topic grow without limit. So the broker has a health problem for
+as long as a group keeps records that `retention.ms` would have deleted.
+
+Reviews find such a backlog (`add`), and see that the group has finished it (`note_progress`). But a partition is
+reviewed only while something in it is due for deletion, and a backlog can end in other ways, such as a trim or a longer
+`retention.ms`. So `report` also checks that each backlog still exists, which takes no call to a coordinator.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +23,11 @@ _log = logging.getLogger(__name__)
 
 
 class Backlog(NamedTuple):
-    """The records of one partition that have expired under `retention_ms`, and that a group has not finished."""
+    """The expired records of one partition that a required group has not finished."""
 
     offsets: range
     retention_ms: int
+    """The topic's `retention.ms` when the backlog was found. Under a longer one, the records may not have expired."""
     begins_with_record: bool
     """Whether a read has found a record at the first offset. If so, reviews skip that read until the group moves."""
 
@@ -27,25 +36,32 @@ class Backlogs:
     def __init__(self, topics: Topics, health: Health) -> None:
         self._topics = topics
         self._health = health
-        self._backlogs: dict[tuple[str, str], dict[Partition, Backlog]] = {}  # by group and topic
+        self._by_group_and_topic: dict[tuple[str, str], dict[Partition, Backlog]] = {}
+        """Each entry is one health problem. It stays, even without partitions, until `report` resolves the problem."""
         health.add_refresh(self.report)
 
     def find(self, group_id: str, partition: Partition) -> Backlog | None:
-        return self._backlogs.get((group_id, partition.topic_partition.topic), {}).get(partition)
+        topic = partition.topic_partition.topic
+        backlogs = self._by_group_and_topic.get((group_id, topic), {})
+        return backlogs.get(partition)
 
     def add(self, group_id: str, partition: Partition, backlog: Backlog) -> None:
-        self._backlogs.setdefault((group_id, partition.topic_partition.topic), {})[partition] = backlog
+        topic = partition.topic_partition.topic
+        backlogs = self._by_group_and_topic.setdefault((group_id, topic), {})
+        backlogs[partition] = backlog
 
-    def note_finished(self, group_id: str, partition: Partition, finished_offset: int) -> None:
+    def note_progress(self, group_id: str, partition: Partition, first_unread: int) -> None:
+        """Forget a group's backlog in a partition, if the group has finished all of it."""
         backlog = self.find(group_id, partition)
-        if backlog is not None and finished_offset >= backlog.offsets.stop:
-            del self._backlogs[group_id, partition.topic_partition.topic][partition]
+        if backlog is not None and first_unread >= backlog.offsets.stop:
+            topic = partition.topic_partition.topic
+            del self._by_group_and_topic[group_id, topic][partition]
 
     def report(self) -> None:
         """Report a health problem for each group and topic with a backlog, and resolve those whose backlog is gone."""
-        for (group_id, topic), backlogs in list(self._backlogs.items()):
+        for (group_id, topic), backlogs in list(self._by_group_and_topic.items()):
             subject = f"{topic}:{group_id}"
-            if any(self._still_exists(group_id, *entry) for entry in backlogs.items()):
+            if any(self._still_exists(group_id, partition, backlog) for partition, backlog in backlogs.items()):
                 message = (
                     f"the required group {group_id!r} keeps records of {topic} beyond retention.ms, because it has not "
                     f"finished them; run its consumers, or remove it from the topic's {REQUIRED_GROUPS}"
@@ -53,19 +69,18 @@ class Backlogs:
                 problem = Problem(ProblemKind.BACKLOG, subject, message, topic=topic, group=group_id)
                 self._health.report(problem, _log)
             else:
-                del self._backlogs[group_id, topic]
+                del self._by_group_and_topic[group_id, topic]
                 self._health.resolve(ProblemKind.BACKLOG, subject)
 
     def _still_exists(self, group_id: str, partition: Partition, backlog: Backlog) -> bool:
         """Return False if the records are gone, the topic's settings have changed, or another broker leads now."""
         config = partition.config
+        is_topic_deleted = partition.topic_id not in self._topics.by_id
+        is_required = group_id in config.ottla_required_groups
+        is_still_expired = "delete" in config.cleanup_policy and 0 <= config.retention_ms <= backlog.retention_ms
+        if is_topic_deleted or not is_required or not is_still_expired:
+            return False
         try:
-            return (
-                partition.topic_id in self._topics.by_id
-                and group_id in config.ottla_required_groups
-                and "delete" in config.cleanup_policy
-                and 0 <= config.retention_ms <= backlog.retention_ms
-                and partition.offsets().log_start_offset < backlog.offsets.stop
-            )
+            return partition.offsets().log_start_offset < backlog.offsets.stop
         except KafkaError:
             return False

@@ -1,4 +1,12 @@
-"""`Losses`: counts and logs the records that groups have missed, since their lag no longer shows them."""
+"""`Losses`: counts and logs the records that groups have missed.
+
+Once unread records are deleted, or a group's offsets expire, the group's lag no longer shows those records. Without a
+report, nobody would learn that they were never processed.
+
+A loss is counted at once with `add`, and the metric shows it from then on. It is logged later, by `report`, so that one
+warning sums up all partitions of a topic. An abandoned group misses more records in every pass of retention, so the
+pauses between its warnings grow. Each warning gives the count since the previous one, and no record is left out.
+"""
 
 from __future__ import annotations
 
@@ -7,25 +15,25 @@ import math
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from ottla.broker.runtime.record_gaps import RecordGaps
+from ottla.broker.runtime.empty_offsets import EmptyOffsets
 from ottla.clock import Clock
 from ottla.config.topic_settings import REQUIRED_GROUPS
 
 OFFSET_EXPIRY: Final = "offsets.retention.minutes"
 TRIM: Final = "DeleteRecords"
 PAUSES_SECONDS: Final = (60, 3_600, 86_400)
-"""The least time until a loss is logged again, after its first, its second and each later warning.
-
-The pauses grow because an abandoned group misses more records at every retention check.
-"""
+"""The least time until a loss is logged again, after its first, its second and each later warning."""
 KEPT_SECONDS: Final = 86_400
-"""How long a tally is kept after a missed record was last added to it."""
+"""How long a tally is kept after its last record. No pause is longer, so a tally is logged before it is dropped."""
 UNKNOWN_PAUSE_SECONDS: Final = 3_600
+"""The least time between two warnings that a loss could not be counted."""
 
 _log = logging.getLogger(__name__)
 
 
 class Loss(NamedTuple):
+    """Who has missed records, and why. These are also the labels of the metric."""
+
     group_id: str
     topic: str
     cause: str
@@ -34,11 +42,14 @@ class Loss(NamedTuple):
 
 @dataclass(slots=True)
 class LossTally:
+    """The count of one `Loss`. Its times are monotonic seconds."""
+
     records: int = 0
-    unlogged: int = 0
+    unlogged_records: int = 0
+    """The records that were added since the last warning."""
     is_exact: bool = True
-    """False if `unlogged` includes offsets that were not inspected."""
-    warnings: int = 0
+    """False if `unlogged_records` includes offsets that were not inspected, and so may hold no record."""
+    warning_count: int = 0
     quiet_until: float = -math.inf
     kept_until: float = math.inf
 
@@ -49,14 +60,17 @@ class Losses:
         self._clock = clock
         self._unknown_quiet_until = -math.inf
 
-    def add(self, loss: Loss, offsets: range, gaps: RecordGaps) -> None:
-        """Count the records among these offsets of one partition. The warning follows in `report`."""
-        if count := gaps.count_records(offsets):
-            tally = self.tallies.setdefault(loss, LossTally())
-            tally.records += count
-            tally.unlogged += count
-            tally.is_exact &= gaps.covers(offsets)
-            tally.kept_until = self._clock.monotonic() + KEPT_SECONDS
+    def add(self, loss: Loss, missed: range, empty: EmptyOffsets) -> None:
+        """Count the records among the `missed` offsets of one partition. The warning follows in `report`."""
+        count = empty.count_records(missed)
+        if count == 0:
+            return
+        tally = self.tallies.setdefault(loss, LossTally())
+        tally.records += count
+        tally.unlogged_records += count
+        if not empty.has_inspected(missed):
+            tally.is_exact = False
+        tally.kept_until = self._clock.monotonic() + KEPT_SECONDS
 
     def note_unknown(self, topic: str, cause: str) -> None:
         """Warn that a loss can be neither counted nor ruled out."""
@@ -65,23 +79,33 @@ class Losses:
             _log.warning(
                 "cannot tell whether a group has missed records of %s due to %s, because a coordinator or leader is "
                 "unavailable or runs an earlier release; other topics may be affected too",
-                *(topic, cause),
+                topic,
+                cause,
             )
 
     def report(self, *, is_final: bool = False) -> None:
         """Log the sums whose pause is over, or all of them at shutdown, and drop old tallies."""
         now = self._clock.monotonic()
         for loss, tally in list(self.tallies.items()):
-            if tally.unlogged and (is_final or now >= tally.quiet_until):
-                _warn(loss, str(tally.unlogged) if tally.is_exact else f"up to {tally.unlogged}")
-                tally.quiet_until = now + PAUSES_SECONDS[min(tally.warnings, len(PAUSES_SECONDS) - 1)]
-                tally.warnings += 1
-                tally.unlogged, tally.is_exact = 0, True
+            may_log = is_final or now >= tally.quiet_until
+            if tally.unlogged_records and may_log:
+                _warn(loss, tally)
+                _begin_pause(tally, now)
             elif now >= tally.kept_until:
                 del self.tallies[loss]
 
 
-def _warn(loss: Loss, count: str) -> None:
+def _begin_pause(tally: LossTally, now: float) -> None:
+    """Note that a tally has just been logged."""
+    pause_index = min(tally.warning_count, len(PAUSES_SECONDS) - 1)
+    tally.quiet_until = now + PAUSES_SECONDS[pause_index]
+    tally.warning_count += 1
+    tally.unlogged_records = 0
+    tally.is_exact = True
+
+
+def _warn(loss: Loss, tally: LossTally) -> None:
+    count = str(tally.unlogged_records) if tally.is_exact else f"up to {tally.unlogged_records}"
     event = "its offsets have expired" if loss.cause == OFFSET_EXPIRY else "they were deleted"
     if loss.cause in (OFFSET_EXPIRY, "retention.ms"):
         remedy = f"add the group to the topic's {REQUIRED_GROUPS}"
@@ -91,5 +115,10 @@ def _warn(loss: Loss, count: str) -> None:
         remedy = "raise that limit"
     _log.warning(
         "group %r has not read %s record(s) of %s, and %s due to %s; to prevent this, %s",
-        *(loss.group_id, count, loss.topic, event, loss.cause, remedy),
+        loss.group_id,
+        count,
+        loss.topic,
+        event,
+        loss.cause,
+        remedy,
     )

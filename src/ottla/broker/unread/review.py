@@ -1,20 +1,42 @@
-"""`GroupReview`: where the groups stand in the partitions from which an engine is about to delete."""
+"""`GroupReview`: tells an engine what the required groups have finished, and counts the records that groups miss.
+
+A review has two phases. `prepare` runs before the deletion, and does everything that has to wait:
+
+1. It asks the coordinators for the positions of all groups in the partitions.
+2. It notes each required group that keeps expired records, which is a *backlog*.
+3. For each group that the deletion will overtake, it finds the empty offsets ahead of the group, such as transaction
+   markers. They are no loss, and once they are deleted they cannot be told from records.
+
+The other methods are those of `engine.DeletionReview`. The engine calls them as it deletes, and they never wait.
+
+Requests are served between the two phases, so the positions can be out of date in either direction:
+
+* A group stood at 40, and an operator has since reset it to 5. To delete below 40 would take records that the group is
+  about to read. So `finished_offset` looks at the group again, and takes the lower position.
+* A group stood at 5, and has since read up to 40. To report the records from 5 on would be a false alarm. So
+  `note_deleted` looks at the group again, and takes the higher position.
+
+Only this broker's coordinators can be asked without a wait. A group on another broker keeps the position of step 1.
+
+`prepare` can end early, at its deadline or with an error. A required group whose position is then unknown has finished
+nothing, and an offset that was not inspected counts as a record.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
 from ottla.broker.partition import Partition
+from ottla.broker.runtime.empty_offsets import EmptyOffsets
 from ottla.broker.runtime.peer_calls import PeerCalls
 from ottla.broker.runtime.peers import Positions
-from ottla.broker.runtime.record_gaps import RecordGaps
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.unread.backlogs import Backlog, Backlogs
 from ottla.broker.unread.losses import Loss, Losses
 from ottla.broker.unread.positions import LocalPositions
-from ottla.engine import ALL_FINISHED, DeletionPlan
+from ottla.engine import ALL_FINISHED, PlannedDeletion
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
 
@@ -22,8 +44,6 @@ PARTITIONS_PER_CALL: Final = 200
 
 
 class GroupReview:
-    """An `engine.Review`. Whatever `prepare` cannot find out counts as unfinished."""
-
     def __init__(self, calls: PeerCalls, local: LocalPositions, backlogs: Backlogs, losses: Losses) -> None:
         self._calls = calls
         self._local = local
@@ -31,30 +51,95 @@ class GroupReview:
         self._losses = losses
         self._partitions: dict[TopicPartition, Partition] = {}
         self._positions = Positions()
-        self._local_positions = Positions()
-        """The part of `_positions` that this broker's coordinators store."""
-        self._gaps: dict[tuple[Partition, int], RecordGaps] = {}
-        """For a partition and a group's position in it, the offsets from there on that are known to hold no record."""
+        """The durable positions that the coordinators of all brokers have reported."""
+        self._positions_from_this_broker = Positions()
+        """The part of `_positions` that can be looked up again without a wait."""
+        self._empty_offsets: dict[tuple[Partition, int], EmptyOffsets] = {}
+        """The empty offsets ahead of a position in a partition. Groups at the same position share one inspection."""
 
-    def prepare(self, plans: Mapping[Partition, DeletionPlan], node_id: int) -> Steps[None]:
-        """Ask the coordinators for the positions, and inspect the records that are about to be kept or missed."""
-        self._partitions = {partition.topic_partition: partition for partition in plans}
-        partitions = list(plans)
+    # -- before the deletion ------------------------------------------------------------------------------------------
+
+    def prepare(self, deletions: Mapping[Partition, PlannedDeletion], node_id: int) -> Steps[None]:
+        """Collect the positions, and inspect the offsets that are about to be kept or missed.
+
+        `node_id` is that of this broker.
+        """
+        self._partitions = {partition.topic_partition: partition for partition in deletions}
+        yield from self._collect_positions(list(deletions), node_id)
+        for partition, deletion in deletions.items():
+            due_end = deletion.deletable_before(protected_from=ALL_FINISHED)
+            if due_end > 0 and self._calls.is_wanted():
+                with suppress(KafkaError):  # the partition was deleted, or has a new leader
+                    # These offsets would be deleted if the topic had no required groups.
+                    due = range(partition.offsets().log_start_offset, due_end)
+                    yield from self._inspect(partition, deletion, due)
+            yield
+
+    def _collect_positions(self, partitions: Sequence[Partition], node_id: int) -> Steps[None]:
         for start in range(0, len(partitions), PARTITIONS_PER_CALL):
             by_broker = yield from self._calls.positions(partitions[start : start + PARTITIONS_PER_CALL])
             for positions in by_broker.values():
                 self._positions.update(positions)
-            self._local_positions.update(by_broker.get(node_id, Positions()))
-        for partition, plan in plans.items():
-            if (expired_end := plan(ALL_FINISHED)) and self._calls.is_wanted():
-                with suppress(KafkaError):  # the partition was deleted, or has a new leader
-                    yield from self._inspect(partition, plan, range(partition.offsets().log_start_offset, expired_end))
-            yield
+            if node_id in by_broker:
+                self._positions_from_this_broker.update(by_broker[node_id])
+
+    def _inspect(self, partition: Partition, deletion: PlannedDeletion, due: range) -> Steps[None]:
+        """Find the backlogs in a partition, and the empty offsets ahead of each group that will miss something."""
+        positions = self._positions_by_group(partition)
+        for group_id in partition.config.ottla_required_groups:
+            if group_id in positions:
+                yield from self._update_backlog(group_id, partition, positions[group_id], deletion, due)
+
+        finished_offset = self.finished_offset(partition.topic_partition)
+        deletable_end = deletion.deletable_before(protected_from=finished_offset)
+        for position in sorted(set(positions.values())):
+            missed = range(max(position, due.start), deletable_end)
+            if missed and not self._empty_offsets_after(partition, position).has_inspected(missed):
+                self._empty_offsets[partition, position] = yield from self._calls.empty_offsets(partition, missed)
+
+    def _update_backlog(
+        self, group_id: str, partition: Partition, position: int, deletion: PlannedDeletion, due: range
+    ) -> Steps[None]:
+        """Note whether a required group keeps records that are due for deletion.
+
+        Many consumers commit the offset after their last record, where a transaction marker may follow. Such a group
+        has read everything, so it is judged by its first unread record, and not by its position.
+        """
+        unread = range(max(position, due.start), due.stop)
+        empty = yield from self._inspect_until_record(group_id, partition, position, unread)
+        first_unread = empty.first_record
+        deletable_end = deletion.deletable_before(protected_from=first_unread)
+        if deletable_end < due.stop:  # this group keeps records that would otherwise be deleted
+            backlog = Backlog(
+                offsets=range(first_unread, due.stop),
+                retention_ms=partition.config.retention_ms,
+                begins_with_record=first_unread in empty.inspected,
+            )
+            self._backlogs.add(group_id, partition, backlog)
+        else:
+            self._backlogs.note_progress(group_id, partition, first_unread)
+
+    def _inspect_until_record(
+        self, group_id: str, partition: Partition, position: int, unread: range
+    ) -> Steps[EmptyOffsets]:
+        """Inspect a group's `unread` offsets as far as the first record, unless that record is already known."""
+        key = (partition, position)
+        backlog = self._backlogs.find(group_id, partition)
+        if backlog is not None and backlog.begins_with_record and backlog.offsets.start == unread.start:
+            # The group has not moved since an earlier review found a record here. Without this shortcut, every pass of
+            # retention would read that old segment again, for as long as the group is away.
+            self._empty_offsets[key] = EmptyOffsets(inspected=range(unread.start, unread.start + 1))
+        elif key not in self._empty_offsets:
+            self._empty_offsets[key] = yield from self._calls.empty_offsets(partition, unread, until_record=True)
+        return self._empty_offsets[key]
+
+    # -- during the deletion ------------------------------------------------------------------------------------------
 
     def finished_offset(self, name: TopicPartition) -> int:
         partition = self._partitions.get(name)
-        if partition is None:
+        if partition is None:  # it was not reviewed, so nothing is known to be finished
             return 0
+        # The list is read now, so a group that has become required during the review is protected too.
         required = partition.config.ottla_required_groups
         return min((self._finished_by(group_id, partition) for group_id in required), default=ALL_FINISHED)
 
@@ -75,56 +160,42 @@ class GroupReview:
             return
         if not self._positions.is_complete:
             self._losses.note_unknown(name.topic, cause)
-        for group_id, position in self._groups_of(partition).items():
-            if position < offsets.stop:
-                start = max(offsets.start, position, self._local.current(group_id, partition) or 0)
-                gaps = self._gaps_from(partition, position)
-                self._losses.add(Loss(group_id, name.topic, cause), range(start, offsets.stop), gaps)
+        for group_id, position in self._positions_by_group(partition).items():
+            if position >= offsets.stop:
+                continue
+            current_position = self._local.current(group_id, partition) or 0  # the group may have read on
+            first_missed = max(offsets.start, position, current_position)
+            missed = range(first_missed, offsets.stop)
+            empty = self._empty_offsets_after(partition, position)
+            self._losses.add(Loss(group_id, name.topic, cause), missed, empty)
 
-    def _inspect(self, partition: Partition, plan: DeletionPlan, expired: range) -> Steps[None]:
-        positions = self._groups_of(partition)
-        for group_id in partition.config.ottla_required_groups:
-            if group_id in positions:
-                yield from self._find_backlog(group_id, partition, positions[group_id], plan, expired)
-        deleted_end = plan(self.finished_offset(partition.topic_partition))
-        for position in sorted(set(positions.values())):
-            unread = range(max(position, expired.start), deleted_end)
-            if unread and not self._gaps_from(partition, position).covers(unread):
-                self._gaps[partition, position] = yield from self._calls.gaps(partition, unread)
-
-    def _find_backlog(
-        self, group_id: str, partition: Partition, position: int, plan: DeletionPlan, expired: range
-    ) -> Steps[None]:
-        """Note whether a required group keeps expired records. Markers that follow its position are no backlog."""
-        unread = range(max(position, expired.start), expired.stop)
-        known = self._backlogs.find(group_id, partition)
-        if known is not None and known.begins_with_record and known.offsets.start == unread.start:
-            self._gaps[partition, position] = RecordGaps(range(unread.start, unread.start + 1))
-        elif (partition, position) not in self._gaps:
-            self._gaps[partition, position] = yield from self._calls.gaps(partition, unread, until_record=True)
-        gaps = self._gaps[partition, position]
-        first = gaps.first_record
-        if plan(first) < expired.stop:
-            backlog = Backlog(range(first, expired.stop), partition.config.retention_ms, first in gaps.inspected)
-            self._backlogs.add(group_id, partition, backlog)
-        else:
-            self._backlogs.note_finished(group_id, partition, first)
-
-    def _groups_of(self, partition: Partition) -> dict[str, int]:
-        """Return each group's position. A required group without one gets 0, if all coordinators have answered."""
-        required = partition.config.ottla_required_groups if self._positions.is_complete else ()
-        return {**dict.fromkeys(required, 0), **self._positions.of(partition)}
+    # -- what both phases look up -------------------------------------------------------------------------------------
 
     def _finished_by(self, group_id: str, partition: Partition) -> int:
         """Return the offset below which a required group allows deletion: its position, or 0 if that is unknown.
 
-        Transaction markers at the position are kept too, because a paused consumer fetches there next. If that offset
-        were deleted, its reset policy could skip newer records.
+        Transaction markers at the position are kept too, although they are no backlog. A paused consumer fetches there
+        next. If that offset were deleted, the consumer would apply its reset policy, and could skip newer records.
         """
         position = self._positions.of(partition).get(group_id, 0)
-        if group_id in self._local_positions.of(partition):  # it may have been reset or deleted since
-            position = min(position, self._local.current(group_id, partition) or 0)
+        if group_id in self._positions_from_this_broker.of(partition):
+            # The group may have been reset or deleted since. If it has moved forward instead, the new position does not
+            # count, because that position may not be durable.
+            current_position = self._local.current(group_id, partition) or 0
+            return min(position, current_position)
         return position
 
-    def _gaps_from(self, partition: Partition, position: int) -> RecordGaps:
-        return self._gaps.get((partition, position)) or RecordGaps(range(position, position))
+    def _positions_by_group(self, partition: Partition) -> dict[str, int]:
+        """Return the position of each group for which a loss or a backlog can be reported.
+
+        A required group without a position is meant to read everything, so it stands at 0. But if a coordinator has not
+        responded, the group may have a position there. It is then left out, since a report could be a false alarm.
+        """
+        positions: dict[str, int] = {}
+        if self._positions.is_complete:
+            positions = dict.fromkeys(partition.config.ottla_required_groups, 0)
+        positions.update(self._positions.of(partition))
+        return positions
+
+    def _empty_offsets_after(self, partition: Partition, position: int) -> EmptyOffsets:
+        return self._empty_offsets.get((partition, position), EmptyOffsets.nothing_inspected(position))

@@ -22,7 +22,7 @@ from ottla.errors import KafkaError
 from ottla.model import TopicPartition
 
 READ_SECONDS: Final = 5.0
-"""How long a cluster's database may take."""
+"""How long a cluster's database may take to return stored log start offsets."""
 PARTITIONS_PER_READ: Final = 200
 
 
@@ -30,7 +30,7 @@ class RequiredStarts:
     def __init__(self, broker: ShareHost) -> None:
         self._broker = broker
         self._topics_by_group: dict[str, list[str]] | None = None
-        """Built on demand, because a tool asks for the offsets of thousands of groups in a row."""
+        """A cache, because a tool asks for the offsets of thousands of groups in a row. None if it is outdated."""
 
     def on_topics_changed(self) -> None:
         self._topics_by_group = None
@@ -46,8 +46,9 @@ class RequiredStarts:
         return self._topics_by_group.get(group_id, ())
 
     def find(self, group_id: str, topic: str, numbers: Iterable[int]) -> Steps[dict[int, int | None]]:
-        """Return the log start offsets of those partitions that exist, or none if the group is not required.
+        """Return the log start offsets of a topic's partitions, by their numbers.
 
+        The result is empty if the topic does not require the group, and it leaves out partitions that do not exist.
         An offset is None if a cluster's database does not respond.
         """
         partitions = self._broker.partitions_of(topic)
@@ -55,20 +56,23 @@ class RequiredStarts:
             return {}
         starts: dict[int, int | None] = {}
         not_served = []
-        for number in sorted(set(numbers).intersection(range(len(partitions)))):
+        existing_numbers = set(numbers).intersection(range(len(partitions)))
+        for number in sorted(existing_numbers):
             try:
                 starts[number] = self._broker.partition(topic, number).offsets().log_start_offset
-            except KafkaError:
+            except KafkaError:  # another broker leads the partition, or its log cannot be opened
                 not_served.append(TopicPartition(topic, number))
             yield  # the call may have opened a log
         for first in range(0, len(not_served), PARTITIONS_PER_READ):
             chunk = not_served[first : first + PARTITIONS_PER_READ]
             stored = yield from self._read_stored(chunk)
-            starts.update((name.partition, stored.get(name)) for name in chunk)
+            for name in chunk:
+                starts[name.partition] = stored.get(name)
             yield
         return starts
 
     def _read_stored(self, partitions: Sequence[TopicPartition]) -> Steps[dict[TopicPartition, int]]:
         reply: Promise[dict[TopicPartition, int]] = Promise()
         self._broker.read_start_offsets(partitions, reply.resolve)
-        return reply.wait_until(self._broker.timers, self._broker.clock.monotonic() + READ_SECONDS, {})
+        deadline = self._broker.clock.monotonic() + READ_SECONDS
+        return reply.wait_until(self._broker.timers, deadline, default={})

@@ -1,43 +1,49 @@
-"""`TrimReview`: counts the records that DeleteRecords takes from groups that have not read them.
+"""`TrimReview`: counts the records that a trim (DeleteRecords) takes from groups that have not read them.
+
+A trim deletes what it is told to, even if a required group still needs it. Its review serves only to report the loss.
 
 Only the log can tell a record from a transaction marker, so the review should end before the trim begins. But a trim
 is also how an operator frees a full disk, when a coordinator may not respond. So the trim waits only briefly. If the
 review ends later, the deleted offsets are counted then, and the warning says "up to".
+
+The request's handler calls `prepare`, then `note_deleted` for each partition that it has trimmed, and then `finish`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
 from typing import Final
 
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise
-from ottla.broker.unread.losses import TRIM
-from ottla.broker.unread.readers import GroupReaders
+from ottla.broker.unread.losses import TRIM, Losses
 from ottla.clock import Timers
-from ottla.engine import Review
+from ottla.engine import DeletionReview, FixedDeletion, RetentionGuard
 from ottla.model import TopicPartition
 
 WAIT_SECONDS: Final = 1.0
+"""How long a trim waits for its review."""
 
 
 class TrimReview:
     """The review of one request."""
 
-    def __init__(self, readers: GroupReaders) -> None:
-        self._readers = readers
-        self._review: Review | None = None
+    def __init__(self, guard: RetentionGuard, losses: Losses) -> None:
+        self._guard = guard
+        self._losses = losses
+        self._review: DeletionReview | None = None
+        """None until the review has ended, which can be after the trim, and even after `finish`."""
         self._has_review: Promise[None] = Promise()
         self._is_finished = False
         self._has_counted = False
+        """False while the request has deleted nothing, so that it need not look for losses to log."""
         self._uncounted: list[tuple[TopicPartition, range]] = []
         """What was deleted before the review ended."""
 
     def prepare(self, before_offsets: Mapping[TopicPartition, int], timers: Timers, deadline: float) -> Steps[None]:
         """Start the review of these trims, and wait for it until `deadline` (monotonic seconds)."""
-        plans = {name: partial(_fixed_plan, offset) for name, offset in before_offsets.items()}
-        self._readers.review(plans, self._on_review)
+        deletions = {name: FixedDeletion(offset) for name, offset in before_offsets.items()}
+        self._guard.review(deletions, self._on_review)
         return self._has_review.wait_until(timers, deadline, None)
 
     def note_deleted(self, name: TopicPartition, offsets: range) -> None:
@@ -57,7 +63,7 @@ class TrimReview:
         self._is_finished = True
         self._log_if_finished()
 
-    def _on_review(self, review: Review) -> None:
+    def _on_review(self, review: DeletionReview) -> None:
         self._review = review
         for name, offsets in self._uncounted:
             review.note_deleted(name, offsets, TRIM)
@@ -67,9 +73,4 @@ class TrimReview:
 
     def _log_if_finished(self) -> None:
         if self._is_finished and self._has_counted:
-            self._readers.losses.report()
-
-
-def _fixed_plan(before_offset: int, finished_offset: int) -> int:
-    """A trim deletes the same records whatever the required groups have finished."""
-    return before_offset
+            self._losses.report()

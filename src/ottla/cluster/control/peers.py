@@ -10,10 +10,11 @@ from typing import Any, Final
 from ottla.broker.broker import Broker
 from ottla.broker.local_peers import LocalPeers
 from ottla.broker.metadata.image import NO_LEADER
+from ottla.broker.runtime.empty_offsets import EmptyOffsets, find_empty_offsets
 from ottla.broker.runtime.peers import (
     PEER_TIMEOUT_MS,
     AddPartitions,
-    GapsReply,
+    EmptyOffsetsReply,
     OffsetReply,
     PartitionErrors,
     PartitionRef,
@@ -22,7 +23,6 @@ from ottla.broker.runtime.peers import (
     PositionsReply,
     StateReply,
 )
-from ottla.broker.runtime.record_gaps import RecordGaps, find_gaps
 from ottla.broker.runtime.share_state import ShareState, StateCall
 from ottla.broker.unread.positions import POSITION_TOPICS
 from ottla.cluster.control.peer_network import PeerNetwork
@@ -160,20 +160,22 @@ class ClusterPeers(LocalPeers):
         request = list_offsets.ListOffsetsRequest(replica_id=-1, topics=[topic])
         self._send(node_id, request, lambda it: reply(NetworkException() if it is None else result(it)))
 
-    def read_gaps(self, partition: PartitionRef, offsets: range, max_bytes: int, reply: GapsReply) -> None:
+    def read_empty_offsets(
+        self, partition: PartitionRef, offsets: range, max_bytes: int, reply: EmptyOffsetsReply
+    ) -> None:
         node_id, number = self._remote_leader(partition.topic_partition), partition.topic_partition.partition
         if node_id is None:
-            super().read_gaps(partition, offsets, max_bytes, reply)
+            super().read_empty_offsets(partition, offsets, max_bytes, reply)
             return
         wanted = fetch.FetchPartition(partition=number, fetch_offset=offsets.start, partition_max_bytes=max_bytes)
         topic = fetch.FetchTopic(topic_id=partition.topic_id, partitions=[wanted])
 
-        def result(entry: Any) -> RecordGaps | KafkaError:
+        def result(entry: Any) -> EmptyOffsets | KafkaError:
             if not entry.records and offsets.start < entry.last_stable_offset:
                 return NetworkException("the leader is still loading the records")
             batches, _ = split_readable(entry.records or b"", with_legacy=True)
             aborted = Aborted([(one.producer_id, one.first_offset) for one in entry.aborted_transactions or ()])
-            return _error(entry.error_code) or find_gaps(offsets.start, batches, aborted.is_void)
+            return _error(entry.error_code) or find_empty_offsets(offsets.start, batches, aborted.is_void)
 
         def done(response: fetch.FetchResponse | None) -> None:
             topics = () if response is None else response.responses

@@ -156,7 +156,7 @@ class Maintenance:
 
     async def apply_retention(self) -> None:
         await apply_retention(
-            self._writer, self._pager, self._resources.context.readers(), self._partitions, self._clock
+            self._writer, self._pager, self._resources.context.retention_guard(), self._partitions, self._clock
         )
 
     async def compact(self) -> None:

@@ -20,7 +20,7 @@ from ottla.cluster.data.committer import Committer
 from ottla.cluster.data.pager import Pager
 from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.resources import Resources
-from ottla.cluster.data.retention import advance_log_start, apply_retention, review_plans
+from ottla.cluster.data.retention import advance_log_start, apply_retention, review_deletions
 from ottla.cluster.data.usage import CAP_SETTING, LogUsage, Usage, read_oldest, read_usage
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.data.writer import LeaseWriter
@@ -28,7 +28,7 @@ from ottla.cluster.database.neighbours import HIDDEN_HOLDERS, SnapshotHolders
 from ottla.cluster.database.sessions import DatabaseSession
 from ottla.config.log_config import LogConfig
 from ottla.config.size_cap import CapSettings
-from ottla.engine import Review
+from ottla.engine import NO_DELETION, DeletionReview, FixedDeletion
 from ottla.health.health import Health, Problem, ProblemKind
 from ottla.model import NO_TIMESTAMP_MS, TopicPartition
 from ottla.storage.remote import (
@@ -41,7 +41,6 @@ from ottla.storage.remote import (
     choose_rolls,
     decide,
     deletable_end,
-    plan_below,
 )
 
 MIN_HEADROOM_BYTES: Final = 8 << 20
@@ -139,13 +138,13 @@ class ClusterCap:
         self._paused_until = self._checked_at + (self._checked_at - started_at) * PAUSE_FACTOR
         self._checked_cap, self._usage.limit_bytes = cap, limit_bytes
         self._usage.size_bytes, self._usage.occupied_bytes = usage.size_bytes, usage.occupied_bytes
-        known, readers = dict(self._resources.known), self._resources.context.readers()
+        known, guard = dict(self._resources.known), self._resources.context.retention_guard()
         keys = {name: key for name, one in known.items() if (key := (one.topic_id, name.partition)) in usage.logs}
         to_roll = _choose_rolls(usage, keys, limit_bytes)
         choice = NOTHING_TO_DO
         if oldest:
-            required = {name: plan_below(0) for name in keys if known[name].config.ottla_required_groups}
-            review = await review_plans(readers, required)
+            required = {name: NO_DELETION for name in keys if known[name].config.ottla_required_groups}
+            review = await review_deletions(guard, required)
             logs = [
                 describe_log(name, known[name].config, usage.logs[key], oldest[key], review)
                 for name, key in keys.items()
@@ -161,21 +160,21 @@ class ClusterCap:
         self._admit(usage, choice, committed_bytes, holder)
         led = {one.log.partition: one for one in self._partitions if keys.get(one.log.partition) == one.key}
         expired = [one for name, one in led.items() if name in choice.expired]
-        await apply_retention(self._writer, self._pager, readers, expired, self._clock)
+        await apply_retention(self._writer, self._pager, guard, expired, self._clock)
         chosen = {
             name: _loaded_below(usage.logs[partition.key], oldest[partition.key], choice.ends[name])
             for name, partition in led.items()
             if name in choice.ends
         }
-        plans = {name: plan_below(segments[-1].end_offset) for name, segments in chosen.items() if segments}
-        review = await review_plans(readers, plans)
+        deletions = {name: FixedDeletion(segments[-1].end_offset) for name, segments in chosen.items() if segments}
+        review = await review_deletions(guard, deletions)
         for name, partition in led.items():
             if self._resources.context.cap != cap:
                 break
             end_offset = deletable_end(choice, name, known[name].config, partition.log.config, review)
             doomed = [one for one in chosen.get(name, ()) if one.end_offset <= end_offset]
             await self._shorten(partition, doomed, usage.logs[partition.key], review, name in to_roll)
-        readers.report()
+        guard.report()
 
     async def _find_snapshot_holder(self) -> str | None:
         """Name the session that may be the reason why producers have been waiting."""
@@ -214,7 +213,12 @@ class ClusterCap:
             self._report(None)
 
     async def _shorten(
-        self, partition: LedPartition, chosen: Sequence[SegmentInfo], stored: LogUsage, review: Review, must_roll: bool
+        self,
+        partition: LedPartition,
+        chosen: Sequence[SegmentInfo],
+        stored: LogUsage,
+        review: DeletionReview,
+        must_roll: bool,
     ) -> None:
         """Delete the chosen segments. The active one is only rolled, which leaves consumers until the next check."""
         log = partition.log
@@ -251,7 +255,7 @@ def _choose_rolls(usage: Usage, keys: Mapping[TopicPartition, PartitionKey], lim
 
 
 def describe_log(
-    name: TopicPartition, config: LogConfig, log: LogUsage, oldest: Sequence[SegmentInfo], review: Review
+    name: TopicPartition, config: LogConfig, log: LogUsage, oldest: Sequence[SegmentInfo], review: DeletionReview
 ) -> LogFacts:
     """`oldest` has the first sealed segments. If those are too few, the next check deletes more."""
     finished_offset = review.finished_offset(name)

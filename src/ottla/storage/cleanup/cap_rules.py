@@ -39,7 +39,7 @@ from typing import Final, NamedTuple
 
 from ottla.config.log_config import LogConfig
 from ottla.config.size_cap import CapSettings, keeps_for_ever, may_delete_early, may_keep
-from ottla.engine import ALL_FINISHED, DeletionPlan, Review
+from ottla.engine import ALL_FINISHED, DeletionReview
 from ottla.model import TopicPartition
 from ottla.storage.cleanup.retention import SegmentInfo, age_ms, find_expired
 
@@ -185,7 +185,7 @@ def decide(
 
 
 def deletable_end(
-    choice: Choice, partition: TopicPartition, chosen_under: LogConfig, config: LogConfig, review: Review
+    choice: Choice, partition: TopicPartition, chosen_under: LogConfig, config: LogConfig, review: DeletionReview
 ) -> int:
     """Return the offset below which to delete now, or 0.
 
@@ -197,11 +197,6 @@ def deletable_end(
     if partition in choice.unprotected:
         return end_offset
     return min(end_offset, _first_kept_offset(partition, config, review.finished_offset(partition)))
-
-
-def plan_below(end_offset: int) -> DeletionPlan:
-    """Return the plan of a cap, which has already chosen. With 0, a review only looks up the positions."""
-    return lambda _: end_offset
 
 
 def choose_rolls(active_bytes: Mapping[TopicPartition, int], limit_bytes: int) -> set[TopicPartition]:

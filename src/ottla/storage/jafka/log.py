@@ -313,9 +313,9 @@ class JafkaLog(ABC):
 
     # -- retention ------------------------------------------------------------------------------------------------
 
-    def plan_retention(self, finished_offset: int) -> int:
-        """The log's `DeletionPlan`."""
-        count, _ = self.find_expired(finished_offset)
+    def deletable_before(self, protected_from: int) -> int:
+        """With this method, the log is its own `PlannedDeletion`."""
+        count, _ = self.find_expired(protected_from)
         return self._end_offset_of(self._segments[count - 1]) if count else 0
 
     def find_expired(self, finished_offset: int) -> tuple[int, str]:

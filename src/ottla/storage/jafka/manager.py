@@ -17,13 +17,13 @@ from ottla.config.log_config import LogConfig
 from ottla.engine import (
     ALL_FINISHED,
     AbortedTransaction,
+    DeletionReview,
     EpochEndOffset,
     LogOffsets,
     ProducerSummary,
     ReadLimit,
     ReadResult,
     RecordLog,
-    Review,
     StartOffsetsReply,
     Ticket,
     TimestampOffset,
@@ -183,18 +183,20 @@ class JafkaLogs:
             else:
                 self._context.health.resolve(ProblemKind.JAFKA_RETENTION, partition)
 
-        def finish(review: Review) -> None:
+        def finish(review: DeletionReview) -> None:
             try:
                 if not background.is_stopping:
                     self._finish_retention_step(due, review, background)
             finally:
                 background.end()
 
-        plans = {log.partition: log.plan_retention for log in due if isinstance(log, JafkaTopicLog)}
+        deletions = {log.partition: log for log in due if isinstance(log, JafkaTopicLog)}
         background.begin()
-        self._context.readers().review(plans, finish)
+        self._context.retention_guard().review(deletions, finish)
 
-    def _finish_retention_step(self, due: Sequence[JafkaLog], review: Review, background: BackgroundTasks) -> None:
+    def _finish_retention_step(
+        self, due: Sequence[JafkaLog], review: DeletionReview, background: BackgroundTasks
+    ) -> None:
         if self._context.hold.defers(partial(self._continue_retention, background)):
             self._retention_queue.extend(log.partition for log in due)
             return
@@ -208,9 +210,9 @@ class JafkaLogs:
         if self._retention_queue:
             self._context.offload.call_soon(partial(self._continue_retention, background))
         else:
-            self._context.readers().report()
+            self._context.retention_guard().report()
 
-    def _remove_expired(self, log: JafkaLog, review: Review) -> None:
+    def _remove_expired(self, log: JafkaLog, review: DeletionReview) -> None:
         """Shorten a log, unless it was deleted during the review. Raises `OSError`, `KafkaError`."""
         partition = log.partition
         if self._mirrors.get(partition) is log:  # no group reads this copy

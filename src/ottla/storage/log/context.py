@@ -7,16 +7,16 @@ from functools import partial
 
 from ottla.clock import Clock
 from ottla.config.size_cap import CapSettings
-from ottla.engine import Offload, Readers, Space
+from ottla.engine import Offload, RetentionGuard, Space
 from ottla.health.health import Health
 from ottla.health.retries import Retries
 from ottla.model import METADATA_PARTITION, TopicPartition
 from ottla.storage.flush.flusher import Flushable
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.files import FileSystem
+from ottla.storage.log.guard_without_broker import GuardWithoutBroker
 from ottla.storage.log.hold import Hold
 from ottla.storage.log.index_cache import IndexCache
-from ottla.storage.log.no_readers import NoReaders
 from ottla.system.pacer import Pacer
 
 
@@ -35,7 +35,7 @@ class LogContext:
         "on_advance",
         "open_files",
         "pacer",
-        "readers",
+        "retention_guard",
         "retries",
         "schedule_flush",
         "space",
@@ -68,8 +68,8 @@ class LogContext:
         self.open_files = open_files
         self.pacer = Pacer()
         """Replaced by the event loop's when maintenance starts."""
-        self.readers: Callable[[], Readers] = NoReaders
-        """Returns the groups that read the logs. The first call imports them, which may raise `OSError`."""
+        self.retention_guard: Callable[[], RetentionGuard] = GuardWithoutBroker
+        """Returns the guard. The first call imports the broker's guard, which may raise `OSError`."""
         self.schedule_flush = schedule_flush
         self.defer_flush = schedule_flush if defer_flush is None else defer_flush
         """Schedules a flush that no request waits for."""

@@ -19,10 +19,9 @@ from ottla.storage.cleanup.cap_rules import (
     choose_rolls,
     decide,
     deletable_end,
-    plan_below,
 )
 from ottla.storage.cleanup.eligibility import Eligible, assess
-from ottla.storage.cleanup.retention import SegmentInfo, find_expired_in, plan_retention
+from ottla.storage.cleanup.retention import PlannedRetention, SegmentInfo, find_expired_in
 from ottla.storage.cleanup.size_cap import CapUsage
 from ottla.storage.kraft.snapshots import ControlBodies
 from ottla.storage.log.context import LogContext
@@ -56,6 +55,7 @@ __all__ = [
     "LogManager",
     "PartitionLog",
     "Patience",
+    "PlannedRetention",
     "RemoteSegment",
     "RolledSegment",
     "Salvaging",
@@ -88,8 +88,6 @@ __all__ = [
     "marker_batch",
     "offset_for_timestamp",
     "open_source_log",
-    "plan_below",
-    "plan_retention",
     "restore_log",
     "salvage_sealed",
     "segment_stem",

@@ -35,7 +35,8 @@ def handle(request: DeleteRecordsRequest, context: RequestContext) -> Steps[Dele
         for partition in topic.partitions:
             requested.setdefault(topic.name, {})[partition.partition_index] = partition
     broker = context.broker
-    review = TrimReview(broker.coordinators.readers)
+    unread = broker.coordinators.unread
+    review = TrimReview(unread.guard, unread.losses)
     trims: dict[str, list[_Trim]] = {}
     for name, partitions in requested.items():
         trims[name] = yield from map_in_steps(partitions.values(), partial(_Trim, context, review, name))

@@ -75,7 +75,7 @@ def _all_positions(topics: Sequence[OffsetFetchRequestTopics], context: RequestC
         for number in wanted.partition_indexes
         if number < len(topic.partitions)
     ]
-    found = yield from context.broker.coordinators.readers.positions.durable(partitions)
+    found = yield from context.broker.coordinators.unread.positions.durable(partitions)
     entries = [] if found.is_complete else [OffsetFetchResponseGroup(error_code=CoordinatorNotAvailable.code)]
     for partition in partitions:
         for group_id, offset in found.of(partition).items():
@@ -92,7 +92,7 @@ class _OffsetReader:
     def __init__(self, context: RequestContext, *, require_stable: bool) -> None:
         self._broker = context.broker
         self._context = context
-        self._starts = context.broker.coordinators.readers.starts
+        self._starts = context.broker.coordinators.unread.starts
         self._version = context.api_version
         self._require_stable = require_stable
 

@@ -1,17 +1,19 @@
-"""`NoReaders`: the `Readers` and `Review` of logs that no broker serves."""
+"""`GuardWithoutBroker`: the `RetentionGuard` and `DeletionReview` of logs that no broker serves."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
-from ottla.engine import DeletionPlan, Review
+from ottla.engine import DeletionReview, PlannedDeletion
 from ottla.model import TopicPartition
 
 
-class NoReaders:
+class GuardWithoutBroker:
     """No position is known, so required groups have finished nothing."""
 
-    def review(self, plans: Mapping[TopicPartition, DeletionPlan], done: Callable[[Review], None]) -> None:
+    def review(
+        self, deletions: Mapping[TopicPartition, PlannedDeletion], done: Callable[[DeletionReview], None]
+    ) -> None:
         done(self)
 
     def finished_offset(self, name: TopicPartition) -> int:

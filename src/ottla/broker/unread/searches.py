@@ -1,0 +1,60 @@
+"""`Searches`: runs the searches for unread records in the background.
+
+There are two kinds of search: the review of a deletion, and the count of the records after expired offsets. Both ask
+other brokers and wait for the answers, while the broker goes on serving requests.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Final, TypeVar
+
+from ottla.broker.partition import Partition
+from ottla.broker.runtime.peer_calls import PeerCalls
+from ottla.broker.runtime.peers import Peers
+from ottla.broker.runtime.time_slices import Steps
+from ottla.broker.share.host import ShareHost
+from ottla.errors import UnknownTopicOrPartition
+from ottla.model import TopicPartition
+
+CALL_TIMEOUT_MS: Final = 5_000
+
+_log = logging.getLogger("ottla.broker.unread.readers")  # the released name
+
+T = TypeVar("T")
+
+
+class Searches:
+    def __init__(self, broker: ShareHost, peers: Peers) -> None:
+        self._broker = broker
+        self.is_closed = False
+        self.calls = PeerCalls(peers, broker.timers, broker.clock, CALL_TIMEOUT_MS, lambda: not self.is_closed)
+        """The calls to coordinators and leaders, which may be on this broker or on another."""
+
+    def close(self) -> None:
+        """Send no further call, so that the running searches end soon."""
+        self.is_closed = True
+
+    def bind_to_partitions(self, values: Mapping[TopicPartition, T]) -> dict[Partition, T]:
+        """Return the values keyed by `Partition` instead of by name, without the partitions that do not exist.
+
+        Call this before a search first waits. During a wait, a topic may be deleted and created again under the same
+        name. A search that went by the name would then apply an offset of the old topic to the records of the new one.
+        """
+        by_partition = {}
+        for name, value in values.items():
+            with suppress(UnknownTopicOrPartition):
+                partition = self._broker.topics.get(name.topic).any_partition(name.partition)
+                by_partition[partition] = value
+        return by_partition
+
+    def run(self, search: Steps[None], done: Callable[[], None]) -> None:
+        """Start a search. `done` is called even if the search fails, or else retention would wait for ever."""
+
+        def fail(error: Exception) -> None:
+            _log.error("the search for unread records failed", exc_info=error)
+            done()
+
+        self._broker.time_slices.run(search, lambda _: done(), fail)
