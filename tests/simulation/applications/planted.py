@@ -186,7 +186,7 @@ PLANTED_IN_CLIENT = {
         QUEUE + "end.py", "await _unfinished_at_leaders(cluster, member, ends)", "{}", 69
     ),
     "queue_ends_without_the_held_jobs": Planted(
-        QUEUE + "end.py", "results.get(one) is not True", "results.get(one) is False", 69
+        QUEUE + "end.py", "results.get(one) is not True", "results.get(one) is False", 56
     ),
     "queue_ends_without_the_jobs_of_others": Planted(
         QUEUE + "end.py", "results.get(one) is not True", "one not in results", 56
