@@ -1,9 +1,8 @@
 import asyncio
 
 from orders import Order
-from prometheus_client import REGISTRY, start_http_server
 
-from ottla.client import Consumer, ConsumerCollector, ConsumerRecord, DeadLetters
+from ottla.client import Consumer, ConsumerRecord, DeadLetters
 from ottla.client.registry import RegistryClient, RegistryDeserializer
 
 
@@ -33,7 +32,4 @@ async def work(consumer: Consumer[bytes, Order], *, until_end: bool = False) -> 
 
 
 if __name__ == "__main__":
-    consumer = create_consumer("localhost:9092", "http://localhost:8081")
-    REGISTRY.register(ConsumerCollector(consumer))
-    start_http_server(9100, "localhost")
-    asyncio.run(work(consumer))
+    asyncio.run(work(create_consumer("localhost:9092", "http://localhost:8081")))

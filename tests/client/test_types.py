@@ -32,7 +32,7 @@ from ottla.client.arguments.validation import conform
 from ottla.client.registry.model import SchemaTypeLike
 from ottla.client.registry.serializers import SubjectStrategyLike
 from tests.support.packages import installed
-from tests.support.pages import ROOT, blocks, left_to
+from tests.support.pages import ROOT, blocks
 
 pytestmark = pytest.mark.slow
 
@@ -83,10 +83,8 @@ def check_with(*command, **environment):
 @pytest.mark.timeout(600)
 def test_mypy_finds_exactly_the_wrong_lines_and_accepts_the_manual(tmp_path):
     """One run does all of it, because most of its time goes into the libraries."""
-    name = "tests/client/test_types.py::test_mypy_finds_exactly_the_wrong_lines_and_accepts_the_manual"
-    (shown,) = left_to(ROOT / "docs/tutorial.md", name)
-    options = ["--config-file=", "--follow-imports=silent", f"--cache-dir={os.devnull}"]
-    files = [*shown.text.removeprefix("mypy").split(), *write_examples(tmp_path)]
+    options = ["--strict", "--config-file=", "--follow-imports=silent", f"--cache-dir={os.devnull}"]
+    files = ["api.py", "worker.py", "test_shop.py", *write_examples(tmp_path)]
     check_with("mypy", *options, *files, MYPYPATH=str(ROOT / "src"))
 
 

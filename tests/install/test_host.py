@@ -329,7 +329,8 @@ def test_a_disk_is_added_in_the_settings_alone(production):
 
 def test_a_lost_password_is_replaced_in_the_data_of_the_service(production):
     host = production
-    (rescue,) = commands("../security/sasl.md", "test_a_lost_password_is_replaced_in_the_data_of_the_service")
+    page = "../reference/security-rules.md"
+    (rescue,) = commands(page, "test_a_lost_password_is_replaced_in_the_data_of_the_service")
     host.write("/root/rescue", rescue)
     host.run("systemd-run --unit new-password --working-directory /root/ottla bash -e /root/rescue")
     host.run("""

@@ -92,7 +92,8 @@ def test_the_page_runs_a_broker_that_keeps_its_volume(podman):
 
 
 def test_a_backup_is_taken_in_the_container_and_restored_into_a_new_volume(podman, tmp_path, request):
-    create, restore = left_to(ROOT / "docs/operations/backup.md", f"tests/install/test_image.py::{request.node.name}")
+    page = ROOT / "docs/reference/backup-cases.md"
+    create, restore = left_to(page, f"tests/install/test_image.py::{request.node.name}")
     start(podman)
     podman.shell("podman exec broker sh -c 'echo kept | ottla produce t'")
     podman.shell(f"cd {tmp_path}\n{create.text}\n{restore.text}")

@@ -33,9 +33,9 @@ def test_the_standby_guide_works(tmp_path):
         for value in ("one", "two", "three"):
             brokers["primary"].produce("orders", value)
         commit(brokers["primary"], "billing", 2)
-        for block in left_to(
-            ROOT / "docs/mirror/standby.md", "tests/interop/test_standby.py::test_the_standby_guide_works"
-        ):
+        test = "tests/interop/test_standby.py::test_the_standby_guide_works"
+        pages = (ROOT / "docs/mirror/standby.md", ROOT / "docs/reference/mirror-rules.md")
+        for block in (block for page in pages for block in left_to(page, test)):
             text = block.text
             for name, broker in brokers.items():
                 text = text.replace(f"{name}:9092", broker.address)

@@ -31,7 +31,8 @@ pytestmark = pytest.mark.slow
 DOCS: Final = ROOT / "docs"
 REFERENCE: Final = DOCS / "reference"
 PAGES: Final = sorted([*ROOT.glob("*.md"), ROOT / "benchmarks/README.md", *DOCS.rglob("*.md")])
-SHOWING: Final = [page for page in PAGES if REFERENCE not in page.parents and "```" in page.read_text(encoding="utf-8")]
+HANDWRITTEN: Final = [page for page in PAGES if page not in {REFERENCE / name for name in GENERATED}]
+SHOWING: Final = [page for page in HANDWRITTEN if "```" in page.read_text(encoding="utf-8")]
 LINK: Final = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 NAMED: Final = re.compile(r"\[`(?P<name>[\w.]+)`\]\((?P<file>[^)#]+\.py)\)")
 

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from tests.support.pages import ROOT, Reader, blocks, is_like, left_to, steps
-from tests.support.ports import free_ports
+from tests.support.ports import find_free_port
 from tests.support.process import launched
 
 pytestmark = pytest.mark.slow
@@ -52,10 +52,10 @@ class Terminals(ExitStack):
 @pytest.mark.skipif(sys.platform == "win32", reason="needs bash and signals")
 def test_a_reader_can_follow_it(tmp_path):
     own_blocks = left_to(ROOT / "docs/tutorial.md", "tests/project/test_tutorial.py::test_a_reader_can_follow_it")
-    api_port, metrics_port = map(str, free_ports(2))
+    api_port = str(find_free_port())
     with closing(Reader(tmp_path)) as reader, Terminals(reader) as terminals:
         for shown in blocks(PAGE):
-            block = replace(shown, text=shown.text.replace("8000", api_port).replace("9100", metrics_port))
+            block = replace(shown, text=shown.text.replace("8000", api_port))
             if shown not in own_blocks:
                 changes_code = block.mark == "file" and (tmp_path / block.value).exists()
                 if changes_code:
