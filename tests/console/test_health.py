@@ -44,6 +44,12 @@ async def troubled(*problems):
         yield running.broker.health, client
 
 
+def grant(services, needs):
+    """Let the user ann do this with `TOPIC` and `GROUP`, and nothing else."""
+    acls = Needs(needs, ANN, {Resource.TOPIC: TOPIC, Resource.GROUP: GROUP}).sufficient()[0]
+    replace_acls(services.broker, acls)
+
+
 def test_every_kind_of_problem_has_a_title_and_a_remedy():
     assert ADVICE.keys() == set(ProblemKind)
 
@@ -114,6 +120,51 @@ async def test_a_problems_details_need_the_permission_to_describe_what_they_name
 
 
 @asynchronous
+async def test_a_groups_problem_reveals_a_path_only_to_those_who_may_read_the_brokers_settings():
+    async with secured() as services:
+        await services.admin.create_topic(TOPIC)
+        (path,) = services.broker.config.log_dirs
+        problem = problem_of_topic(ProblemKind.DISK_SPACE, "d", f"the disk of {path} is nearly full", TOPIC, [GROUP])
+        services.broker.health.report(problem, LOG)
+        ann = await services.visitor(await services.console(), "ann")
+        grant(services, "DESCRIBE group, DESCRIBE topic")
+        page = (await ann.get("/")).text
+        assert "Producers wait" in page
+        assert path not in page
+        grant(services, "DESCRIBE group, DESCRIBE topic, DESCRIBE_CONFIGS cluster")
+        assert path in (await ann.get("/")).text
+
+
+@asynchronous
+async def test_a_queue_is_shown_as_blocked_although_a_hidden_topic_has_the_name_of_its_group():
+    async with secured() as services:
+        for topic in (TOPIC, GROUP):
+            await services.admin.create_topic(topic)
+        await services.admin.groups.commit(GROUP, {TopicPartition(TOPIC, 0): 0})
+        services.broker.health.report(BLOCKED, LOG)
+        ann = await services.visitor(await services.console(), "ann")
+        grant(services, "DESCRIBE group, DESCRIBE topic")
+        for path in ("/", "/groups", f"/groups/offsets?id={GROUP}"):
+            page = (await ann.get(path)).text
+            assert ">Blocked<" in page
+            assert "Your permissions do not allow" in page
+            assert BLOCKED.message not in page
+
+
+@asynchronous
+async def test_looking_for_required_groups_logs_no_denial(caplog):
+    async with secured() as services:
+        await services.admin.create_topic(TOPIC, partitions=2)
+        await services.admin.groups.commit(GROUP, {TopicPartition(TOPIC, 0): 0})
+        ann = await services.visitor(await services.console(), "ann")
+        grant(services, "DESCRIBE group, DESCRIBE topic")
+        caplog.clear()
+        with caplog.at_level(logging.INFO):
+            assert GROUP in (await ann.get("/")).text
+    assert "access denied" not in caplog.text
+
+
+@asynchronous
 async def test_a_visitor_who_may_not_see_a_problem_is_not_told_that_all_is_well(caplog):
     async with secured() as services:
         await services.admin.create_topic(TOPIC)
@@ -124,7 +175,7 @@ async def test_a_visitor_who_may_not_see_a_problem_is_not_told_that_all_is_well(
             await ann.get("/missing")
         assert not [record for record in caplog.records if record.name.startswith("ottla")], "no denial is logged"
         assert "You see only the problems of your groups" in (await ann.get("/")).text
-        replace_acls(services.broker, Needs("DESCRIBE_CONFIGS cluster", ANN, {}).sufficient()[0])
+        grant(services, "DESCRIBE_CONFIGS cluster")
         page = (await ann.get("/")).text
     assert "Records cannot be written" in page
     assert "You lack the Describe permission for the details of 1 problem" in page

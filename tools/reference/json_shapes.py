@@ -179,7 +179,6 @@ SHAPES: Final[dict[str, Shape]] = {
             "state": "text",
             "lag": "number?",
             "partitions_without_commit": "number?",
-            "unread": "number?",
             "missed": "number",
             "blocked": "yes/no",
         }
@@ -409,7 +408,7 @@ OFTEN_ABSENT: Final = {
     "topics list": ("size_bytes",),
     "topics offsets": ("offset_at_time",),
     "topics describe": ("missed", "deleted_before_start", "blocked"),
-    "groups list": ("lag", "partitions_without_commit", "unread", "missed", "blocked"),
+    "groups list": ("lag", "partitions_without_commit", "missed", "blocked"),
     "groups describe": ("unread", "blocked"),
     "decode": ("error",),
     "backup restore": ("data", "settings", "expired_topics"),

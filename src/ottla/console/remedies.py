@@ -28,7 +28,7 @@ ADVICE: Final[Mapping[str, Advice]] = {
     ProblemKind.APPEND: Advice("Records cannot be written", f"{_FREE_SPACE} Writing then resumes by itself."),
     ProblemKind.DISK_SPACE: Advice(
         "Producers wait, because a disk is nearly full",
-        "Enlarge the disk, or free some space: trim a topic, or run the required groups that keep expired records.",
+        "Enlarge the disk, or run the required groups that are behind. Trimming a topic may delete unread records.",
     ),
     ProblemKind.CREATION: Advice("A partition cannot be created", _FIX_DISK),
     ProblemKind.OPEN: Advice("A partition cannot be opened", "Check the disk, and the permissions of the files."),
@@ -66,7 +66,7 @@ ADVICE: Final[Mapping[str, Advice]] = {
     ProblemKind.SCRUB: Advice("The check for corruption cannot read the logs", _FIX_DISK),
     ProblemKind.SIZE_CAP: Advice(
         "The size cap is reached, so producers may have to wait",
-        "Raise the cap, or reduce what it must keep: trim a topic, or run the required groups that are behind.",
+        "Run the required groups that are behind, or raise the cap. Trimming a topic may delete unread records.",
     ),
     # The broker
     ProblemKind.CERTIFICATE: Advice(

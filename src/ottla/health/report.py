@@ -20,7 +20,7 @@ MAX_GROUP_LENGTH: Final = 1_000
 
 
 class ReportedProblem(NamedTuple):
-    """One problem of a broker. It has no message, topic or group if the client may not see them."""
+    """One problem of a broker. The message, the topic and the group are each None if the client may not see them."""
 
     kind: str
     """A `ProblemKind`, or a kind of a later release."""

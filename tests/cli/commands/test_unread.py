@@ -131,24 +131,40 @@ def test_missed_records_stand_beside_every_lag(ottla, page, admin):
     assert json.loads(ottla("groups list --lag --json").out)[0]["missed"] == 7
     assert "lag 0  missed 7\n" in ottla("groups describe g").out
     for path in ("/", "/groups", "/topics/jobs/consumers"):
-        assert "7 missed 0" in text_of(page(path).text), path
+        assert "0 7 missed" in text_of(page(path).text), path
     assert "no problems" not in page("/").text
 
 
 def test_all_views_count_a_partition_that_was_added_to_a_required_groups_topic(ottla_broker, ottla, page, admin):
     admin.groups.commit("g", {JOBS: 9, TopicPartition("jobs", 1): 2})
-    assert "unread" not in ottla("groups list --lag").out + ottla("groups list --lag --json").out
+    admin.groups.commit("other", {JOBS: 9, TopicPartition("jobs", 1): 2})
     ottla("topics grow jobs 3 --force")
     for _ in range(4):
         ottla_broker.produce("jobs", "v", partition=2)
     assert "required group g: 5 unread records\n" in ottla("topics describe jobs").out
-    assert listed(ottla).items() >= {"lag": "1", "without commit": "1", "unread": "5"}.items()
-    for command in ("groups list --lag", "groups describe g"):
-        (group,) = json.loads(ottla(f"{command} --json").out)
-        assert (group["lag"], group["unread"]) == (1, 5)
+    assert ottla("groups list --lag").out.splitlines()[1] == "g\tclassic\t-\tEmpty\t5\t1"
+    required, other = json.loads(ottla("groups list --lag --json").out)
+    assert required == other | {"group": "g", "lag": 5}
+    assert (other["lag"], other["partitions_without_commit"]) == (1, 1)
+    (described,) = json.loads(ottla("groups describe g --json").out)
+    assert (described["lag"], described["unread"]) == (1, 5)
     assert rows(page("/groups"))[0][-1] == "5"
     assert [row[5] for row in rows(page("/groups/offsets?id=g"))] == ["1", "0", "4"]
     assert "Total lag5" in text_of(page("/groups/offsets?id=g").text)
+
+
+def test_a_required_groups_lag_includes_a_topic_in_which_it_has_no_offset(ottla_broker, ottla, page, admin):
+    ottla_broker.create_topic("mail", configs={"ottla.required.groups": "g"})
+    for _ in range(3):
+        ottla_broker.produce("mail", "v")
+    admin.groups.commit("g", {TopicPartition("mail", 0): 1})
+    described = ottla("topics describe jobs mail").out
+    assert "required group g: 12 unread records" in described
+    assert "required group g: 2 unread records" in described
+    assert listed(ottla)["lag"] == "14"
+    assert rows(page("/groups"))[0][-2:] == ["jobs, mail", "14"]
+    assert "Total lag14" in text_of(page("/groups/offsets?id=g").text)
+    assert rows(page("/topics/mail/consumers"))[-1][-2:] == ["mail", "2"]
 
 
 def test_the_link_to_a_required_group_that_never_ran_leads_to_its_topic(ottla_broker, admin):

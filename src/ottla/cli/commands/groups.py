@@ -38,7 +38,7 @@ from ottla.model import TopicPartition
 from ottla.system.timeouts import timeout_after
 
 HINT_SECONDS: Final = 5.0
-REMARKS: Final = ("unread", "missed", "blocked")
+REMARKS: Final = ("missed", "blocked")
 """The fields that a group has only where they apply. A table has their columns only if a group needs them."""
 
 
@@ -73,16 +73,18 @@ groups.add_command(forget)
     "--lag",
     "with_lag",
     is_flag=True,
-    help="Show each group's lag, and how many partitions it omits for lack of a commit.",
+    help="Show each group's lag, and in how many partitions of its topics it has no commit.",
 )
 @json_option
 @bootstrap_option
 def list_groups(states: tuple[str, ...], types: tuple[str, ...], with_lag: bool, as_json: bool, bootstrap: str) -> None:
     """List groups.
 
-    Three more columns appear where they apply. "blocked" marks a queue that has stopped behind one job. With --lag,
-    "missed" counts the records that were deleted before the group read them. If a topic requires the group, "unread"
-    adds to the lag all records of the partitions without a commit, as `ottla topics describe` does.
+    The lag leaves out the partitions in which a group has no commit. But if a topic requires the group, all records of
+    such a partition count, because the group will read them from the start.
+
+    Two more columns appear where they apply. "blocked" marks a queue that has stopped behind one job. With --lag,
+    "missed" counts the records that were deleted before the group read them.
     """
 
     async def work() -> int:
@@ -122,7 +124,6 @@ def _list_cells(row: Mapping[str, object]) -> dict[str, object]:
     return {
         **row,
         "protocol_type": row["protocol_type"] or None,
-        "unread": row.get("unread", row.get("lag")),
         "missed": row.get("missed"),
         "blocked": "blocked" if "blocked" in row else None,
     }
@@ -135,14 +136,13 @@ async def _add_lags(admin: Admin, rows: Mapping[str, dict[str, object]]) -> dict
     measured = [group for group in await admin.groups.list_lags() if group.group_id in rows]
     progress = await measure_progress(admin, measured)
     for group in measured:
+        row = rows[group.group_id]
+        row["lag"] = progress[group.group_id].unread
         if group.partitions:
-            uncommitted = count_uncommitted(admin.cluster, group.partitions)
-            rows[group.group_id].update(lag=group.lag, partitions_without_commit=uncommitted)
-            if progress[group.group_id].awaited:
-                rows[group.group_id]["unread"] = progress[group.group_id].unread
-            if missed := certainly_missed(progress[group.group_id].missed):
-                rows[group.group_id]["missed"] = missed
-            _warn_of_unavailable(group.group_id, group.partitions)
+            row["partitions_without_commit"] = count_uncommitted(admin.cluster, group.partitions)
+        if missed := certainly_missed(progress[group.group_id].missed):
+            row["missed"] = missed
+        _warn_of_unavailable(group.group_id, [*group.partitions, *progress[group.group_id].awaited.values()])
     return {group.group_id: group.error for group in measured if group.error is not None}
 
 
@@ -171,7 +171,7 @@ def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
 
     Records that were deleted before the group read them are reported as missed, until it moves past them. A queue
     that has stopped behind one job is reported as blocked. If a topic requires the group, "unread" adds to the lag all
-    records of the partitions without a commit.
+    records of the partitions without a commit, which gives the lag of `ottla groups list --lag`.
     """
 
     async def work() -> int:

@@ -26,4 +26,5 @@ async def find_blockages(admin: Admin, *, is_needed: bool) -> ClusterHealth:
 
 def warn_of_blockages(blockages: Sequence[ReportedProblem]) -> None:
     for problem in blockages:
-        warn(f"since {format_time(problem.since_ms)}, {problem.message}")
+        summary = f"share group {problem.group!r} has stopped behind a job of {problem.topic}; see the broker's log"
+        warn(f"since {format_time(problem.since_ms)}, {problem.message or summary}")

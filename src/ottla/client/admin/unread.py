@@ -9,19 +9,24 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from types import MappingProxyType
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
+from ottla.acls import Operation
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.lag import GroupLag, PartitionLag, count_uncommitted
 from ottla.client.admin.share_groups import ShareOffset
 from ottla.client.admin.sizes import partitions_of
 from ottla.client.admin.topic_settings import required_in, topic_settings
-from ottla.client.network.metadata import TopicInfo
+from ottla.client.network.metadata import TopicInfo, topic_info
 from ottla.config.topic_settings import REQUIRED_GROUPS
-from ottla.errors import KafkaError
+from ottla.errors import KafkaError, UnsupportedVersion
 from ottla.health.lag import sum_lags
 from ottla.model import TopicPartition
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
+
+_MAY_DESCRIBE_CONFIGS: Final = 1 << Operation.DESCRIBE_CONFIGS
 
 
 class RequiredGroup(NamedTuple):
@@ -68,32 +73,61 @@ async def measure_required(admin: Admin, topic: TopicInfo, names: Sequence[str])
     return await asyncio.gather(*map(measure, names))
 
 
-async def measure_progress(admin: Admin, groups: Sequence[GroupLag]) -> dict[str, GroupProgress]:
-    """Return each group's progress in the topics of its `partitions`, counted as `measure_required` counts it.
+async def measure_progress(
+    admin: Admin, groups: Sequence[GroupLag], topic: str | None = None
+) -> dict[str, GroupProgress]:
+    """Return each group's progress in all topics, or only in `topic`, counted as `measure_required` counts it.
 
     A topic whose settings the user may not read is taken to require no group.
     """
-    uncommitted = {group.group_id: count_uncommitted(admin.cluster, group.partitions) for group in groups}
-    topics = {topic for group in groups if uncommitted[group.group_id] for topic in group.topics}
-    settings = await topic_settings(admin, sorted(topics), [REQUIRED_GROUPS]) if topics else {}
+    required_partitions = await _find_required_partitions(admin, topic) if groups else {}
 
     async def measure(group: GroupLag) -> GroupProgress:
-        requiring = [topic for topic in group.topics if group.group_id in required_in(settings.get(topic, {}))]
-        awaited = await _measure_awaited(admin, group, requiring)
+        awaited: dict[TopicPartition, PartitionLag] = {}
+        if group.error is None:
+            awaited = await _measure_awaited(admin, group, required_partitions.get(group.group_id, ()))
         committed = [row for row in group.partitions if row.committed is not None]
+        topics = set(group.topics)
+        counted = sum(partition.topic in topics for partition in awaited)
         return GroupProgress(
             unread=sum_lags(row.lag for row in (*committed, *awaited.values())),
             awaited=awaited,
-            uncounted=uncommitted[group.group_id] - len(awaited),
+            uncounted=count_uncommitted(admin.cluster, group.partitions) - counted,
             missed=await count_missed(admin, group, group.partitions),
         )
 
     return {group.group_id: await measure(group) for group in groups}
 
 
-async def _measure_awaited(admin: Admin, group: GroupLag, topics: Sequence[str]) -> dict[TopicPartition, PartitionLag]:
-    """Count the records in those partitions of `topics` in which the group has no commit."""
-    partitions = partitions_of([admin.cluster.topics[name] for name in topics if name in admin.cluster.topics])
+async def _find_required_partitions(admin: Admin, topic: str | None) -> dict[str, list[TopicPartition]]:
+    """Return the partitions that require each group, among those of `topic` or of all topics."""
+    request = MetadataRequest(
+        topics=None if topic is None else [MetadataRequestTopic(name=topic)],
+        allow_auto_topic_creation=False,
+        include_topic_authorized_operations=True,
+    )
+    try:
+        response = await admin.cluster.call(ApiKey.METADATA, request, MetadataResponse)
+    except UnsupportedVersion:  # such an old broker has no required groups
+        return {}
+    admin.cluster.update(response)
+    # A broker logs each denial, and the console's overview comes here every two seconds. So ask only where allowed.
+    readable = {
+        row.name: topic_info(row)
+        for row in response.topics
+        if row.name and not row.error_code and row.topic_authorized_operations & _MAY_DESCRIBE_CONFIGS
+    }
+    partitions: dict[str, list[TopicPartition]] = {}
+    for name, settings in (await topic_settings(admin, readable, [REQUIRED_GROUPS])).items():
+        for group_id in required_in(settings):
+            partitions.setdefault(group_id, []).extend(partitions_of([readable[name]]))
+    return partitions
+
+
+async def _measure_awaited(
+    admin: Admin, group: GroupLag, partitions: Sequence[TopicPartition]
+) -> dict[TopicPartition, PartitionLag]:
+    """Count the records in those of the partitions in which the group has no commit."""
     committed = {row.partition for row in group.partitions if row.committed is not None}
     awaited = {key: PartitionLag(key, None, None, None, None) for key in partitions if key not in committed}
     if awaited:

@@ -69,7 +69,7 @@ class Finding(NamedTuple):
     since_ms: int | None = None
     """When the oldest of the problems began. Nobody reports when a broker stopped answering."""
     cases: Sequence[Case] = ()
-    """The problems whose messages the visitor may see."""
+    """The problems of which the visitor may see the message, the topic or the group."""
     withheld: int = 0
     omitted: int = 0
     notes: Sequence[str] = ()
@@ -87,7 +87,7 @@ def findings_in(health: ClusterHealth) -> list[Finding]:
 
     findings = []
     for kind, cases in by_kind.items():
-        readable = [case for case in cases if case.problem.message is not None]
+        readable = [case for case in cases if case.problem.message or case.problem.topic or case.problem.group]
         finding = Finding(
             advice_for(kind),
             is_outage=any(case.problem.is_outage for case in cases),

@@ -36,13 +36,13 @@ class GroupRow(NamedTuple):
 async def list_groups(admin: Admin, topic: str | None = None) -> list[GroupRow]:
     """Return the visible groups by name, or only those that read `topic`."""
     groups = await admin.groups.list_lags(topic=topic)
-    progress = await measure_progress(admin, groups)
+    progress = await measure_progress(admin, groups, topic)
     return [
         GroupRow(
             one.group_id,
             one.group_type,
             one.state,
-            one.topics,
+            sorted({*one.topics, *(partition.topic for partition in progress[one.group_id].awaited)}),
             progress[one.group_id].unread,
             one.error,
             progress[one.group_id].uncounted,

@@ -4,7 +4,9 @@ With DescribeConfigs on the cluster, a client learns the kind and the start time
 learns only of the problems of groups that it may describe. Nobody is refused, so the request adds nothing to the log of
 denials, although the console sends it for every page.
 
-A problem's message, topic and group are withheld unless the client may describe all that they name.
+A problem's topic and group are withheld unless the client may describe them. Its message is also withheld if it
+mentions another topic that the client may not describe, or a log directory while the client may not read the broker's
+settings. That search for words can err, as when a topic is called "delivery", so it never hides the problem itself.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ def report_for(context: RequestContext) -> HealthReport:
     is_complete = context.allows(Operation.DESCRIBE_CONFIGS, Resource.CLUSTER, log=False)
     found = sorted(broker.health.dated_problems(), key=lambda one: (not one.problem.is_outage, one.since_ms))
     if not is_complete:
-        found = [one for one in found if one.problem.group is not None and _may_read(context, one.problem)]
+        found = [one for one in found if one.problem.group is not None and _may_know(context, one.problem)]
 
     problems = []
     listed: Counter[tuple[str, str | None]] = Counter()
@@ -50,11 +52,12 @@ def report_for(context: RequestContext) -> HealthReport:
 
 def _reported(context: RequestContext, problem: Problem, since_ms: int) -> ReportedProblem:
     reported = ReportedProblem(problem.kind, problem.is_outage, since_ms)
-    if not _may_read(context, problem):
+    if not _may_know(context, problem):
         return reported
     topic = _topic_of(problem)
     partition = problem.subject.partition if topic and isinstance(problem.subject, TopicPartition) else None
-    return reported._replace(message=problem.message, topic=topic, partition=partition, group=problem.group)
+    message = problem.message if _may_read(context, problem.message) else None
+    return reported._replace(message=message, topic=topic, partition=partition, group=problem.group)
 
 
 def _topic_of(problem: Problem) -> str | None:
@@ -63,10 +66,9 @@ def _topic_of(problem: Problem) -> str | None:
     return problem.topic
 
 
-def _may_read(context: RequestContext, problem: Problem) -> bool:
-    if context.authorizer is None:
-        return True
-    needed = [(Resource.TOPIC, name) for name in _topics_in(context, problem.message)]
+def _may_know(context: RequestContext, problem: Problem) -> bool:
+    """Return whether the client may describe what the problem is about."""
+    needed: list[tuple[Resource, str]] = []
     if (topic := _topic_of(problem)) is not None:
         needed.append((Resource.TOPIC, topic))
     if problem.group is not None:
@@ -75,6 +77,17 @@ def _may_read(context: RequestContext, problem: Problem) -> bool:
         # The message could name any group or log. Describe on the cluster lets a client list all of them anyway.
         needed.append((Resource.CLUSTER, CLUSTER_NAME))
     return all(context.allows(Operation.DESCRIBE, resource, name, log=False) for resource, name in needed)
+
+
+def _may_read(context: RequestContext, message: str) -> bool:
+    """Return whether the client may know the topics and the log directories that a message mentions."""
+    if context.authorizer is None:
+        return True
+    has_path = any(path in message for path in context.broker.config.log_dirs)
+    if has_path and not context.allows(Operation.DESCRIBE_CONFIGS, Resource.CLUSTER, log=False):
+        return False
+    topics = _topics_in(context, message)
+    return all(context.allows(Operation.DESCRIBE, Resource.TOPIC, name, log=False) for name in topics)
 
 
 def _topics_in(context: RequestContext, message: str) -> list[str]:
