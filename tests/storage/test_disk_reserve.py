@@ -103,6 +103,18 @@ def test_busy_topics_leave_room_for_a_small_one_and_for_the_broker_itself(scene)
     asyncio.run(scenario())
 
 
+def test_a_topic_whose_records_are_deleted_can_go_on_writing_into_the_reserve(scene):
+    async def scenario():
+        async with scene.running({"log.retention.check.interval.ms": "50", "log.initial.task.delay.ms": "0"}) as client:
+            await client.create("outputs", configs={"retention.bytes": "0"})
+            scene.leave_free(RESERVE - 100_000)
+            for _ in range(2 * RESERVE // 200_000):
+                if not await scene.accepts("outputs", 200_000):
+                    await until(lambda: not scene.problems(), "the end of the refusal")
+
+    asyncio.run(scenario())
+
+
 def test_a_large_disk_has_no_larger_reserve(tmp_path):
     scene = Scene(tmp_path, SmallDisk((1 << 40) // BLOCK_BYTES))
     scene.leave_free(RESERVE_BYTES + 4 * MIB)

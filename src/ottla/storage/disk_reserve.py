@@ -10,7 +10,8 @@ those topics from others, since they may have required groups too, and the disk 
 another program. So it shares out the reserve by two rules:
 
 * A topic may write until it has taken as much of the reserve as is still left. A busy topic thus takes half, a second
-  busy topic a quarter, and there is still room for a worker's outputs.
+  busy topic a quarter, and there is still room for a worker's outputs. A topic that has shrunk since, for example by
+  retention, counts with at most its size.
 * A topic that takes more than half of the volume has filled the disk, and gets nothing.
 
 Asking for the free space can hang on a network volume. So `DirectoryWatch` asks on a thread, once a second, and the
@@ -122,6 +123,8 @@ class DiskReserve:
         if shortage is None:
             return
         for topic, size_bytes in list(shortage.refused_bytes.items()):
+            # Otherwise a small topic whose records keep expiring would in the end be refused for ever.
+            shortage.taken_bytes[topic] = min(shortage.taken_bytes[topic], self._topic_bytes(topic, directory))
             if volume.has_room(size_bytes) or shortage.allows(topic, size_bytes, volume):
                 del shortage.refused_bytes[topic]
                 self._context.health.resolve(ProblemKind.DISK_SPACE, _subject(topic, directory))
@@ -173,7 +176,8 @@ class DiskReserve:
         groups = config.ottla_required_groups
         remedy = "free some space, enlarge the volume, or shorten a topic's retention"
         if groups:
-            remedy = f"let the required group {' and '.join(map(repr, groups))} finish its records, {remedy}"
+            noun = "group" if len(groups) == 1 else "groups"
+            remedy = f"let the required {noun} {' and '.join(map(repr, groups))} catch up, {remedy}"
         message = (
             f"producers to {topic} wait, because the disk of {directory.path} is nearly full: its last "
             f"{volume.free_bytes} bytes are left to consumers and other topics; {remedy}"
