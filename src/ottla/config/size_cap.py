@@ -34,10 +34,10 @@ class CapSettings(NamedTuple):
         """Return the size at which a log rolls, which the cap may lower.
 
         The cap deletes whole segments. If a segment could be as large as the cap, one unfinished record would keep all
-        the finished records before it.
+        the finished records before it. And a topic that outgrows the room beside a backlog would lose all its records
+        at once. A cap that is smaller than the smallest segment gains nothing from this.
         """
-        needs_small_segments = self.blocks or bool(config.ottla_required_groups)
-        if self.limit_bytes >= 0 and needs_small_segments and may_delete_early(partition, config):
+        if self.step_bytes < self.limit_bytes and may_delete_early(partition, config):
             return min(config.max_segment_bytes, self.step_bytes)
         return config.max_segment_bytes
 

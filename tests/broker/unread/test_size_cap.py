@@ -44,11 +44,11 @@ def cap_problems(scene):
     return [one for one in scene.broker.health.problems() if one.kind == "size-cap"]
 
 
-async def fill_the_cap(scene, group):
+async def fill_the_cap(scene, group, policy=None):
     """The topic has twice the cap, and the group has finished its first five records."""
     await scene.create(group, segments=30)
     await scene.move(group, 5)
-    await set_cap(scene.client, sum(segment_sizes(scene.world)["t-0"]) // 2)
+    await set_cap(scene.client, sum(segment_sizes(scene.world)["t-0"]) // 2, policy)
     assert await scene.start_after(MINUTE) == 0
     assert await is_refused(scene)
 
@@ -77,6 +77,20 @@ async def test_a_forgotten_group_does_not_empty_the_other_topics(scene):
     assert await scene.start_after(MINUTE) > 0
     assert await scene.client.list_offset(other, -2) == 0
     assert not await is_refused(scene)
+
+
+@on_scene()
+async def test_a_topic_that_outgrows_the_room_beside_a_backlog_loses_only_its_oldest_records(scene):
+    """The topics have the default `segment.bytes`, which is far above the cap."""
+    await set_cap(scene.client, 2 * MIB)
+    for name, settings, count in [("orders", {REQUIRED: "g"}, 19), ("clicks", {}, 26)]:
+        await scene.client.create(name, 1, settings)
+        for _ in range(count):
+            records = batch(bytes(50_000), timestamp_ms=scene.broker.clock.wall_ms())
+            scene.broker.append(scene.broker.partition(name, 0), memoryview(bytearray(records)))
+    await asyncio.sleep(MINUTE)
+    orders, clicks = (scene.broker.partition(name, 0).offsets() for name in ("orders", "clicks"))
+    assert (orders.log_start_offset, clicks.log_start_offset) == (0, 5)
 
 
 @on_scene()
@@ -120,6 +134,15 @@ async def test_producers_of_the_full_topic_wait_until_its_group_has_caught_up(sc
     assert await scene.client.list_offset(letters, -2) == 0
 
 
+@on_scene(BLOCK)
+async def test_the_problem_names_all_groups_that_are_furthest_behind(scene):
+    await scene.create("g,audit", segments=30)
+    await set_cap(scene.client, sum(segment_sizes(scene.world)["t-0"]) // 2)
+    await asyncio.sleep(MINUTE)
+    (problem,) = cap_problems(scene)
+    assert "because the required groups 'g' and 'audit' have not finished" in problem.message
+
+
 @pytest.mark.parametrize("remedy", ["policy", "higher cap", "no cap", "unlisting", "trim", "deletion"])
 @on_scene(BLOCK)
 async def test_each_remedy_ends_a_block(scene, remedy):
@@ -147,8 +170,7 @@ async def test_each_remedy_ends_a_block(scene, remedy):
 
 @on_scene()
 async def test_the_policy_can_be_set_at_run_time(scene):
-    await set_policy(scene, "block")
-    await fill_the_cap(scene, "g")
+    await fill_the_cap(scene, "g", "block")
 
 
 @on_scene(BLOCK)

@@ -173,10 +173,11 @@ def test_records_that_have_become_kept_since_the_choice_are_not_deleted():
     assert [end_under(FOR_EVER, ALL_FINISHED), end_under(COMPACTED, ALL_FINISHED)] == [0, 0]
 
 
-def test_a_cap_makes_segments_small_only_where_kept_records_need_it():
+def test_a_cap_makes_segments_small_where_it_can_delete_them():
     limit_bytes = 100 * MIN_SEGMENT_BYTES
     deleting, blocking = CapSettings(limit_bytes), CapSettings(limit_bytes, blocks=True)
-    assert deleting.segment_bytes(A, REQUIRED) == blocking.segment_bytes(A, PLAIN) == limit_bytes // 20
-    for cap, config in [(CapSettings(), REQUIRED), (deleting, PLAIN), (blocking, COMPACTED)]:
+    for cap, config in [(deleting, REQUIRED), (deleting, PLAIN), (blocking, PLAIN)]:
+        assert cap.segment_bytes(A, config) == limit_bytes // 20
+    for cap, config in [(CapSettings(), REQUIRED), (CapSettings(0), REQUIRED), (blocking, COMPACTED)]:
         assert cap.segment_bytes(A, config) == config.segment_bytes
-    assert CapSettings(0).segment_bytes(A, REQUIRED) == MIN_SEGMENT_BYTES
+    assert CapSettings(2 * MIN_SEGMENT_BYTES).segment_bytes(A, REQUIRED) == MIN_SEGMENT_BYTES

@@ -56,9 +56,12 @@ class BlockedTopics:
         return 0 if self._refused else UNLIMITED_BYTES
 
     def _describe(self, topic: str, holder: Holder) -> Problem:
-        if holder.groups:
+        if len(holder.groups) > 1:
             names = " and ".join(map(repr, holder.groups))
-            reason = f"the required group {names} has not finished"
+            reason = f"the required groups {names} have not finished"
+            remedy = f"run the groups' consumers, remove them from the topic's {REQUIRED_GROUPS}"
+        elif holder.groups:
+            reason = f"the required group {holder.groups[0]!r} has not finished"
             remedy = f"run the group's consumers, remove it from the topic's {REQUIRED_GROUPS}"
         else:
             reason = "retention.ms=-1 keeps"
