@@ -1,11 +1,13 @@
 """With `DeadLetters`, a queue's job either finishes or is found by a replay, however its last delivery ends."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
 from ottla.client import Admin, Batched, ClusterSettings, DeadLetters, Retry, sync
 from ottla.client.admin import ConfigResource, ResourceType
+from ottla.client.errors import LockLost
 from ottla.client.worker.letters.letter_format import ERROR, PROVISIONAL, REPLAYED, letter_id
 from ottla.protocol.apis import ApiKey
 from tests.client.worker.processing import FOREVER, Handler, dead_letters, member
@@ -214,9 +216,31 @@ async def test_an_unknown_limit_makes_each_further_delivery_store_the_job(script
     async with working(lambda _: Retry(FOREVER), on_error=POLICY) as consumer:
         await asyncio.sleep(6)
     assert (await kinds_of_letters(), consumer.status().dead_letters) == (["provisional"], 0)
-    assert ["cannot read share.delivery.count.limit" in warning for warning in script.warnings] == [True]
     await work(later := Jobs(), on_error=POLICY)
     assert (later.finished, await replayed()) == (([], [0]) if limit == 3 else ([0], []))
+
+
+@staged
+async def test_an_unknown_limit_draws_no_warning_for_a_job_that_one_stop_has_released(script):
+    await prepare(script, 1)
+    await use_up(1)
+    silence(script, ApiKey.DESCRIBE_CONFIGS)
+    await work(handler := Jobs(), on_error=POLICY)
+    assert (handler.finished, await replayed(), script.warnings) == ([0], [], [])
+
+
+@pytest.mark.parametrize("limit", [5, 10])
+@staged
+async def test_with_an_unknown_limit_a_stop_counts_and_releases_a_fifth_delivery(script, limit):
+    await prepare(script, 1)
+    await set_limit(limit)
+    await use_up(4)
+    silence(script, ApiKey.DESCRIBE_CONFIGS)
+    async with working(Jobs(errors={0: ConnectionError("gone")}, default=0), on_error=POLICY) as consumer:
+        await asyncio.sleep(6)
+    assert (await kinds_of_letters(), consumer.status().dead_letters) == (["provisional", "letter"], 1)
+    assert script.warnings[0].startswith("cannot read share.delivery.count.limit")
+    assert await lag() == (limit > 5)
 
 
 # ---- the lock is lost
@@ -253,6 +277,26 @@ async def test_a_job_that_its_handler_releases_gets_no_receipt(script, call, exp
     consumer = worker()
     await work(getattr(consumer, call), consumer, on_error=POLICY)
     assert await replayed() == expected
+
+
+@pytest.mark.parametrize("is_last", [False, True])
+@pytest.mark.parametrize("call", ["renew", "release", "accept"])
+@staged
+async def test_a_job_is_unfinished_if_its_handler_returns_because_of_lock_lost(script, call, is_last):
+    async def handle(job):
+        deliveries.append(job.delivery_count)
+        if len(deliveries) == 1:
+            cut_off(script)
+            await asyncio.sleep(3)
+            with suppress(LockLost):
+                await getattr(consumer, call)(job)
+
+    await prepare(script, 1)
+    await use_up(4 if is_last else 0)
+    consumer, deliveries = worker(), []
+    async with working(handle, consumer, on_error=POLICY):
+        await asyncio.sleep(15)
+    assert (deliveries, await replayed()) == (([5], [0]) if is_last else ([1, 2], []))
 
 
 # ---- the worker stops

@@ -191,8 +191,9 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
         handlers take at once. If they take more than 100, the limit is twice their number.
 
         A job whose lock is lost is logged, and is delivered again. Its handler goes on. If that handler finishes
-        the job, this worker accepts the new delivery without running it. A stop accepts the running jobs once they have
-        finished, and releases the waiting ones.
+        the job, this worker accepts the new delivery without running it. A handler that has got `LockLost` from a call
+        such as `renew` does not count as finished. A stop accepts the running jobs once they have finished, and
+        releases the waiting ones.
 
         The broker gives a job up after its last delivery. With `DeadLetters`, the worker therefore stores such a job as
         a dead letter before it calls the handler, and adds a receipt if the job succeeds. So every job either finishes
@@ -469,6 +470,8 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
         failed = await self._member.acknowledge(kind, filter(None, locks))
         lost = [record for record, lock in zip(records, locks, strict=True) if lock is None or lock in failed]
         if lost:
+            if self._running_call.source is not None:
+                self._running_call.source.note_lock_lost(lost)
             cause = next(iter(failed.values()), None)
             raise _lock_lost(kind.name.lower(), lost, cause) from cause
 

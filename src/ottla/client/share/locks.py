@@ -46,6 +46,8 @@ class RecordLock:
     """Why the last renewal has failed, if it has."""
     acknowledged_as: AcknowledgeType | None = None
     """Set once the record's acceptance, release or rejection is queued."""
+    has_raised_lock_lost: bool = False
+    """Whether a worker's handler has got `LockLost` for the record, and so may have returned without finishing it."""
 
     @property
     def is_expired(self) -> bool:

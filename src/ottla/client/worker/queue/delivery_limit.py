@@ -25,6 +25,7 @@ _log = client_logger("ottla.client.share.consumer")
 LIMIT_SETTING: Final = "share.delivery.count.limit"
 LOWEST_LIMIT: Final = 2
 """No group can have a lower limit, so a first delivery is never the last."""
+DEFAULT_LIMIT: Final = 5
 LOOKUP_SECONDS: Final = 4.0
 FRESH_SECONDS: Final = 10.0
 """How long the result of a lookup is used. An operator can change the limit while workers run."""
@@ -49,13 +50,14 @@ class DeliveryLimit:
             if self._loop.time() - self._asked_at >= FRESH_SECONDS:
                 self._limit = await self._ask_broker() or self._limit
                 self._asked_at = self._loop.time()
-        if self._limit is None:
-            message = (
-                "cannot read %s of group %s, so each job that is delivered again gets a provisional dead letter; "
-                "check for DESCRIBE_CONFIGS on the group"
-            )
-            self._throttle.remind(_log, message, LIMIT_SETTING, self._group_id)
         return self._limit
+
+    def warn_of_unknown_limit(self) -> None:
+        message = (
+            "cannot read %s of group %s, so each job that is delivered again gets a provisional dead letter; "
+            "check for DESCRIBE_CONFIGS on the group"
+        )
+        self._throttle.remind(_log, message, LIMIT_SETTING, self._group_id)
 
     async def _ask_broker(self) -> int | None:
         resource = DescribeConfigsResource(

@@ -42,7 +42,7 @@ from ottla.client.worker.jobs import Ending, Job
 from ottla.client.worker.letters.letter_format import place_of
 from ottla.client.worker.letters.writer import DeadLetterWriter, StoredLetter, retry_delay_seconds
 from ottla.client.worker.queue.acknowledgements import Acknowledgements
-from ottla.client.worker.queue.delivery_limit import LOWEST_LIMIT, DeliveryLimit
+from ottla.client.worker.queue.delivery_limit import DEFAULT_LIMIT, LOWEST_LIMIT, DeliveryLimit
 from ottla.client.worker.worker import Worker
 from ottla.errors import KafkaError
 from ottla.model import AcknowledgeType
@@ -168,10 +168,16 @@ class LastDeliveries:
 
     async def _follow(self, letters: DeadLetterWriter, delivery: _Delivery) -> None:
         limit = await self._limit.read()
-        has_deliveries_left = limit is not None and delivery.lock.record.delivery_count < limit
+        count = delivery.lock.record.delivery_count
+        has_deliveries_left = limit is not None and count < limit
         if has_deliveries_left or not letters.can_store(delivery.record):
             return
         delivery.is_known_last = limit is not None
+        # Any deployment makes healthy jobs come again. So without the limit, only a job that has reached the default
+        # limit is worth a warning, and is counted if it does not finish.
+        is_probably_last = delivery.is_known_last or count >= DEFAULT_LIMIT
+        if is_probably_last and not delivery.is_known_last:
+            self._limit.warn_of_unknown_limit()
 
         await self._store_letter(letters, delivery)
         # A fetch that is in flight at another broker may bring a last delivery too, and this job may kill the worker.
@@ -185,7 +191,7 @@ class LastDeliveries:
         if delivery.ending is Ending.SUCCEEDED:
             while not await self._try(delivery, partial(letters.store_receipt, delivery.letter)):
                 await asyncio.sleep(MAX_RETRY_SECONDS)
-        elif delivery.ending is Ending.UNFINISHED and delivery.is_known_last:
+        elif delivery.ending is Ending.UNFINISHED and is_probably_last:
             await self._leave_to_replay(letters, delivery)
 
     async def _store_letter(self, letters: DeadLetterWriter, delivery: _Delivery) -> None:

@@ -327,6 +327,17 @@ class QueueSource:
 
     # ---- called by the consumer
 
+    def note_lock_lost(self, records: Collection[ShareRecord]) -> None:
+        """Note that a call such as `renew` is about to raise `LockLost` for these jobs.
+
+        A handler may catch that error and return at once, because it expects the job to be delivered again. If that
+        return counted as a success, the next delivery would be accepted although the job has never been done.
+        """
+        places = {record[:3] for record in records}
+        for lock in self._lock_of.values():
+            if lock.record[:3] in places:
+                lock.has_raised_lock_lost = True
+
     def pending(self) -> dict[TopicPartition, list[float]]:
         """Return the loop times at which the unfinished jobs of each partition were acquired."""
         times: dict[TopicPartition, list[float]] = {}
@@ -347,6 +358,8 @@ def _ending_of(job: Job, lock: RecordLock) -> Ending:
     """Return what has become of a delivery that has left the schedule."""
     if job.is_skipped:
         return Ending.SKIPPED
+    if lock.has_raised_lock_lost:
+        return Ending.UNFINISHED
     if lock.acknowledged_as is not None:  # by the handler itself
         return Ending.UNFINISHED if lock.acknowledged_as is AcknowledgeType.RELEASE else Ending.SUCCEEDED
     return Ending.UNFINISHED if job.is_left_out else Ending.SUCCEEDED
