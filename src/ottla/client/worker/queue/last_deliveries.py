@@ -168,14 +168,14 @@ class LastDeliveries:
 
     async def _follow(self, letters: DeadLetterWriter, delivery: _Delivery) -> None:
         limit = await self._limit.read()
-        count = delivery.lock.record.delivery_count
-        has_deliveries_left = limit is not None and count < limit
+        delivery_count = delivery.lock.record.delivery_count
+        has_deliveries_left = limit is not None and delivery_count < limit
         if has_deliveries_left or not letters.can_store(delivery.record):
             return
         delivery.is_known_last = limit is not None
         # Any deployment makes healthy jobs come again. So without the limit, only a job that has reached the default
         # limit is worth a warning, and is counted if it does not finish.
-        is_probably_last = delivery.is_known_last or count >= DEFAULT_LIMIT
+        is_probably_last = delivery.is_known_last or delivery_count >= DEFAULT_LIMIT
         if is_probably_last and not delivery.is_known_last:
             self._limit.warn_of_unknown_limit()
 
