@@ -4,18 +4,24 @@ import pytest
 
 from ottla.client.consumer.finished_list import FinishedRun, Inheritance
 from ottla.client.consumer.records import ConsumerRecord
+from ottla.client.worker.batch_schedule import BatchSchedule
 from ottla.client.worker.jobs import OVERHEAD_BYTES, Intake
-from ottla.client.worker.schedule import Schedule
+from ottla.client.worker.ledger import OffsetLedger
+from ottla.client.worker.schedule import RecordSchedule
 from ottla.model import TopicPartition
 
 EPOCH = 0
 
 
+def new_schedule(*, concurrency=100, max_records=100, max_bytes=1 << 20, notify=lambda: None):
+    return RecordSchedule(OffsetLedger(max_records, max_bytes), "none", concurrency, notify, lambda: True)
+
+
 class Partition:
     """One window, whose records all start at once."""
 
-    def __init__(self, schedule=None, number=0, *, max_records=100, max_bytes=1 << 20):
-        self.schedule = schedule or Schedule("none", 100, max_records, max_bytes, lambda: None, lambda: True)
+    def __init__(self, schedule=None, number=0, **limits):
+        self.schedule = schedule or new_schedule(**limits)
         self.window = self.schedule.open(TopicPartition("t", number))
         self.jobs = {}
         self.position = 0
@@ -32,8 +38,8 @@ class Partition:
             self.schedule.end(self.jobs.pop(offset), is_finished=True)
 
     def progress(self):
-        offset, runs = self.schedule.progress(self.window, self.position)
-        assert offset == self.schedule.lowest_unfinished(self.window)
+        offset, runs = self.schedule.ledger.progress(self.window, self.position)
+        assert offset == self.schedule.ledger.lowest_unfinished(self.window)
         return offset, runs
 
 
@@ -111,14 +117,14 @@ def test_a_window_is_full_from_its_limit_until_less_than_half_is_left(limit):
         states.append(partition.window.is_full)
     for offset in range(4):
         partition.finish(offset)
-        partition.schedule.recheck(partition.window)
+        partition.schedule.ledger.recheck_room(partition.window)
         states.append(partition.window.is_full)
     assert states == [False, False, False, True, True, True, False, False]
 
 
 def test_the_reader_hears_of_room_as_soon_as_a_record_makes_it():
     states = []
-    schedule = Schedule("none", 100, 4, 1 << 20, lambda: states.append(partition.window.is_full), lambda: True)
+    schedule = new_schedule(max_records=4, notify=lambda: states.append(partition.window.is_full))
     partition = Partition(schedule)
     partition.read(0, 1, 2, 3)
     partition.finish(0, 1)
@@ -129,7 +135,7 @@ def test_the_reader_hears_of_room_as_soon_as_a_record_makes_it():
 
 def test_records_are_wanted_until_each_worker_has_a_second_one():
     notices = []
-    partition = Partition(Schedule("none", 2, 100, 1 << 20, lambda: notices.append("read on"), lambda: True))
+    partition = Partition(new_schedule(concurrency=2, notify=lambda: notices.append("read on")))
     partition.read(0, 1, 2)
     assert partition.schedule.wants_records()
     partition.read(3)
@@ -141,17 +147,17 @@ def test_records_are_wanted_until_each_worker_has_a_second_one():
 def test_the_memory_of_a_revoked_partition_goes_to_the_others():
     kept = Partition(max_bytes=8 * OVERHEAD_BYTES)
     revoked, schedule = Partition(kept.schedule, 1), kept.schedule
-    schedule.partitions = 4
+    schedule.ledger.partition_count = 4
     revoked.read(*range(7))
     kept.read(0)
     assert not kept.window.is_full  # it has less than its share
     kept.read(1)
-    schedule.recheck(kept.window)
+    schedule.ledger.recheck_room(kept.window)
     assert kept.window.is_full
 
     schedule.abandon({revoked.window})
     schedule.discard(revoked.window)
-    schedule.recheck(kept.window)
+    schedule.ledger.recheck_room(kept.window)
     assert not kept.window.is_full
 
 
@@ -162,7 +168,8 @@ def test_an_abandoned_batch_that_still_runs_does_not_keep_the_batches_of_other_p
         schedule.add(window, records, Intake(None, EPOCH, 0.0))
         return window
 
-    schedule = Schedule("key", 4, 100, 1 << 20, lambda: None, lambda: True, batch_size=10)
+    ledger = OffsetLedger(max_records=100, max_bytes=1 << 20)
+    schedule = BatchSchedule(ledger, "key", 4, lambda: None, lambda: True, batch_size=10, wait_seconds=0.0)
     lost = add(0, 10)
     schedule.take()
     schedule.abandon({lost})

@@ -7,6 +7,7 @@ GROUP, CONSUMER = "client/consumer/group_consumer.py", "client/consumer/consumer
 PARTITIONS, COMMITS = "client/worker/partitions/", "client/consumer/commits.py"
 FINISHED_LIST, STAGE = "client/consumer/finished_list.py", "client/worker/stage/transactions.py"
 SCHEDULE, ATTEMPTS = "client/worker/schedule.py", "client/worker/attempts.py"
+BATCHES, LEDGER = "client/worker/batch_schedule.py", "client/worker/ledger.py"
 REPLAY, POSITIONS = "client/worker/replay.py", "client/consumer/commit_positions.py"
 QUEUE, LETTERS = "client/worker/queue/", "client/worker/letters/writer.py"
 LAST = QUEUE + "last_deliveries.py"
@@ -63,7 +64,7 @@ PLANTED_IN_CLIENT = {
         77,
     ),
     "process_skips_one_record_too_many": Planted(FINISHED_LIST, "runs[0].end <= offset", "runs[0].end < offset", 77),
-    "process_ignores_keys": Planted(SCHEDULE, "fields[KEY] if by_key else lane", "lane", 77),
+    "process_ignores_keys": Planted(SCHEDULE, "fields[KEY] if is_by_key else common_lane", "common_lane", 77),
     "revocation_waits_for_no_handler": Planted(
         GROUP, "if self.commits.progress is not None:  # the group", "if False:  # the group", 37
     ),
@@ -93,21 +94,21 @@ PLANTED_IN_CLIENT = {
     ),
     # `Batched`
     "batch_has_one_record_too_many": Planted(
-        SCHEDULE, "len(jobs) < self.batch_size", "len(jobs) <= self.batch_size", 52
+        BATCHES, "len(jobs) < self._batch_size", "len(jobs) <= self._batch_size", 52
     ),
-    "batch_is_in_the_order_of_its_lanes": Planted(SCHEDULE, "jobs.sort(key=_NUMBER)", "pass", 77),
+    "batch_is_in_the_order_of_its_lanes": Planted(BATCHES, "jobs.sort(key=_NUMBER)", "pass", 77),
     "two_batches_share_a_lane": Planted(
-        SCHEDULE, "lanes.get(job.lane)) is not None:", "lanes.get(job.lane)) is not None and not last.batch:", 94
+        SCHEDULE, "if previous is not None:", "if previous is not None and not previous.batch:", 94
     ),
-    "second_half_overtakes_a_retry": Planted(SCHEDULE, "(not job.is_blocked or job in followers)", "True", 84),
+    "second_half_overtakes_a_retry": Planted(BATCHES, "not job.is_blocked or job in followers", "True", 84),
     "outage_splits_a_batch": Planted(ATTEMPTS, "dead_letters.is_bad(failed, jobs):", "True:", 94),
     "bad_record_takes_its_neighbour_along": Planted(ATTEMPTS, "if len(jobs) == 1:", "if len(jobs) <= 2:", 77),
     "cancelled_batch_counts_as_finished": Planted(
         ATTEMPTS, "work.repeat_in([work.jobs])", "return self._schedule.end(work, is_finished=True)", 77
     ),
-    "kept_record_loses_its_outputs": Planted(SCHEDULE, "= earlier.outputs, earlier", "= (), earlier", 48),
+    "kept_record_loses_its_outputs": Planted(LEDGER, "job.outputs = earlier.outputs", "job.outputs = ()", 48),
     "unfinished_record_is_kept": Planted(
-        SCHEDULE, "for job in window.jobs if job.is_finished}", "for job in window.jobs}", 17
+        LEDGER, "for job in window.jobs if job.is_finished}", "for job in window.jobs}", 17
     ),
     # `replay`
     "replay_waits_for_any_partition": Planted(REPLAY, "if all(stable_ends[", "if any(stable_ends[", 79),

@@ -3,7 +3,7 @@
 | Part | Job | Variants |
 |---|---|---|
 | Source | Provides records, and says when it has lost the right to some | `partitions/`, `queue/`, `replay.py` |
-| Schedule | Decides which records run next, alone or as a batch. No I/O | `schedule.py` |
+| Schedule | Decides which records run next. Its ledger (`ledger.py`) keeps them | `schedule.py`, `batch_schedule.py` |
 | Runner | Calls the handler, and asks `on_error` | Tasks and threads: `runner.py`, `attempts.py` |
 | Completion | Makes finished records permanent | A commit, a transaction, a receipt or an acknowledgement |
 

@@ -16,7 +16,9 @@ from ottla.client.network.cluster import Cluster
 from ottla.client.producer.outputs import OutputWriter
 from ottla.client.share.member import ShareGroupMember
 from ottla.client.share.records import deserialized_share_record
+from ottla.client.worker.batch_schedule import BatchSchedule
 from ottla.client.worker.batched import Batched
+from ottla.client.worker.ledger import Ledger, OffsetLedger, QueueLedger, TransactionLedger
 from ottla.client.worker.letters.letter_format import is_no_receipt
 from ottla.client.worker.letters.policy import DeadLetters
 from ottla.client.worker.letters.sender import ProducerFactory
@@ -32,7 +34,7 @@ from ottla.client.worker.queue.delivery_limit import DeliveryLimit
 from ottla.client.worker.queue.end import wait_for_end
 from ottla.client.worker.queue.last_deliveries import LastDeliveries
 from ottla.client.worker.queue.source import QueueSource
-from ottla.client.worker.schedule import Purpose, Schedule
+from ottla.client.worker.schedule import RecordSchedule, Schedule
 from ottla.client.worker.stage.completion import TransactionCommits
 from ottla.client.worker.stage.output_keeper import OutputKeeper
 from ottla.client.worker.throttle import Throttle
@@ -71,13 +73,13 @@ def assemble_for_partitions(
     if dead_letters is not None and group is not None:
         dead_letters.is_subscribed_to = group.is_subscribed_to
 
-    new_schedule = partial(
-        _new_schedule,
-        options,
-        purpose=Purpose.PROCESS if keeper is None else Purpose.STAGE,
-        max_bytes=max_bytes,
-        is_owner=(lambda: True) if group is None else group.lease.is_valid,
-    )
+    ledger: OffsetLedger | TransactionLedger
+    if keeper is None:
+        ledger = OffsetLedger(options.max_pending_records, max_bytes)
+    else:
+        ledger = TransactionLedger(options.max_pending_records, max_bytes)
+    may_start = (lambda: True) if group is None else group.lease.is_valid
+    new_schedule = partial(_new_schedule, options, ledger, may_start)
     handler_context = copy_context()
     if group is not None:
         handler_context.run(HANDLER_GROUP.set, group.commits.metadata())
@@ -86,10 +88,11 @@ def assemble_for_partitions(
     )
     windows = Windows(worker, parts)
     completion: Completion
-    if keeper is None:
-        completion = OffsetCommits(worker.schedule, windows, host.group_id or "")
+    if isinstance(ledger, OffsetLedger):
+        completion = OffsetCommits(ledger, windows, host.group_id or "")
     else:
-        completion = TransactionCommits(worker, parts, windows, keeper)
+        assert keeper is not None
+        completion = TransactionCommits(worker, ledger, parts, windows, keeper)
     return PartitionSource(worker, consumer, parts, windows, completion, deserializers)
 
 
@@ -112,7 +115,8 @@ def assemble_for_queue(
     def may_start() -> bool:
         return last_deliveries.may_start_jobs()
 
-    new_schedule = partial(_new_schedule, options, purpose=Purpose.QUEUE, max_bytes=sys.maxsize, is_owner=may_start)
+    ledger = QueueLedger(options.max_pending_records, max_bytes=sys.maxsize)
+    new_schedule = partial(_new_schedule, options, ledger, may_start)
     options = options._replace(admits=admits, decode=deserialized_share_record)
     if (dead_letters := _dead_letter_writer(options, host, throttle)) is not None:
         dead_letters.is_subscribed_to = lambda topic: topic in membership.topics
@@ -122,28 +126,23 @@ def assemble_for_queue(
     acknowledgements = Acknowledgements(member)
     limit = DeliveryLimit(cluster, member.group_id, throttle)
     last_deliveries = LastDeliveries(worker, member, acknowledgements, limit, host.api_timeout_ms / 1000)
-    return QueueSource(worker, member, acknowledgements, last_deliveries, deserializers, end)
+    return QueueSource(worker, ledger, member, acknowledgements, last_deliveries, deserializers, end)
 
 
 def _new_schedule(
-    options: ProcessOptions,
-    notify: Callable[[], None],
-    *,
-    purpose: Purpose,
-    max_bytes: int,
-    is_owner: Callable[[], bool],
+    options: ProcessOptions, ledger: Ledger, may_start: Callable[[], bool], notify: Callable[[], None]
 ) -> Schedule:
-    batched = options.handler if isinstance(options.handler, Batched) else None
-    return Schedule(
-        order=options.order,
-        concurrency=options.concurrency,
-        max_records=options.max_pending_records,
-        max_bytes=max_bytes,
-        notify=notify,
-        is_owner=is_owner,
-        purpose=purpose,
-        batch_size=0 if batched is None else batched.max_records,
-        batch_wait_seconds=0.0 if batched is None else batched.max_wait_ms / 1000,
+    handler = options.handler
+    if not isinstance(handler, Batched):
+        return RecordSchedule(ledger, options.order, options.concurrency, notify, may_start)
+    return BatchSchedule(
+        ledger,
+        options.order,
+        options.concurrency,
+        notify,
+        may_start,
+        batch_size=handler.max_records,
+        wait_seconds=handler.max_wait_ms / 1000,
     )
 
 

@@ -1,8 +1,17 @@
-"""Decides which records a worker starts next, and how far each partition is finished. No I/O.
+"""Decides which records a worker starts next. No I/O.
 
-Records that must run in order form a *lane*: those with one key, or all of a partition. Only the first record of a lane
-is ready, and the ready record that was read first starts first. So one handler gets records in the order of the log.
-Retries and ready records take turns. If the oldest always went first, a few failing records could occupy every handler.
+A worker runs many records at once, but some must run in order: those with one key, or all of a partition. Such records
+form a *lane*. Only the first record of a lane is ready, and it blocks the lane until it is finished, even while it
+waits for a retry. The ready record that was read first starts first, so one handler gets records in the order of the
+log. Retries and ready records take turns. If the oldest always went first, a few failing records could occupy every
+handler.
+
+`Schedule` has the rules that all workers share. Two choices are made when a worker is assembled:
+
+* What a handler gets. `RecordSchedule` starts single records, and `BatchSchedule` (`batch_schedule.py`) starts batches.
+* What becomes of a finished record. The schedule hands it to a `Ledger` (`ledger.py`), which also limits the memory.
+
+## The states of a record
 
 Each pending record is a `Job` in its partition's window, and is in one of these states:
 
@@ -15,127 +24,118 @@ Each pending record is a `Job` in its partition's window, and is in one of these
 | Running | `running` | `end` finishes it, or leaves it delayed. The parts of a split batch become due |
 | Delayed | A timer of `Attempts` | `retry` makes it due |
 | Due | `_retries` | `take` starts it again |
-| Finished | `job.is_finished` | It leaves the window, as the schedule's `Purpose` says |
+| Finished | `job.is_finished` | The ledger removes it from its window |
 
-A batch takes ready records together with those that follow them in their lanes. A lane stays blocked until its records
-in that batch are finished, so no two running batches share a lane. A batch that is split or retried waits in
-`_retries`. Some of its records may be paused or blocked when its turn comes. They leave it, and join later batches.
+## Giving a partition up
 
-A partition can be revoked and assigned again while a thread still runs one of its records. Its new window then shares
-the old one's `lanes`, so that the next record of that key waits for the thread.
+A stop or a revocation takes three steps. `close` lets no further record start, while the running ones may still finish
+and be committed. `abandon` ends the wait for them: a handler that returns later finishes nothing. `discard` then
+releases the window's memory.
 
-The runner's threads call `take` and `end` themselves, since a trip to the loop would cost more than a short handler.
-A lock therefore guards the state. Signals never interrupt those threads, so the loop may wait for it.
+A thread cannot be cancelled, so it may still run an abandoned record when the partition is assigned to this worker
+again. The record is then read a second time, and must not run beside the thread. So `close` leaves the running records
+in their lanes, and `open` gives those lanes to the partition's new window.
+
+## Threads and the lock
+
+The source calls the schedule on the event loop. The runner's threads call `take` and `end` themselves, since a trip to
+the loop would cost more than a short handler. One lock, the ledger's, therefore guards the schedule, the ledger and the
+windows. Public methods take the lock, and private methods expect their caller to hold it. The loop may wait for the
+lock, because no handler runs under it and signals never interrupt the runner's threads.
+
+The methods here run for every record, and a Python call is a noticeable part of their cost. That is why a few short
+steps, such as pushing a job on the heap, are repeated instead of being methods.
 """
 
 from __future__ import annotations
 
-import threading
+from abc import abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable
-from enum import Enum, auto
 from heapq import heapify, heappop, heappush
-from itertools import groupby, islice
-from operator import attrgetter
-from typing import Final
 
-from ottla.client.consumer.finished_list import FinishedRun
 from ottla.client.consumer.records import RecordFields
-from ottla.client.worker.jobs import KEY, OFFSET, TIMESTAMP, Batch, Intake, Job, JobWindow, Work, size_of
+from ottla.client.worker.jobs import KEY, Batch, Intake, Job, JobWindow, Work
+from ottla.client.worker.ledger import Ledger
 from ottla.model import TopicPartition
-
-_RUN_KEY: Final = attrgetter("is_finished", "intake.leader_epoch")
-_NUMBER: Final = attrgetter("number")
-_RESUME_FRACTION: Final = 0.5
-"""A full window takes records again when it has fallen below this part of its limits."""
-
-
-class Purpose(Enum):
-    """The kind of worker, which decides what becomes of a finished record. Each kind can have batches."""
-
-    PROCESS = auto()
-    """The record leaves its window once all records before it are finished."""
-    STAGE = auto()
-    """The record stays in its window with its outputs, until `release` says that a transaction has committed it."""
-    QUEUE = auto()
-    """The record leaves its window and is added to `finished`, so that the source can accept it."""
 
 
 class Schedule:
-    """The pending records of one call of `process`.
+    """The order in which the pending records of one worker start.
 
-    The *reader* is the source's task that adds records. `notify` is called, on any thread, when the source can go on:
-    to read more records, to complete finished ones, or to stop waiting for handlers.
+    The *reader* is the source's task that adds records. `notify` is called when the source can go on: to read more
+    records, to complete finished ones, or to stop waiting for handlers.
 
-    No record starts while `is_owner` returns False: in a consumer group, while another member may have got the
+    No record starts while `may_start` returns False: in a consumer group, while another member may have got the
     partitions, and in a queue, while a job's last delivery is being stored.
-    With a `batch_size`, records start in batches.
+
+    Both functions are called on any thread and with the lock held, so they must not call the schedule.
     """
 
     def __init__(
-        self,
-        order: str,
-        concurrency: int,
-        max_records: int,
-        max_bytes: int,
-        notify: Callable[[], object],
-        is_owner: Callable[[], bool],
-        *,
-        purpose: Purpose = Purpose.PROCESS,
-        batch_size: int = 0,
-        batch_wait_seconds: float = 0.0,
+        self, ledger: Ledger, order: str, concurrency: int, notify: Callable[[], object], may_start: Callable[[], bool]
     ) -> None:
+        self.ledger = ledger
         self.concurrency = concurrency
-        self.batch_size = batch_size
-        self.is_batched = batch_size > 0
-        self.capacity = concurrency * max(1, batch_size)
+        self.capacity = concurrency
         """The most records that run at once."""
-        self.max_bytes = max_bytes
-        self.partitions = 1
-        """How many partitions share `max_bytes`."""
-        self._is_stage = purpose is Purpose.STAGE
-        self._is_queue = purpose is Purpose.QUEUE
+        self.is_batched = False
+        """Tells the runner and the worker that a batch can become due while no handler is awake to take it."""
         self._order = order
-        self._max_records = max_records
-        self._batch_wait_seconds = batch_wait_seconds
         self._notify = notify
-        self._is_owner = is_owner
+        self._may_start = may_start
 
-        self._lock = threading.Lock()
+        self._lock = ledger.lock
         self._ready: list[tuple[int, Job]] = []
         """A heap, ordered by the jobs' numbers."""
         self._retries: deque[Work] = deque()
         self.running: set[Job] = set()
-        self.finished: deque[Job] = deque()
-        """In a queue, the finished jobs that the source has not taken yet."""
-        self._running_batches = 0
         self._last_number = 0
-        self._unfinished = self._size = self._output_size = 0
-        """The sums of the windows' counters."""
-        self._was_retry = False
-        """Whether a retry has had the last turn."""
-        self._now = 0.0
-        """The loop time at which `next_due_at` was last called."""
+        self._retry_had_last_turn = False
         self._is_halted = False
         self._is_reader_waiting = False
-        """Whether to call `notify` when the runner needs records."""
-        self._is_stage_waiting = False
-        """Whether to call `notify` when there is a record to commit."""
+        """Whether to call `notify` when the runner needs records.
+
+        `wants_records` tests the need and sets this flag under one lock. Otherwise the last handler could end between
+        the two steps, see no waiting reader, and leave the reader asleep with nothing running.
+        """
+
+    # ---- what differs between single records and batches
 
     @property
+    @abstractmethod
     def active(self) -> int:
-        """The number of records or batches that are running or could start. For batches, this is an estimate."""
-        running = self._running_batches if self.is_batched else len(self.running)
-        if self._is_halted or not self._is_owner():
-            return running
-        if not self.is_batched:
-            return running + len(self._retries) + len(self._ready)
-        with self._lock:
-            # Each new batch begins with a ready record, and only the last one is not full.
-            most_batches = min(len(self._ready), self._unfinished // self.batch_size + 1)
-            return running + len(self._retries) + (most_batches if self._is_batch_due() else 0)
+        """The number of calls of the handler that are running or could start now."""
 
-    # ---- called on the event loop
+    @abstractmethod
+    def count_vacancies(self) -> int:
+        """Return how many more records could start at once, if each had a lane of its own."""
+
+    @abstractmethod
+    def next_due_at(self, now: float) -> float | None:
+        """Note the loop time, and return when waiting alone will let more work start, or None if it will not."""
+
+    @abstractmethod
+    def take(self) -> Work | None:
+        """Mark the next record or batch as running and return it, if any may start. Any thread may call this."""
+
+    @abstractmethod
+    def end(self, work: Work, *, is_finished: bool) -> None:
+        """Note that work from `take` no longer runs. Any thread may call this."""
+
+    @abstractmethod
+    def retry(self, work: Work) -> None:
+        """Let delayed work start again."""
+
+    @abstractmethod
+    def _needs_records(self) -> bool:
+        """Return whether a handler has no new work to start, or fewer than twice `capacity` records are unfinished."""
+
+    @abstractmethod
+    def _add_suspect(self, job: Job) -> None:
+        """Let a queue's job start that may have crashed earlier workers. It must have its handler's call to itself."""
+
+    # ---- reading records
 
     def open(self, partition: TopicPartition) -> JobWindow:
         """Return a new window. If the partition was regained, its lanes wait for the handlers that still run."""
@@ -149,180 +149,129 @@ class Schedule:
     def wants_records(self) -> bool:
         """Return whether the runner could run out of records. If not, `notify` is called when that changes."""
         with self._lock:
-            self._is_reader_waiting = self._is_halted or not self._needs_records()
-            return not self._is_reader_waiting
+            is_wanted = not self._is_halted and self._needs_records()
+            self._is_reader_waiting = not is_wanted
+            return is_wanted
 
-    def _needs_records(self) -> bool:
-        """Return whether a handler has no new work to start, or fewer than twice `capacity` records are pending."""
-        if self._retries and not self._ready:  # without new records, the retries would get every turn
-            return True
-        if not self.is_batched:
-            return self._unfinished < 2 * self.concurrency or len(self.running) + len(self._ready) < self.concurrency
-        is_starving = self._running_batches < self.concurrency and not self._can_fill_batch()
-        return is_starving or self._unfinished < 2 * self.capacity
-
-    def next_due_at(self, now: float) -> float | None:
-        """Note the loop time, and return when the next batch must start even if it is not full, or None."""
-        with self._lock:
-            now = self._now = max(now, self._now)
-            due_at = self._ready[0][1].intake.read_at + self._batch_wait_seconds if self._ready else now
-            return due_at if due_at > now else None
-
-    def room(self, window: JobWindow) -> int:
-        """Return how many more records the window may take."""
-        return self._max_records - len(window.jobs)
+    def _wake_reader_if_needed(self) -> None:
+        if self._is_reader_waiting and self._needs_records():
+            self._is_reader_waiting = False
+            self._notify()
 
     def add(self, window: JobWindow, records: Iterable[RecordFields], intake: Intake) -> list[Job]:
         """Append raw records to a window, and return their jobs.
 
-        A job starts out ready, or blocked behind its lane. It is finished at once if the partition's previous owner has
-        finished the record, or if this worker has kept its outputs through a rebalance.
-
-        A queue's suspect job must not share a batch. It waits in `_retries`, because no record joins a batch there.
+        A job starts out ready, or blocked behind its lane. It is finished at once if the ledger knows that its record
+        was handled before.
         """
-        added = []
-        lanes, by_key = window.lanes, self._order == "key"
-        lane = True if self._order == "partition" else None  # one lane for all records, or no lane
-        inheritance = window.inheritance
+        is_by_key = self._order == "key"
+        common_lane = True if self._order == "partition" else None  # one lane for all records, or no lane
+        jobs: list[Job] = []
         with self._lock:
+            number = self._last_number
             for fields in records:
-                self._last_number += 1
-                job = Job(window, self._last_number, fields, fields[KEY] if by_key else lane, intake)
-                added.append(job)
-                window.jobs.append(job)
-                window.size += job.size
-                self._size += job.size
-                if inheritance.runs and inheritance.claim(fields[OFFSET], intake.leader_epoch, fields[TIMESTAMP]):
-                    job.is_finished = True
-                    self._trim(window)
+                number += 1
+                lane = fields[KEY] if is_by_key else common_lane
+                jobs.append(Job(window, number, fields, lane, intake))
+            self._last_number = number
+            if self.ledger.add(window, jobs):
+                self._notify()
+            self._line_up(jobs, window.lanes, is_suspect=intake.is_suspect)
+        return jobs
+
+    def _line_up(self, jobs: list[Job], lanes: dict[object, Job], *, is_suspect: bool) -> None:
+        """Put each unfinished job at the end of its lane, and make it ready if no record is before it."""
+        for job in jobs:
+            if job.is_finished:
+                continue
+            if job.lane is not None:
+                previous = lanes.get(job.lane)
+                lanes[job.lane] = job
+                if previous is not None:
+                    previous.next = job
+                    job.is_blocked = True
                     continue
-                if window.kept and self._finish_with_kept_outputs(job):
-                    continue
-                self._unfinished += 1
-                window.unfinished += 1
-                if job.lane is not None and (last := lanes.get(job.lane)) is not None:
-                    last.next, job.is_blocked = job, True
-                elif self.is_batched and intake.is_suspect:
-                    self._retries.append(Batch([job]))
-                else:
-                    heappush(self._ready, (job.number, job))
-                if job.lane is not None:
-                    lanes[job.lane] = job
-            window.is_full = self._exceeds(window, 1)
-        return added
-
-    def _finish_with_kept_outputs(self, job: Job) -> bool:
-        """Finish a job with the outputs that its record had before a rebalance, and return whether there were any.
-
-        If another record now has the offset, as after a truncation, all kept outputs are dropped.
-        """
-        kept = job.window.kept
-        earlier = kept.pop(job.record.offset, None)
-        if earlier is None:
-            return False
-        if earlier.fields != job.fields:
-            kept.clear()
-            return False
-        job.outputs, job.log_letter, job.is_finished = earlier.outputs, earlier.log_letter, True
-        self._hold_for_commit(job)
-        return True
-
-    def finished_jobs(self, window: JobWindow) -> dict[int, Job]:
-        """For `transform`, return the records that have outputs and are not committed, by offset."""
-        with self._lock:
-            return window.kept | {job.record.offset: job for job in window.jobs if job.is_finished}
+            if is_suspect:
+                self._add_suspect(job)
+            else:
+                heappush(self._ready, (job.number, job))
 
     def note_jump(self, window: JobWindow) -> None:
         """Note that the next records do not follow the earlier ones, as after a truncation or an offset reset."""
         window.last_before_jump = self._last_number
 
-    def _trim(self, window: JobWindow) -> None:
-        """Remove the finished records at the front of a window."""
-        jobs = window.jobs
-        while jobs and jobs[0].is_finished:
-            size = jobs.popleft().size
-            window.size -= size
-            self._size -= size
+    # ---- starting and ending records
 
-    def _exceeds(self, window: JobWindow, fraction: float) -> bool:
-        """Return whether a window has reached this fraction of its limit on records or on bytes.
+    def halt(self) -> None:
+        """Start no further record. Any thread may call this.
 
-        A partition may use more than its share of the bytes while the others leave theirs unused.
+        A thread that is already inside `take` may still start its record. The stop then finds that record in
+        `running`, because `close` and `running_in` wait for the lock.
         """
-        max_bytes = self.max_bytes * fraction
-        is_large = self._size >= max_bytes and window.size * self.partitions >= max_bytes
-        return is_large or len(window.jobs) >= self._max_records * fraction
+        self._is_halted = True
 
-    def recheck(self, window: JobWindow) -> None:
-        """Note if a full window has got room because other partitions have released memory."""
-        with self._lock:
-            window.is_full = window.is_full and self._exceeds(window, _RESUME_FRACTION)
+    def _is_turn_of_retry(self, *, has_new_work: bool) -> bool:
+        """Return whether a waiting retry starts next. While new work is waiting too, the two alternate."""
+        return not has_new_work or not self._retry_had_last_turn
 
-    def progress(self, window: JobWindow, position: int) -> tuple[int | None, list[FinishedRun]]:
-        """Return the lowest unfinished offset, and the finished records after it, both as of the same moment.
+    def _set_aside(self, job: Job) -> bool:
+        """Park a record if its partition is paused, or defer it if memory is full. Return whether it must wait."""
+        window = job.window
+        if window.parked is not None:
+            window.parked.append(job)
+            return True
+        ledger = self.ledger
+        if ledger.output_size >= ledger.max_bytes and ledger.must_defer(job):  # the first test only saves a call
+            window.deferred.append(job)
+            return True
+        return False
 
-        A truncation or an offset reset makes the position jump, so that a window's offsets may be out of order. While
-        the window still has a record from before the jump, the list of finished records is empty.
-        """
-        with self._lock:
-            jobs = window.jobs
-            offset = self._lowest_unfinished(window)
-            if jobs and jobs[0].number <= window.last_before_jump:
-                return offset, []
-            runs: list[FinishedRun] = []
-            for (is_finished, leader_epoch), group in groupby(jobs, _RUN_KEY):
-                if leader_epoch < 0:  # an old record format
-                    return offset, runs
-                if is_finished:
-                    records = [job.record for job in group]
-                    newest_ms = max(record.timestamp_ms for record in records)
-                    runs.append(FinishedRun(records[0].offset, records[-1].offset + 1, leader_epoch, newest_ms))
-            return offset, runs + window.inheritance.after(position)
+    def _end_job(self, job: Job, is_finished: bool) -> None:
+        """End one running job: unblock the next record of its lane, tell the ledger, and notify who waits for it."""
+        window = job.window
+        self.running.remove(job)
 
-    def lowest_unfinished(self, window: JobWindow) -> int | None:
-        """Return the offset that `progress` returns, usually without visiting every record."""
-        with self._lock:
-            return self._lowest_unfinished(window)
+        # An unfinished record goes on blocking its lane until its retry. A closed window retries nothing, so there a
+        # failure frees the lane too. The partition's new window may be waiting in that lane.
+        if is_finished or not window.is_open:
+            follower = job.next
+            if follower is not None:
+                job.next = None
+                follower.is_blocked = False
+                if follower.batch is None:  # otherwise its batch starts it
+                    heappush(self._ready, (follower.number, follower))
+            elif job.lane is not None:
+                del window.lanes[job.lane]
 
-    def _lowest_unfinished(self, window: JobWindow) -> int | None:
-        """Return the lowest unfinished offset. In a stage, a record counts as unfinished until it is committed."""
-        jobs = window.jobs
-        if jobs and jobs[0].number > window.last_before_jump:
-            return jobs[0].record.offset
-        return min((job.record.offset for job in jobs if self._is_stage or not job.is_finished), default=None)
+        if is_finished and not window.is_abandoned:
+            must_notify = self.ledger.finish(job)
+        else:
+            must_notify = self.ledger.must_notify_of_failure()
 
-    def count_pending(self, window: JobWindow) -> int:
-        """Return the number of unfinished records, and in a stage also of the finished ones that are not committed."""
-        return len(window.jobs) if self._is_stage else window.unfinished
+        if not window.is_open:
+            must_notify = True  # a stop or a revocation may be waiting for this handler
+        elif window.is_full and self.ledger.may_resume_reading(window):
+            window.is_full = False
+            must_notify = True
+        if must_notify:
+            self._notify()
 
     def first_running(self, window: JobWindow) -> Job | None:
         """Return the lowest unfinished record, if it is running."""
         with self._lock:
-            offset = self._lowest_unfinished(window)
-            return next((job for job in self.running if job.window is window and job.record.offset == offset), None)
+            offset = self.ledger.lowest_unfinished_locked(window)
+            for job in self.running:
+                if job.window is window and job.record.offset == offset:
+                    return job
+            return None
 
-    def oldest(self, window: JobWindow) -> Job | None:
-        with self._lock:
-            return window.jobs[0] if window.jobs else None
-
-    def running_in(self, windows: set[JobWindow]) -> list[Job]:
-        """Return the running records of these windows, unless they are abandoned."""
-        with self._lock:
-            return [job for job in self.running if job.window in windows and not job.window.is_abandoned]
-
-    def retry(self, work: Work) -> None:
-        """Make delayed work due. If the handler takes batches, a `Job` becomes ready to join a new batch instead."""
-        with self._lock:
-            if self.is_batched and isinstance(work, Job):
-                self._leave_batch(work)
-            elif _may_retry(work):
-                self._retries.append(work)
-            self._wake_reader_if_needed()
+    # ---- parked and deferred records
 
     def pause(self, window: JobWindow) -> None:
         """Have `take` park the window's records instead of starting them."""
         with self._lock:
-            window.parked = window.parked or []
+            if window.parked is None:
+                window.parked = []
 
     def resume(self, window: JobWindow) -> None:
         """Make the window's parked records ready again."""
@@ -331,29 +280,55 @@ class Schedule:
                 heappush(self._ready, (job.number, job))
             window.parked = None
 
-    def close(self, windows: Iterable[JobWindow]) -> None:
-        """Start no further record of these windows.
+    def release(self, window: JobWindow, count: int) -> None:
+        """Remove the first records of a window, which a transaction has committed, and make the deferred ones ready.
 
-        Each lane is cut after its last running record, or removed if none runs. If the partition is assigned again, its
-        new window takes over these lanes, so that new records wait for the handlers that still run.
+        Both happen under one lock. Otherwise a thread could see the free memory, and start a later record first.
         """
+        with self._lock:
+            self.ledger.remove_first(window, count)
+            while window.deferred:
+                job = window.deferred.pop()
+                heappush(self._ready, (job.number, job))
+
+    # ---- giving partitions up
+
+    def close(self, windows: Iterable[JobWindow]) -> None:
+        """Start no further record of these windows."""
         with self._lock:
             closed = [window for window in windows if window.is_open]
             for window in closed:
-                window.is_open, window.parked = False, None
-                window.lanes.clear()
+                window.is_open = False
+                window.parked = None
                 window.deferred.clear()
-            partitions = {window.partition for window in closed}
-            for job in self.running:
-                is_last_running_of_lane = job.lane is not None and job.next not in self.running
-                if is_last_running_of_lane and job.window.partition in partitions:
-                    job.window.lanes[job.lane], job.next = job, None
-            self._ready = [entry for entry in self._ready if entry[1].window.is_open]
+                window.lanes.clear()
+            self._keep_running_in_lanes({window.partition for window in closed})
+            self._ready = [(number, job) for number, job in self._ready if job.window.is_open]
             heapify(self._ready)
-            self._retries = deque(work for work in self._retries if _may_retry(work))
+            self._retries = deque(work for work in self._retries if _may_still_start(work))
+
+    def _keep_running_in_lanes(self, partitions: set[TopicPartition]) -> None:
+        """Rebuild the emptied lanes of these partitions, so that each ends with its last running record.
+
+        This goes by partition, because a record of an even earlier window may still run in the same lanes.
+        """
+        for job in self.running:
+            is_last_running_of_lane = job.lane is not None and job.next not in self.running
+            if is_last_running_of_lane and job.window.partition in partitions:
+                job.window.lanes[job.lane] = job
+                job.next = None
+
+    def running_in(self, windows: set[JobWindow]) -> list[Job]:
+        """Return the running records of these windows, unless they are abandoned."""
+        with self._lock:
+            return [job for job in self.running if job.window in windows and not job.window.is_abandoned]
 
     def abandon(self, windows: set[JobWindow]) -> list[Job]:
-        """Close windows, and return their running records, which can no longer finish."""
+        """Close windows, and return their running records, which can no longer finish.
+
+        A thread may finish one of those records just before its window is marked. That does no harm, because the
+        record's handler has returned.
+        """
         self.close(windows)
         jobs = self.running_in(windows)
         for window in windows:
@@ -361,110 +336,41 @@ class Schedule:
         return jobs
 
     def discard(self, window: JobWindow) -> None:
-        """Release the memory of an abandoned window."""
+        """Release the memory of a window. It must be abandoned, or a late handler would subtract its record again."""
         with self._lock:
-            self._unfinished -= window.unfinished
-            self._size -= window.size
-            self._output_size -= window.output_size
-            window.jobs.clear()
+            self.ledger.discard(window)
 
-    # ---- called by a queue
+
+class RecordSchedule(Schedule):
+    """The schedule of a handler that takes one record at a time."""
+
+    @property
+    def active(self) -> int:
+        # Without the lock, this can miss a record that a thread is just taking or making ready. That thread is awake
+        # and goes on taking records, and the runner counts again whenever a thread becomes idle.
+        running = len(self.running)
+        if self._is_halted or not self._may_start():
+            return running
+        return running + len(self._retries) + len(self._ready)
 
     def count_vacancies(self) -> int:
-        """Return how many more records could start at once, if each had a lane of its own."""
         with self._lock:
-            occupied = (self._running_batches if self.is_batched else len(self.running)) + len(self._retries)
-            return 0 if self._is_halted else self.capacity - occupied * max(1, self.batch_size) - len(self._ready)
+            if self._is_halted:
+                return 0
+            return self.capacity - len(self.running) - len(self._retries) - len(self._ready)
 
-    # ---- called by the transactions of `transform`
+    def next_due_at(self, now: float) -> float | None:
+        return None  # a ready record waits for nothing but a handler
 
-    def notify_when_finished(self) -> None:
-        """Have `notify` called once when the first record of any window has finished."""
-        self._is_stage_waiting = True
-
-    def finished_run(self, window: JobWindow, limit: int) -> tuple[list[Job], int | None]:
-        """Return up to `limit` finished records from the front, and the lowest offset of the others, if any."""
+    def take(self) -> Job | None:
         with self._lock:
-            run: list[Job] = []
-            for job in window.jobs:
-                if not job.is_finished or len(run) == limit:
-                    if job.number > window.last_before_jump:
-                        return run, job.record.offset
-                    return run, min(later.record.offset for later in islice(window.jobs, len(run), None))
-                run.append(job)
-            return run, None
-
-    def release(self, window: JobWindow, count: int) -> None:
-        """Remove the first records of a window, which a transaction has committed."""
-        with self._lock:
-            size = output_size = 0
-            for _ in range(count):
-                job = window.jobs.popleft()
-                size += job.size
-                output_size += job.output_size
-            window.size -= size
-            self._size -= size
-            self._count_outputs(window, -output_size)
-            window.is_full = window.is_full and self._exceeds(window, _RESUME_FRACTION)
-            self._resume_deferred(window)
-
-    def reopen(self, job: Job) -> None:
-        """Make a window's first record unfinished again, without its outputs, so that `retry` can run it."""
-        with self._lock:
-            self._count_outputs(job.window, -job.output_size)
-            job.outputs, job.output_size, job.log_letter = (), 0, None
-            job.is_finished, job.lane = False, None  # its lane has gone on without it
-            self._unfinished += 1
-            job.window.unfinished += 1
-
-    def _count_outputs(self, window: JobWindow, size: int) -> None:
-        """Add bytes of outputs to the memory in use, or subtract them if `size` is negative."""
-        window.output_size += size
-        window.size += size
-        self._output_size += size
-        self._size += size
-
-    def _hold_for_commit(self, job: Job) -> None:
-        """Count the outputs of a record that has just finished, and wake the stage if it can now commit."""
-        window, size = job.window, 0
-        for record in job.outputs:
-            size += size_of(record.key, record.value, record.headers)
-        job.output_size = size
-        self._count_outputs(window, size)
-        if self._size >= self.max_bytes and self._exceeds(window, 1):
-            window.is_full = True
-        if self._is_stage_waiting and window.jobs[0].is_finished:
-            self._is_stage_waiting = False
-            self._notify()
-
-    def _must_defer(self, job: Job) -> bool:
-        """Return whether uncommitted outputs fill the memory limit.
-
-        The window's oldest record is exempt, because the commit waits for it.
-        """
-        window = job.window
-        is_large = self._output_size >= self.max_bytes and window.output_size * self.partitions >= self.max_bytes
-        return is_large and job is not window.jobs[0]
-
-    def _resume_deferred(self, window: JobWindow) -> None:
-        while window.deferred:
-            job = window.deferred.pop()
-            heappush(self._ready, (job.number, job))
-
-    # ---- called by the runner
-
-    def halt(self) -> None:
-        """Start no further record."""
-        self._is_halted = True
-
-    def take(self) -> Work | None:
-        """Return the next record or batch to run, if any is ready."""
-        if self.is_batched:
-            return self._take_batch()
-        with self._lock:
-            while (self._ready or self._retries) and not self._is_halted and self._is_owner():
-                is_retry = self._choose_retry(has_new_work=bool(self._ready))
-                job = self._retries.popleft().jobs[0] if is_retry else heappop(self._ready)[1]
+            while (self._ready or self._retries) and not self._is_halted and self._may_start():
+                if self._retries and self._is_turn_of_retry(has_new_work=bool(self._ready)):
+                    (job,) = self._retries.popleft().jobs
+                    self._retry_had_last_turn = True
+                else:
+                    _, job = heappop(self._ready)
+                    self._retry_had_last_turn = False
                 if not self._set_aside(job):
                     job.attempts += 1
                     self.running.add(job)
@@ -472,193 +378,32 @@ class Schedule:
             self._wake_reader_if_needed()
             return None
 
-    def _choose_retry(self, *, has_new_work: bool) -> bool:
-        """Return whether a retry starts next. While both retries and new work are waiting, they alternate."""
-        if self._retries and has_new_work:
-            self._was_retry = not self._was_retry
-        else:
-            self._was_retry = bool(self._retries)
-        return self._was_retry
-
-    def _set_aside(self, job: Job) -> bool:
-        """Park a record if its partition is paused, or defer it if memory is full. Return whether it must wait."""
-        if job.window.parked is not None:
-            job.window.parked.append(job)
-        elif self._output_size >= self.max_bytes and self._must_defer(job):
-            job.window.deferred.append(job)
-        else:
-            return False
-        return True
-
     def end(self, work: Work, *, is_finished: bool) -> None:
-        """Note that a record or batch no longer runs. An unfinished record goes on blocking its lane."""
+        assert isinstance(work, Job)
         with self._lock:
-            if isinstance(work, Job):
-                self._end(work, is_finished)
-            else:
-                self._end_batch(work, is_finished)
+            self._end_job(work, is_finished)
             self._wake_reader_if_needed()
 
-    def _end(self, job: Job, is_finished: bool) -> None:
-        """End one running job: unblock the next of its lane, finish it, and notify its waiters."""
-        window = job.window
-        self.running.remove(job)
-        if is_finished or not window.is_open:  # a closed window retries nothing, so a failure frees the lane too
-            if (follower := job.next) is not None:
-                job.next, follower.is_blocked = None, False
-                if follower.batch is None:
-                    heappush(self._ready, (follower.number, follower))
-            elif job.lane is not None:
-                del window.lanes[job.lane]
-        if is_finished and not window.is_abandoned:
-            job.is_finished = True
-            self._unfinished -= 1
-            window.unfinished -= 1
-            if self._is_stage:
-                self._hold_for_commit(job)
-            else:
-                self._trim(window)
-            if self._is_queue:
-                self.finished.append(job)
-        if not window.is_open or self._is_queue:
-            self._notify()
-        elif window.is_full and not self._exceeds(window, _RESUME_FRACTION):
-            window.is_full = False
-            self._notify()
-
-    def _wake_reader_if_needed(self) -> None:
-        if self._is_reader_waiting and self._needs_records():
-            self._is_reader_waiting = False
-            self._notify()
-
-    # ---- batches
-
-    def _can_fill_batch(self) -> bool:
-        """Return whether the ready records and those behind them in their lanes make a full batch."""
-        if self._unfinished < self.batch_size:
-            return False
-        count = 0
-        for entry in self._ready:
-            job: Job | None = entry[1]
-            while job is not None and job.batch is None:
-                count += 1
-                if count == self.batch_size:
-                    return True
-                job = job.next
-        return False
-
-    def _is_batch_due(self) -> bool:
-        """Return whether a new batch may start: it has waited long enough, no more can be read, or it is full."""
-        if not self._ready:
-            return False
-        first = self._ready[0][1]
-        has_waited = first.intake.read_at + self._batch_wait_seconds <= self._now
-        return has_waited or first.window.is_full or self._can_fill_batch()
-
-    def _take_batch(self) -> Batch | None:
-        """Mark the next batch and its records as running, and return it."""
+    def retry(self, work: Work) -> None:
         with self._lock:
-            batch = self._next_batch()
-            if batch is not None:
-                self._running_batches += 1
-                for job in batch.jobs:
-                    job.attempts += 1
-                    job.outputs = ()  # drop what an earlier call of the handler has left
-                    self.running.add(job)
+            if _may_still_start(work):
+                self._retries.append(work)
             self._wake_reader_if_needed()
-            return batch
 
-    def _next_batch(self) -> Batch | None:
-        """Choose a batch that waits among the retries or a new one, in turns. Return None if neither may start."""
-        while not self._is_halted and self._is_owner():
-            is_due = self._is_batch_due()
-            if self._choose_retry(has_new_work=is_due):
-                waiting = self._retries.popleft()
-                assert isinstance(waiting, Batch)
-                batch = Batch(self._keep_startable(waiting.jobs), waiting.rest)
-            elif is_due:
-                batch = Batch(self._gather())
-            else:
-                break
-            if batch.jobs:
-                return batch
-            self._continue_with_rest(batch)
-        return None
+    def _needs_records(self) -> bool:
+        if self._retries and not self._ready:  # without new records, the retries would get every turn
+            return True
+        if self.ledger.unfinished < 2 * self.capacity:
+            return True
+        return len(self.running) + len(self._ready) < self.concurrency
 
-    def _gather(self) -> list[Job]:
-        """Take the records of a new batch from the ready ones and their lanes.
-
-        A single handler gets the oldest records. With several, a batch empties one lane before it takes from the next,
-        since it would otherwise hold every key and leave nothing to the other handlers.
-        """
-        ready, is_by_lane = self._ready, self.concurrency > 1
-        jobs: list[Job] = []
-        followers: list[tuple[int, Job]] = []
-        while len(jobs) < self.batch_size and (ready or followers):
-            if followers and (is_by_lane or not ready or followers[0][0] < ready[0][0]):
-                job = heappop(followers)[1]
-            elif self._set_aside(job := heappop(ready)[1]):
-                continue
-            jobs.append(job)
-            if (follower := job.next) is not None and follower.batch is None and not self._must_defer(follower):
-                heappush(followers, (follower.number, follower))
-        if is_by_lane:
-            jobs.sort(key=_NUMBER)
-        return jobs
-
-    def _keep_startable(self, jobs: list[Job]) -> list[Job]:
-        """Return the records of a waiting batch that may start now. The others leave it.
-
-        A blocked record may start only if the record before it in its lane starts in this batch too.
-        """
-        startable: list[Job] = []
-        followers: set[Job | None] = set()  # the next record in the lane of each startable one
-        for job in jobs:
-            if job.window.is_open and job.window.parked is None and (not job.is_blocked or job in followers):
-                startable.append(job)
-                followers.add(job.next)
-            else:
-                self._leave_batch(job)
-        return startable
-
-    def _leave_batch(self, job: Job) -> None:
-        """Take a job out of its batch, and make it ready unless it is blocked or its window is closed."""
-        job.batch = None
-        if job.window.is_open and not job.is_blocked:
-            heappush(self._ready, (job.number, job))
-
-    def _end_batch(self, batch: Batch, is_finished: bool) -> None:
-        """End each job of a batch, and queue the part that runs next.
-
-        In a stage, the handler may succeed although one record's output cannot be written (`job.refusal`). That record
-        stays unfinished, together with the later records of its lane, and they form the next batch.
-        """
-        unfinished: list[Job] = []
-        followers: set[Job | None] = set()  # the next record in the lane of each unfinished one
-        for job in batch.jobs:
-            if is_finished and (job.refusal is not None or job in followers):
-                unfinished.append(job)
-                followers.add(job.next)
-                self._end(job, False)
-            else:
-                if is_finished:
-                    job.batch = None  # a reference cycle would keep the records in memory
-                self._end(job, is_finished)
-        batch.repeat_in([unfinished])
-        self._running_batches -= 1
-        self._continue_with_rest(batch)
-        self._notify()  # its lanes may fill several batches
-
-    def _continue_with_rest(self, batch: Batch) -> None:
-        """Make the next part of a split batch the next to start."""
-        if batch.rest is not None:
-            self._retries.appendleft(batch.rest)
-            batch.rest, self._was_retry = None, False
+    def _add_suspect(self, job: Job) -> None:
+        heappush(self._ready, (job.number, job))
 
 
-def _may_retry(work: Work) -> bool:
+def _may_still_start(work: Work) -> bool:
     """Return whether work may wait among the retries: a record of an open window, or any batch.
 
-    A batch can span several windows. `_keep_startable` removes the records of closed ones when its turn comes.
+    A batch can span several windows, so it gives up the records of closed ones only when its turn comes.
     """
     return isinstance(work, Batch) or work.window.is_open

@@ -247,7 +247,7 @@ class Worker:
     def describe_failing(self, windows: Iterable[JobWindow]) -> str | None:
         """Describe the oldest record of one of these windows, if it keeps failing."""
         for window in windows:
-            job = self.schedule.oldest(window)
+            job = self.schedule.ledger.oldest(window)
             if job is None or job.is_finished or job.attempts < FAILING_ATTEMPTS or window.parked is not None:
                 continue
             if job.outage is not None and job.outage.is_lasting:

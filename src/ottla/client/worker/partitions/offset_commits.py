@@ -12,16 +12,16 @@ from ottla.client.consumer import finished_list
 from ottla.client.consumer.finished_list import CommitPlace, Inheritance
 from ottla.client.consumer.subscription import PartitionState
 from ottla.client.worker.jobs import JobWindow
+from ottla.client.worker.ledger import OffsetLedger
 from ottla.client.worker.partitions.completion import Completion
 from ottla.client.worker.partitions.windows import Windows, finished_offset
-from ottla.client.worker.schedule import Schedule
 
 
 class OffsetCommits(Completion):
     is_transform = False
 
-    def __init__(self, schedule: Schedule, windows: Windows, group_id: str) -> None:
-        self._schedule = schedule
+    def __init__(self, ledger: OffsetLedger, windows: Windows, group_id: str) -> None:
+        self._ledger = ledger
         self._windows = windows
         self._group_id = group_id
 
@@ -31,7 +31,7 @@ class OffsetCommits(Completion):
 
     def to_commit(self, state: PartitionState) -> tuple[int, str]:
         window = self._windows.by_state.get(state)
-        unfinished, runs = (None, []) if window is None else self._schedule.progress(window, state.position)
+        unfinished, runs = (None, []) if window is None else self._ledger.progress(window, state.position)
         offset = finished_offset(state, unfinished)
         if window is not None and window.discard_count == state.discard_count:
             return offset, finished_list.encode(self._place(state, offset), runs)
@@ -39,7 +39,7 @@ class OffsetCommits(Completion):
 
     def list_at(self, state: PartitionState, offset: int) -> str:
         window = self._windows.by_state[state]
-        runs = self._schedule.progress(window, state.position)[1] if window.discard_count == state.discard_count else []
+        runs = self._ledger.progress(window, state.position)[1] if window.discard_count == state.discard_count else []
         return finished_list.encode(self._place(state, offset), runs)
 
     def _place(self, state: PartitionState, offset: int) -> CommitPlace:

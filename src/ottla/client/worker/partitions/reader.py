@@ -41,6 +41,7 @@ class PartitionReader:
     ) -> None:
         self._worker = worker
         self._schedule = worker.schedule
+        self._ledger = worker.schedule.ledger
         self._poller, self._subscription, self._collector, _ = parts
         self._windows = windows
         self._completion = completion
@@ -86,7 +87,7 @@ class PartitionReader:
             self.registry.end_outage()  # the record that needed a schema has been revoked
             return None
         window = self._windows.of(state)
-        self._schedule.partitions = len(self._subscription.states)
+        self._ledger.partition_count = len(self._subscription.states)
         if window.is_open and not window.is_full and not self._fill(state, window, end):
             return None
         if window.is_full or not window.is_open:
@@ -97,7 +98,7 @@ class PartitionReader:
         """Add the next records to their window. Returns False if the first must wait for its deserializers."""
         self._follow_position(state, window)
         if (preparations := self._poller.preparations) is None:
-            records = self._take_batch(end, min(READ_RECORDS, self._schedule.room(window)))
+            records = self._take_batch(end, min(READ_RECORDS, self._ledger.room(window)))
             deserializers = self._deserializers
         elif not self.registry.is_resting and (taken := self._poller.take_prepared(preparations)) is not None:
             records, deserializers = [taken[0]], taken[1]
@@ -120,7 +121,7 @@ class PartitionReader:
 
     def _take_batch(self, end: int, limit: int) -> list[RecordFields]:
         """Take up to `limit` buffered records below the offset `end`, within the limit of `READ_BYTES`."""
-        share = self._schedule.max_bytes // self._schedule.partitions
+        share = self._ledger.max_bytes // self._ledger.partition_count
         self._collector.widen(limit, min(READ_BYTES, share // 4 + 1))
         return self._collector.take_records(end, limit)
 

@@ -59,7 +59,7 @@ class Watch:
         now = self._loop.time()
         earlier, self._oldest = self._oldest, {}
         for window in self._windows.by_state.values():
-            job = self._schedule.oldest(window)
+            job = self._schedule.ledger.oldest(window)
             if job is None or job.is_finished or not job.attempts or window.parked is not None:
                 continue
             earlier_job, since = earlier.get(window, (job, now))

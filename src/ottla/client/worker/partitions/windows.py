@@ -42,6 +42,7 @@ class Windows:
         """For each partition that this call no longer works on, the offset below which its records were finished."""
         self._worker = worker
         self._schedule = worker.schedule
+        self._ledger = worker.schedule.ledger
         self._parts = parts
         self._has_warned_of_position = False
 
@@ -64,7 +65,7 @@ class Windows:
     def finished_offset(self, state: PartitionState) -> int:
         """Return the offset below which all of a partition's records are finished."""
         window = self.by_state.get(state)
-        return finished_offset(state, None if window is None else self._schedule.lowest_unfinished(window))
+        return finished_offset(state, None if window is None else self._ledger.lowest_unfinished(window))
 
     def first_running(self, state: PartitionState, *, only_own: bool) -> int:
         """Return the offset of the first unfinished record if it is running, and otherwise `NO_OFFSET`.
@@ -103,9 +104,9 @@ class Windows:
     def pending(self, state: PartitionState) -> tuple[int, float]:
         """Return the number of a partition's pending records, and the seconds since the oldest was read."""
         window = self.by_state.get(state)
-        if window is None or (job := self._schedule.oldest(window)) is None:
+        if window is None or (job := self._ledger.oldest(window)) is None:
             return 0, 0.0
-        return self._schedule.count_pending(window), asyncio.get_running_loop().time() - job.intake.read_at
+        return self._ledger.count_pending(window), asyncio.get_running_loop().time() - job.intake.read_at
 
     def is_busy(self) -> bool:
         """Return whether records are left to do, apart from those of partitions that the application has paused."""
@@ -134,7 +135,7 @@ class Windows:
     def look_for_room(self) -> None:
         """Check whether the full windows have got room, because other partitions have released memory."""
         for state in self.held:
-            self._schedule.recheck(self.by_state[state])
+            self._ledger.recheck_room(self.by_state[state])
             self._worker.notify()
 
     # ---- the application's seeks and pauses

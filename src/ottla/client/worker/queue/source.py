@@ -30,6 +30,7 @@ from ottla.client.share.locks import RecordLock
 from ottla.client.share.member import ShareGroupMember
 from ottla.client.share.records import ShareRecord
 from ottla.client.worker.jobs import Ending, Intake, Job, JobWindow
+from ottla.client.worker.ledger import QueueLedger
 from ottla.client.worker.queue.acknowledgements import STOP_SECONDS, Acknowledgements, warn_of_redelivery
 from ottla.client.worker.queue.last_deliveries import LastDeliveries
 from ottla.client.worker.queue.unconfirmed import UnconfirmedJobs
@@ -56,6 +57,7 @@ class QueueSource:
     def __init__(
         self,
         worker: Worker,
+        ledger: QueueLedger,
         member: ShareGroupMember,
         acknowledgements: Acknowledgements,
         last_deliveries: LastDeliveries,
@@ -64,6 +66,7 @@ class QueueSource:
     ) -> None:
         self.worker = worker
         self._schedule = worker.schedule
+        self._ledger = ledger
         self._member = member
         self._locks = member.locks
         self._deserializers = deserializers
@@ -84,7 +87,7 @@ class QueueSource:
         self._lock_of: dict[Job, RecordLock] = {}
         """The lock of each unfinished delivery, even if that lock is lost."""
         self._suspects: list[Job] = []
-        self._finished = self._schedule.finished
+        self._finished = ledger.finished
         self._end: asyncio.Task[None] | None = None
 
     # ---- called by the worker
@@ -323,7 +326,7 @@ class QueueSource:
 
     def _unfinished_jobs(self) -> list[Job]:
         """Return the unfinished jobs, in the order in which they were acquired."""
-        return [job for window in self._windows.values() if (job := self._schedule.oldest(window)) is not None]
+        return [job for window in self._windows.values() if (job := self._ledger.oldest(window)) is not None]
 
     # ---- called by the consumer
 

@@ -16,6 +16,7 @@ from collections.abc import Collection, Sequence
 from ottla.client.consumer.subscription import PartitionState
 from ottla.client.runtime.logs import client_logger
 from ottla.client.worker.jobs import Job, JobWindow, describe
+from ottla.client.worker.ledger import TransactionLedger
 from ottla.client.worker.letters.outside_failures import mark_as_of_output
 from ottla.client.worker.partitions.completion import Completion
 from ottla.client.worker.partitions.windows import ConsumerParts, Windows
@@ -31,8 +32,11 @@ _log = client_logger("ottla.client.consumer.transforming")
 class TransactionCommits(Completion):
     is_transform = True
 
-    def __init__(self, worker: Worker, parts: ConsumerParts, windows: Windows, keeper: OutputKeeper) -> None:
+    def __init__(
+        self, worker: Worker, ledger: TransactionLedger, parts: ConsumerParts, windows: Windows, keeper: OutputKeeper
+    ) -> None:
         self._worker = worker
+        self._ledger = ledger
         self._parts = parts
         self._windows = windows
         self._keeper = keeper
@@ -42,6 +46,7 @@ class TransactionCommits(Completion):
         self._stage = Stage(
             keeper.writer,
             worker.schedule,
+            ledger,
             windows.by_state,
             parts.subscription,
             None if group is None else group.commits,
@@ -78,7 +83,7 @@ class TransactionCommits(Completion):
         """Keep the finished records of these partitions, in case the next assignment returns them."""
         for state in states:
             if (window := self._windows.by_state.get(state)) is not None:
-                self._kept.setdefault(state.partition, {}).update(self._worker.schedule.finished_jobs(window))
+                self._kept.setdefault(state.partition, {}).update(self._ledger.finished_by_offset(window))
 
     def inherit(self, state: PartitionState, window: JobWindow) -> None:
         """Give a window the outputs that were kept for it. A commit's finished list is ignored: it has no outputs."""
@@ -128,7 +133,7 @@ class TransactionCommits(Completion):
     def on_refused(self, job: Job, error: Exception) -> None:
         """Make a record unfinished again. A refused letter is retried, and any other refusal goes to `on_error`."""
         worker, was_letter = self._worker, job.log_letter is not None
-        worker.schedule.reopen(job)
+        self._ledger.reopen(job)
         if worker.is_stopping or not job.window.is_open:
             _log.warning("%s is not committed, because an output is refused: %s", describe(job), error)
         elif was_letter and worker.dead_letters is not None:  # `on_error` would make the same letter again at once

@@ -32,6 +32,7 @@ from ottla.client.producer.outputs import OutputWriter
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage, outage_from
 from ottla.client.worker.jobs import Job, JobWindow
+from ottla.client.worker.ledger import TransactionLedger
 from ottla.client.worker.schedule import Schedule
 from ottla.client.worker.stage.transaction_failures import Remedy, remedy_for, shows_abort
 from ottla.client.worker.throttle import Throttle
@@ -85,6 +86,7 @@ class Stage:
         self,
         writer: OutputWriter,
         schedule: Schedule,
+        ledger: TransactionLedger,
         windows: Mapping[PartitionState, JobWindow],
         subscription: Subscription,
         commits: Commits | None,
@@ -96,6 +98,7 @@ class Stage:
     ) -> None:
         self._writer = writer
         self._schedule = schedule
+        self._ledger = ledger
         self._windows = windows
         self._subscription = subscription
         self._commits = commits
@@ -197,7 +200,7 @@ class Stage:
         window, commits = self._windows.get(state), self._commits
         if not state.has_position or state.is_in_doubt or (commits is not None and not commits.can_commit(state)):
             return None
-        jobs, next_offset = ([], None) if window is None else self._schedule.finished_run(window, limit)
+        jobs, next_offset = ([], None) if window is None else self._ledger.finished_run(window, limit)
         offset = state.position if next_offset is None else min(next_offset, state.position)
         is_offset_due = False
         if commits is not None:
@@ -220,7 +223,7 @@ class Stage:
             await self._commits.wait_for_earlier()
         while True:
             self._woken.clear()
-            self._schedule.notify_when_finished()
+            self._ledger.notify_when_finished()
             self._parts = self._collect()
             self._changed.set()
             if not self._parts:
