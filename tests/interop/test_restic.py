@@ -74,7 +74,7 @@ def host(tmp_path):
 
 
 def test_the_nightly_job_and_the_drill_work(host, request):
-    drill, serve = host.blocks("backup.md", request)
+    drill, serve = host.blocks("nightly-backup.md", request)
     host.shell(f"systemd-analyze verify {host.units}/*\nrestic init")
     (properties := host.root / "etc/ottla/server.properties").write_text("log.retention.ms=-1\n")
     for hour in ("01", "02", "03"):  # another job's snapshots, which the unit's policy would thin out

@@ -147,7 +147,7 @@ def test_a_deleted_topic_comes_back_into_the_running_broker(ottla, request):
         admin.delete_acls([AclFilter(*one) for one in admin.describe_acls()])
         admin.delete_topic("parcels")
 
-        serve, copy, promote = commands_of("backup.md", request)
+        serve, copy, promote = commands_of("deleted-topic.md", request)
         with serving([*OTTLA, *serve[1:-1], "127.0.0.1:0"]) as backup:
             unnamed = ottla("mirror", "run", "--source", backup.address, "--until", "end", "-b", live.address)
             assert "name the topics to restore with --topic" in unnamed.err
