@@ -106,7 +106,7 @@ PLANTED_IN_CLIENT = {
     "cancelled_batch_counts_as_finished": Planted(
         ATTEMPTS, "work.repeat_in([work.jobs])", "return self._schedule.end(work, is_finished=True)", 77
     ),
-    "kept_record_loses_its_outputs": Planted(LEDGER, "job.outputs = earlier.outputs", "job.outputs = ()", 48),
+    "kept_record_loses_its_outputs": Planted(LEDGER, "job.outputs = earlier.outputs", "job.outputs = ()", 3),
     "unfinished_record_is_kept": Planted(
         LEDGER, "for job in window.jobs if job.is_finished}", "for job in window.jobs}", 17
     ),
