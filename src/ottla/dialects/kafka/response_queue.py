@@ -1,13 +1,17 @@
 """The responses of one Kafka connection that cannot be sent yet, in the order of their requests. No I/O.
 
-A client expects its responses in the order of its requests, but they may complete in another order. For example, a
-Produce request waits for a flush, while the next one is refused at once. So a response that is not complete takes a
-place in this queue, and all later responses wait behind it.
+A client expects its responses in the order of its requests, but they may complete in another order. Suppose that a
+client sends two Produce requests, A and B:
 
-A pending response owns two things, which must be given back whether it is sent or its connection is lost:
+1. A is appended, and must wait for a flush. The session calls `add` with A's response, which is not complete yet.
+2. B is refused at once. Its response is complete, but must not overtake A's, so the session adds it too.
+3. The flush completes A's response. The session calls `take_ready` twice, and sends first A's response and then B's.
 
-* Memory, which the queue reports to the broker's budget (`ResponseMemory`).
-* The file spans of its records. Each keeps a segment's file open, even after retention has deleted the segment.
+A response in the queue is *pending*. It owns two things, which must be given back even if it is never sent:
+
+* Memory. The queue reports it to `ResponseMemory`, the *budget* that all connections of the broker share.
+* The *file spans* of a Fetch response. A span stands for records that will be sent straight from a segment's file. It
+  keeps that file open, even after retention has deleted the segment.
 """
 
 from __future__ import annotations
@@ -39,7 +43,7 @@ class PendingResponse:
 
 @final
 class ResponseQueue:
-    """The pending responses of one connection. To the memory budget, it is a `Holder`."""
+    """The pending responses of one connection. When memory is short, the budget may call `give_up_memory`."""
 
     __slots__ = ("_memory", "_pending", "held_bytes", "in_flight")
 
@@ -52,7 +56,7 @@ class ResponseQueue:
         """The memory that those requests keep."""
 
     def add(self, exchange: Exchange, deferred: DeferredResponse, requests: int = 1) -> None:
-        """Give the last place to a response, which need not be complete."""
+        """Give the last place to a response, which need not be complete. It answers that many `requests`."""
         self._pending.append(PendingResponse(exchange, deferred, requests))
         self.in_flight += requests
         if deferred.held_bytes:
@@ -77,7 +81,7 @@ class ResponseQueue:
             self.in_flight -= self._pending.pop().requests
 
     def hurry(self) -> None:
-        """For a shutdown, end the injected delays and the waits for other clients. Waits for a flush go on."""
+        """For a shutdown, end the injected delays, and waits such as a Fetch's for records. Waits for a flush go on."""
         for pending in list(self._pending):  # a copy, since a response that completes may leave the queue at once
             pending.exchange.delay_seconds = 0.0
             _end_wait(pending.deferred)
@@ -104,11 +108,16 @@ class ResponseQueue:
 
     def _hold(self, more_bytes: int) -> None:
         """Count more memory, or release some if `more_bytes` is negative."""
-        before, after = self.held_bytes, self.held_bytes + more_bytes
-        if after == before or after < 0:  # a lost connection has already released everything
+        before = self.held_bytes
+        after = before + more_bytes
+        if after == before:
+            return
+        if after < 0:  # the connection was lost, and `abandon` has already released everything
             return
         self.held_bytes = after
-        if max(before, after) > self._memory.exempt_bytes:
+        if max(before, after) > self._memory.exempt_bytes:  # the budget ignores smaller amounts
+            # When memory is short, the budget first ends the waits of Fetch requests, because an early response harms
+            # nobody. A Fetch never overlaps other requests, so if one is waiting, it is the last and only entry.
             is_fetch = bool(self._pending) and self._pending[-1].exchange.header.api_key == ApiKey.FETCH
             self._memory.hold(self, after, is_fetch)
 
@@ -129,7 +138,7 @@ def frame_of(exchange: Exchange, response: Message | None) -> Sequence[Part]:
 
 
 def discard(exchange: Exchange, deferred: DeferredResponse) -> None:
-    """Cancel a response that can no longer be sent, or release its file spans."""
+    """Give up a response that can no longer be sent: release its file spans if it is complete, or else cancel it."""
     if deferred.is_complete:
         release(deferred.frame or frame_of(exchange, deferred.response))
     elif deferred.cancel is not None:

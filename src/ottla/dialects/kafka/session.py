@@ -1,60 +1,83 @@
-"""One Kafka connection: decodes requests, passes them through admission to handlers, and sends responses in order.
+"""One Kafka connection: decodes its requests, calls their handlers, and sends the responses in order.
 
-All connections share one event loop, so a session must neither block it nor keep it for long. A client also relies on
-order: each request sees the effects of the earlier ones, and the responses come in the order of the requests.
+A client relies on order: each request sees the effects of the earlier ones, and the responses come in the order of the
+requests. And all connections share one event loop, so a session must neither block that loop nor keep it for long.
 
-Requests are therefore handled one at a time, as in Kafka. The exception is Produce: several may be appended and waiting
-for a flush at once. A response that cannot be sent yet keeps its place in `_queue` (see `response_queue.py`). On the
-listener for a cluster's other brokers, every API may have several requests in progress, like Produce.
+## One ordinary request
 
-## The four paths of a request
+A client sends an ApiVersions request. It arrives as a *frame*, which is the bytes of one request or response.
 
-The first two paths exist only for speed, and must give the same results as the general path.
+1. `received` is told of the new bytes. It calls `_advance`, which handles the buffered frames one after the other.
+2. `_handle_general` decodes the frame. It creates an `Exchange`, which describes the request until it is answered.
+3. `_dispatch` shows the request to the *interceptors*, and then calls the handler. An interceptor is a hook that checks
+   permissions, applies quotas, counts requests or injects a test's faults. `_admission` holds all of them.
+4. The handler returns the response, and `_send` encodes it and adds it to `_output`.
+5. When no whole frame is left, `_write_output` writes `_output` to the socket.
+
+## A response that has to wait
+
+A Produce request is answered only when its records have been flushed to disk. So its handler returns a
+`DeferredResponse`, which is an object that the handler completes later. Until then, the response has a place in
+`_queue` (see `response_queue.py`). Suppose that a client sends two Produce requests and a Metadata request at once:
+
+1. The first Produce request appends its records, and its response takes a place in the queue.
+2. The second Produce request does the same, without waiting for the first, so that one flush can serve both. An API
+   whose requests may overlap in this way is *pipelined*. For clients, only Produce is pipelined.
+3. Metadata is not pipelined, so it may start only when the queue is empty. Its frame is kept as `_parked_frame`.
+4. The flush ends, and completes both responses. That calls `_settle`, which moves them from the queue to `_output`.
+5. In the next iteration of the event loop, `_continue` writes the output and handles the Metadata request.
+
+A request that is not pipelined can wait too, as a Fetch does for new records. No later request starts meanwhile.
+
+## A handler that runs in steps
+
+A handler may also return `Steps`: a generator that lets other connections run at each `yield`. It yields either to wait
+for something, or to offer a pause in long work. Long work is paused once it has used up the *time slice*, which is its
+10 ms of each iteration of the event loop. The comment above `_first_step` follows such a request to its end.
+
+## Other paths
+
+The first example took the general path. The two fast paths exist only for speed, and must give the same results.
 
 | Path | Taken by | Starts in |
 | --- | --- | --- |
-| Fast Produce | A *run* of consecutive simple Produce requests, which are appended undecoded | `_try_fast_path` |
+| Fast Produce | A *run*: consecutive simple Produce requests, which are appended undecoded | `_try_fast_path` |
 | Direct Fetch | A simple Fetch, which is parsed straight into its handler's arguments | `_try_direct_fetch` |
-| General | Any other request: it is decoded, admitted and given to its handler | `_handle_general` |
 | Large | A request of many bytes or elements, which is even decoded in steps | `_handle_large` |
+| General | Any other request | `_handle_general` |
 
-A handler returns a response, a `DeferredResponse` that it completes later, or `Steps` (see `responses.py`). `_accept`
-passes the first two to `_respond`, and runs the steps. Every response ends in `_out`, which `_flush` writes.
+## Why the next request may have to wait
 
-## Waiting
+`_must_wait` checks these reasons. Whatever ends a reason leads to `_advance`, which goes on with the buffered frames.
 
-The session handles received frames until one of the reasons below makes it wait (`_must_wait`). Whatever clears a
-reason then calls `_advance`, which continues with the buffered frames.
+| Reason | Begins when | Ends when |
+| --- | --- | --- |
+| `_blocks_later_requests` | A request is in steps, or waits and is not pipelined | The queue is empty |
+| `_parked_frame` | A request that is not pipelined finds the queue in use | The queue is empty |
+| `_is_authenticating` | The authenticator gets a frame | It has responded |
+| `_awaits_time_slice` | The time slice is used up | The next slice begins |
+| `_throttle_timer` | A quota gives a response a throttle time | That time has passed |
+| `_delay_timer` | An injected fault delays a response | The delay has passed |
+| `Channel.is_congested` | The client is slow to read | The output is sent |
+| `_queue.held_bytes` is large | The broker's memory for responses is full | A queued response is sent |
+| `MAX_IN_FLIGHT` | That many requests are in the queue | A queued response is sent |
+| `_is_finishing` | The broker shuts down, or a request fails behind queued ones | Never |
+| `_is_closed` | Either side closes the connection | Never |
 
-A completed response is the exception. The code that completes it may be halfway through a change of state, as when a
-rebalance answers one JoinGroup after the other. A request that ran inside that call would see the unfinished change.
-So `_settle` leaves the buffered frames to the next event-loop iteration.
+Even a Produce request blocks later ones while it is in steps, since a later Produce could otherwise be appended first.
+That block ends before the queue is empty: as soon as the steps have appended all batches, and only the flush remains.
 
-| Reason to wait | Set when | Cleared when | Socket is read |
-| --- | --- | --- | --- |
-| `_blocks_later_requests` | A request other than Produce waits | `_queue` is empty | Yes |
-| The same, with `_response_in_steps` | Steps wait or outlast the slice | See below | Only if idle |
-| `_parked_frame` | A frame must follow pending responses | `_queue` is empty | Yes |
-| `_is_authenticating` | The authenticator gets a frame | It has responded | Yes |
-| `_awaits_time_slice` | The time slice has ended | The next slice begins | No |
-| `_throttle_timer` | A response has a throttle time | That time has passed | No |
-| `_delay_timer` | An injected fault delays a response | The delay has passed | Yes |
-| `Channel.is_congested` | The client is slow to read | The output is sent | Yes |
-| `_queue.held_bytes` is large | The broker's response memory is full | A pending response is sent | Yes |
-| `MAX_IN_FLIGHT` | That many requests are pending | A pending response is sent | Yes |
-| `_is_finishing` | Shutdown, or an error after pending requests | Never | Yes |
-| `_is_closed` | Either side closes the connection | Never | No |
+A queue that holds at most `ResponseMemory.exempt_bytes` never waits for memory. So a client with small requests is
+served even while other clients have filled the broker's memory for responses.
 
-"Yes" means until more than `HELD_BYTES` are buffered; reading on is how the session notices a disconnect. A socket
-that an earlier reason has paused may stay paused, and `RequestMemory` pauses sockets independently of this table.
+## What a pipelined handler must promise
 
-Up to `ResponseMemory.exempt_bytes`, the memory that the queue holds is no reason to wait. So a client with small
-requests is served even while others have filled the budget.
+`served_apis.py` says which APIs are pipelined. On the listener for a cluster's other brokers, all of them are. Such a
+handler may start while earlier requests are not yet durable. If it returns a `DeferredResponse`, it must:
 
-Any request that is handled in steps blocks later ones, even a Produce, since a later Produce could otherwise be
-appended first. The block ends once `_queue` is empty, or as soon as the steps of a Produce have appended its batches
-and only the flush remains. Steps are *idle* while they only wait, for example for a flush. The socket is then read
-until more bytes arrive, unless the request is larger than `LARGE_REQUEST_BYTES`.
+* Make its change first, because the next request starts as soon as the handler has returned.
+* Complete the response with `complete`, not with `continue_with`. Only one request at a time can be in steps.
+* Not have set the response's `frame` yet, because `_accept` sends such a frame at once, ahead of the queue.
 
 ## Errors
 
@@ -94,13 +117,16 @@ from ottla.protocol.headers import (
 HELD_BYTES: Final = 64 * 1024
 """While the session waits, it stops reading the socket once more than this is buffered."""
 MAX_IN_FLIGHT: Final = 1000
-"""Produce requests that may wait for a flush before the connection stops processing more."""
+"""How many requests may be in the queue. The session starts no further request until one has been answered."""
 FLUSH_PARTS: Final = 16
 """Output is written once it has this many parts, even if more requests are buffered."""
 GENERAL_COST: Final = 8
-"""The approximate cost of a request on the general path, in batches on the fast path."""
+"""The cost of one request on the general path.
+
+A *cost* is a rough measure of work that needs no look at the clock. One batch on the Produce fast path costs 1.
+"""
 CHECK_SLICE_AFTER: Final = 2 * GENERAL_COST
-"""The cost after which the time slice is checked. A client that sends one request at a time never reaches it."""
+"""The cost after which the session checks whether the time slice is used up. One general request stays below it."""
 CHECK_SLICE_AFTER_BYTES: Final = 512 * 1024
 """Receiving this much also causes a check. The bytes add up across reads, because one loop iteration can make many."""
 MAX_INLINE_ELEMENTS: Final = 256
@@ -136,16 +162,16 @@ class KafkaSession:
         "_is_closed",
         "_is_continue_scheduled",
         "_is_finishing",
-        "_out",
+        "_output",
         "_parked_frame",
+        "_placeholder_of_steps",
         "_queue",
         "_reader",
         "_request_bytes_in_steps",
-        "_response_in_steps",
         "_response_memory",
         "_router",
         "_routes",
-        "_steps_are_idle",
+        "_steps_only_wait",
         "_throttle_timer",
         "_time_slices",
         "_unchecked_bytes",
@@ -162,7 +188,8 @@ class KafkaSession:
         self._response_memory = context.broker.responses
 
         # Requests
-        self._fast_exchange = Exchange(context, _FAST_PATH_HEADER, 0)  # shared by all runs; no interceptor sees it
+        self._fast_exchange = Exchange(context, _FAST_PATH_HEADER, 0)
+        """Stands in the queue for every run of the fast path, which has no `Exchange` of its own."""
         self._api_key = -1  # of the latest request, to name it if it stalls the event loop
         self._unchecked_bytes = 0  # received since the time slice was last checked
         self._is_advancing = False
@@ -170,14 +197,16 @@ class KafkaSession:
         the authentication ends at once. That must not start the next request in the middle of the current one."""
 
         # The request that is being handled in steps, if there is one
-        self._response_in_steps: DeferredResponse | None = None  # its place in the queue
+        self._placeholder_of_steps: DeferredResponse | None = None
+        """Keeps that request's place in the queue. It is set only once the steps have had to wait or pause."""
         self._request_bytes_in_steps = 0
-        self._steps_are_idle = False  # the steps have only waited so far, and have not needed a second time slice
+        self._steps_only_wait = False
+        """True while the steps have yielded only to wait, as for a flush, and never to pause in long work."""
 
         # Responses
         self._queue = ResponseQueue(self._response_memory)
-        self._out: list[Part] = []  # encoded responses that `_flush` has not written yet
-        self._is_continue_scheduled = False  # `_continue` will write `_out` and handle the next requests
+        self._output: list[Part] = []  # encoded responses that `_write_output` has not written yet
+        self._is_continue_scheduled = False  # `_continue` will write `_output` and handle the next requests
 
         # The reasons to wait, which the table at the top of the module explains
         self._blocks_later_requests = False
@@ -218,14 +247,14 @@ class KafkaSession:
         self._is_finishing = True
         self._queue.hurry()
         if self._delay_timer is not None:
-            self._settle()
+            self._settle()  # `hurry` has ended the delay, so the delayed response can be sent
         self._maybe_close()
 
     def lost(self) -> None:
         self._is_closed = True
         self._queue.abandon()
-        gathered, self._out = self._out, []
-        release(gathered)
+        unwritten, self._output = self._output, []
+        release(unwritten)
         for timer in (self._throttle_timer, self._delay_timer):
             if timer is not None:
                 timer.cancel()
@@ -269,45 +298,65 @@ class KafkaSession:
             self._is_advancing = False
 
     def _handle_frames(self) -> None:
-        unchecked_cost = 0
+        """Handle frames until none is left or the session must wait, and decide whether the socket is read on."""
+        unchecked_cost = 0  # counts towards the next check of the time slice
         stalls = self._time_slices.stalls
         started_at = stalls.begin()
         while not self._must_wait():
             cost = self._handle_next()
             if not cost:  # no whole frame is left
-                self._flush()
+                self._write_output()
                 self._channel.resume_reading()
                 return
-            if cost >= RUN_REQUESTS or len(self._out) >= FLUSH_PARTS:
-                self._flush()
+            # Output is gathered to save system calls, but not beyond the work of a full run. A run has at least one
+            # batch for each request, so a full one costs at least `RUN_REQUESTS`.
+            if cost >= RUN_REQUESTS or len(self._output) >= FLUSH_PARTS:
+                self._write_output()
             if stalls.is_stall(started_at):
                 self._report_stall(started_at)
             unchecked_cost += cost
             if unchecked_cost >= CHECK_SLICE_AFTER or self._unchecked_bytes >= CHECK_SLICE_AFTER_BYTES:
                 self._unchecked_bytes = 0
-                unchecked_cost = CHECK_SLICE_AFTER - GENERAL_COST  # from now on, check after each general request
+                # This client keeps the session busy. So the count does not restart at 0, but one general request
+                # short of the next check.
+                unchecked_cost = CHECK_SLICE_AFTER - GENERAL_COST
                 if self._time_slices.is_over():
                     self._awaits_time_slice = True
                     self._time_slices.wait(self._next_slice)
 
-        # The session must wait. Decide whether the socket is read meanwhile, as in the table's last column.
+        # The session must wait, and has to decide whether it reads the socket meanwhile. Only by reading does it notice
+        # a disconnect, upon which it cancels the waiting request and drops the buffered ones.
+        #
+        # * That is wanted in a wait for something else. A Fetch should not wait on for a client that has gone.
+        # * It is harmful if the session is only behind with its work. A producer with acks=0 may send its last requests
+        #   and disconnect at once. Those requests must be handled before the disconnect is noticed.
+        #
+        # If no branch below applies, the socket stays as it is. `RequestMemory` may also pause it, for its own reasons.
         reader = self._reader
-        self._flush()
-        reader.hold()
-        # The socket is not paused for idle steps, because that would cost two system calls in each short wait.
-        is_busy = self._response_in_steps is not None and (
-            not self._steps_are_idle or reader.pending_bytes > 0 or self._request_bytes_in_steps > LARGE_REQUEST_BYTES
-        )
+        self._write_output()
+        reader.hold()  # keeps the unhandled frames, although the receive buffer is reused
+        if self._placeholder_of_steps is None:
+            must_pause_for_steps = False
+        elif self._steps_only_wait:
+            # Such a wait is usually short, and to pause and resume the socket would cost two system calls each time.
+            must_pause_for_steps = reader.pending_bytes > 0 or self._request_bytes_in_steps > LARGE_REQUEST_BYTES
+        else:
+            must_pause_for_steps = True  # the steps are doing long work
+
         if self._is_closed:
             reader.close()
         elif (
-            self._awaits_time_slice or is_busy or self._throttle_timer is not None or reader.pending_bytes > HELD_BYTES
+            self._awaits_time_slice
+            or must_pause_for_steps
+            or self._throttle_timer is not None
+            or reader.pending_bytes > HELD_BYTES
         ):
-            self._channel.pause_reading()  # also keeps end of input from overtaking the buffered requests
+            self._channel.pause_reading()
         elif self._blocks_later_requests and not reader.pending_bytes:
-            self._channel.resume_reading()  # to notice a disconnect during the wait
+            self._channel.resume_reading()  # no buffered request would be lost by a disconnect
 
     def _report_stall(self, started_at: float) -> None:
+        """Report that a request has kept the event loop for too long, and name its API and its client."""
         context = self._context
         api = API.get(self._api_key)
         client = f"{context.peer.host}:{context.peer.port} {context.client_id or ''}"
@@ -322,22 +371,28 @@ class KafkaSession:
     def _handle_next(self) -> int:
         """Start the next request, or a run of Produce requests.
 
-        Returns the work done, in the unit of `GENERAL_COST`, or 0 if no whole frame is buffered.
+        Returns the cost of the work: `GENERAL_COST` for a request on the general path, the number of batches for a run,
+        and 0 if no whole frame is buffered.
         """
         frame, self._parked_frame = self._parked_frame, None
         authenticator = self._context.authenticator
         if authenticator is not None and not authenticator.is_authenticated():
             return self._authenticate(authenticator, self._reader.next_frame() if frame is None else frame)
-        appended: Sequence[Ticket] = ()
+        appended: Sequence[Ticket] = ()  # a ticket for each batch of the next request that is already in its log
         if frame is None:
             run = self._try_fast_path()
-            if run is not None and not run.count:  # it has stopped inside its first request
-                appended = run.tickets
-            elif run is not None:
-                self._api_key = _PRODUCE
-                self._respond_to_run(run)
-                if not run.was_interrupted:
-                    return len(run.tickets)
+            if run is not None:
+                if run.count == 0:
+                    # The fast path has finished no request. It has appended, say, two of a request's five batches, and
+                    # then met an error or the end of the time slice. The general path goes on with the third batch.
+                    appended = run.tickets
+                else:
+                    self._api_key = _PRODUCE
+                    self._respond_to_run(run)
+                    if not run.was_interrupted:
+                        return len(run.tickets)
+                    # The fast path has finished `run.count` requests, but could not append the one after them. That
+                    # request is still buffered, and the general path handles it and reports any error.
             frame = self._reader.next_frame()
             if frame is None:
                 return 0
@@ -345,12 +400,13 @@ class KafkaSession:
         return GENERAL_COST
 
     def _authenticate(self, authenticator: Authenticator, frame: memoryview | None) -> int:
+        """Give a frame to the authenticator, once the queue is empty. Returns the cost, like `_handle_next`."""
         if frame is None:
             return 0
         if self._queue.in_flight:
             self._parked_frame = memoryview(bytes(frame))
         else:
-            self._flush()  # the authenticator writes to the channel itself
+            self._write_output()  # the authenticator writes to the channel itself
             self._is_authenticating = True
             authenticator.receive(frame, self._after_authentication_step)
         return GENERAL_COST
@@ -366,8 +422,10 @@ class KafkaSession:
         if not pending_bytes or context.api_key == _FETCH:  # after a Fetch, another one is far more likely
             return None
         max_requests = min(RUN_REQUESTS, MAX_IN_FLIGHT - self._queue.in_flight)
-        if not admission.watches_fast_path:
+        if not admission.watches_fast_path:  # no interceptor has asked to be told of the fast path
             return append_run(reader, context, max_requests)
+
+        # Some interceptors have asked. Each of them may forbid the fast path, and is otherwise told of the run.
         if not admission.allows_fast_path(context):
             return None
         clock = context.broker.clock
@@ -379,8 +437,9 @@ class KafkaSession:
         return run
 
     def _respond_to_run(self, run: AppendedRun) -> None:
+        """Send a run's responses if they are next and each append is durable or has failed. Otherwise queue them."""
         if not self._queue.in_flight and run.is_settled():
-            self._out.append(run.encode())
+            self._output.append(run.encode())
             return
         deferred = run.defer()
         deferred.listen(self._settle)
@@ -427,15 +486,17 @@ class KafkaSession:
         self._accept(exchange, route, self._dispatch(exchange, route, request))
 
     def _try_direct_fetch(self, exchange: Exchange, route: Route, frame: memoryview, body_at: int) -> bool:
-        """Handle a Fetch straight from its bytes. Returns False if it must be decoded, as for an interceptor."""
-        if self._admission.watches_fast_path:
+        """Handle a Fetch straight from its bytes. Returns False if it must be decoded instead."""
+        if self._admission.watches_fast_path:  # such an interceptor must also be shown each Fetch request
             return False
         context, header = self._context, exchange.header
         arguments = FetchArguments(context.broker, header.api_version)
         if not arguments.parse(frame, body_at):
             return False
-        if self._admission.is_active:
+        if self._admission.is_active:  # there are interceptors, but they need to see only the response
             exchange.observe()
+        # Given the correlation id, the handler may encode the response's frame itself, which is faster. Interceptors
+        # cannot read a frame, so for them the handler gets None, and then returns a message.
         correlation_id = None if exchange.is_observed else header.correlation_id
         self._accept(exchange, route, serve_fetch(arguments, context, correlation_id))
         return True
@@ -443,6 +504,7 @@ class KafkaSession:
     def _accept(self, exchange: Exchange, route: Route, result: HandlerResult) -> None:
         """Send, queue or run what a handler has returned."""
         if isinstance(result, DeferredResponse) and result.frame:
+            # A direct Fetch has not had to wait. Its `DeferredResponse` is complete, and only carries the frame.
             assert not self._queue.in_flight, "a direct Fetch would overtake earlier responses"
             self._send(exchange, None, result.frame)
         elif result is None or isinstance(result, (Message, DeferredResponse)):
@@ -452,7 +514,7 @@ class KafkaSession:
 
     def _dispatch(self, exchange: Exchange, route: Route, request: Message) -> HandlerResult:
         """Call the handler, unless an interceptor responds instead."""
-        if self._admission.is_active:
+        if self._admission.is_active:  # there is at least one interceptor
             exchange.handler = route.handle
             response = self._admission.on_request(exchange, request)
             if exchange.delay_seconds:
@@ -461,110 +523,77 @@ class KafkaSession:
             return exchange.handle() if response is None else response
         return route.handle(request, self._context)
 
-    def _first_step(self, exchange: Exchange, route: Route, steps: Steps[Settled]) -> None:
-        """Run a handler's first step, which for nearly all requests is the only one."""
-        try:
-            wait = next(steps)
-        except StopIteration as end:
-            result: Settled = end.value
-            if isinstance(result, DeferredResponse):
-                self._run_steps(exchange, route, self._encode(exchange, result))
-            else:
-                self._respond(exchange, route, result)
-        else:
-            self._run_steps(exchange, route, self._after_first_step(exchange, steps, wait))
-
     def _respond_unsupported(self, header: RequestHeader) -> None:
         """An unsupported version of ApiVersions gets a response in version 0 (KIP-511)."""
         if header.api_key != ApiKey.API_VERSIONS:
             raise unsupported_request(header)
         frame = encode_response_frame(header.api_key, 0, header.correlation_id, self._router.unsupported_version)
-        self._out += cast("list[Part]", frame)
+        self._output += cast("list[Part]", frame)
 
     # -- requests that are processed in steps ---------------------------------------------------------------------
     #
-    # 1. `_run_steps` starts the steps. If they end at once, their result is treated like that of any other handler.
-    # 2. Otherwise a place in the queue is reserved for the response, and later requests are blocked.
-    # 3. `_on_steps_done` puts the result in that place.
-    # 4. The result may be a `DeferredResponse` that still waits, as for a flush or for records. `_wait_for` then fills
-    #    the place when that wait ends. If the handler has more steps after its wait, they lead to 3 again.
+    # Take an OffsetCommit request, whose handler stores the offsets and then waits until they are durable:
     #
-    # This is no class of its own, because nearly every line decides whether the session waits, or uses its queue.
+    # 1. `_first_step` runs the handler up to its first `yield`, which is the wait for the flush.
+    # 2. `_run_steps` gives the rest of the handler to the scheduler, `TimeSlices`. There is no response yet, so it adds
+    #    a *placeholder* to the queue: an empty `DeferredResponse` that keeps the request's place. Later requests wait.
+    # 3. The flush ends. The scheduler resumes the handler, which returns its response.
+    # 4. `_on_steps_done` completes the placeholder with that response. `_settle` sends it, and later requests go on.
+    #
+    # Steps that end without a wait or a pause need no placeholder. Their result is sent like that of any other handler.
+    #
+    # Steps can also end before their request does, by returning a `DeferredResponse` that is not complete. A Fetch of
+    # 1,000 partitions does so if it finds no records. Its step 4 is replaced by these:
+    #
+    # 4. `_on_steps_done` calls `_wait_for_deferred`, which leaves the placeholder in the queue.
+    # 5. Records arrive, and `_after_deferred` is called. The Fetch has further steps, which read the records and build
+    #    the response, so they go to the scheduler. (A large Produce has none, and its placeholder is completed here.)
+    # 6. Those steps end, and `_on_steps_done` completes the placeholder.
+    #
+    # The methods up to `_on_steps_failed` drive the steps, in the order above. The generators after it wrap a handler's
+    # steps, so that a large response is encoded in steps too.
+
+    def _first_step(self, exchange: Exchange, route: Route, steps: Steps[Settled]) -> None:
+        """Run a handler up to its first `yield`. Most handlers end without one, and so need no scheduler."""
+        try:
+            wait = next(steps)
+        except StopIteration as end:
+            result: Settled = end.value
+            if isinstance(result, DeferredResponse):  # it may bring further steps, now or after its wait
+                self._run_steps(exchange, route, self._finish_steps(exchange, result))
+            else:
+                self._respond(exchange, route, result)
+        else:
+            self._run_steps(exchange, route, self._after_first_step(exchange, steps, wait))
 
     def _run_steps(self, exchange: Exchange, route: Route, steps: Steps[Settled]) -> None:
-        """Run the latest request's steps. If they wait or outlast the time slice, later requests wait for them."""
-        assert self._response_in_steps is None, "only one request at a time is handled in steps"
-        if not self._start(exchange, route, steps).is_over:
-            self._response_in_steps = self._reserve_response(exchange)
+        """Run the latest request's steps. If they have to wait or pause, keep its place and block later requests."""
+        assert self._placeholder_of_steps is None, "only one request at a time is handled in steps"
+        work = self._schedule_steps(exchange, route, steps)
+        if not work.is_over:
+            self._placeholder_of_steps = self._add_placeholder(exchange)
             self._request_bytes_in_steps = exchange.request_bytes
             self._blocks_later_requests = True
 
-    def _start(self, exchange: Exchange, route: Route, steps: Steps[Settled]) -> LongWork:
+    def _schedule_steps(self, exchange: Exchange, route: Route, steps: Steps[Settled]) -> LongWork:
+        """Give steps to the scheduler, which starts them at once. It may call `_on_steps_done` before this returns."""
         done = partial(self._on_steps_done, exchange, route)
+        # Long work builds a large response. So `meter` claims some of the broker's memory for responses at each offer
+        # to pause, and makes the steps wait while that memory is full.
         metered = self._response_memory.meter(steps)
         return self._time_slices.run(metered, done, self._on_steps_failed, self._report_stall)
 
-    def _reserve_response(self, exchange: Exchange) -> DeferredResponse:
-        """Keep a place in request order. Completing the returned object fills that place."""
-        deferred = DeferredResponse()
-        deferred.listen(self._settle)
-        self._queue.add(exchange, deferred)
-        return deferred
-
-    def _handle_large(self, exchange: Exchange, route: Route, frame: memoryview, body_at: int) -> Steps[Settled]:
-        """Decode, handle and encode a request in steps. `frame` must not be a view of the receive buffer."""
-        request = yield from decode_in_steps(route.request, exchange.header.api_version, frame, body_at, MAX_ELEMENTS)
-        self._context.is_long = True
-        result = self._dispatch(exchange, route, request)
-        if isinstance(result, Generator):
-            return (yield from self._remaining_steps(exchange, result))
-        return (yield from self._encode(exchange, result))
-
-    def _after_first_step(self, exchange: Exchange, steps: Steps[Settled], wait: object) -> Steps[Settled]:
-        """Run the rest of a handler whose first step yielded `wait`.
-
-        A handler that only waits has a small response, which is encoded in one piece. A bare `yield` shows that the
-        handler does long work, so its response is encoded in steps too.
-        """
-        result: Settled = None
-        self._steps_are_idle = True
-        try:
-            while wait is not None:
-                yield wait
-                wait = next(steps)
-        except StopIteration as end:
-            result = end.value
-        self._steps_are_idle = False
-        if wait is None:
-            result = yield from steps
-        elif isinstance(result, Message):
-            return result
-        return (yield from self._encode(exchange, result))
-
-    def _remaining_steps(self, exchange: Exchange, steps: Steps[Settled]) -> Steps[Settled]:
-        result = yield from steps
-        return (yield from self._encode(exchange, result))
-
-    def _encode(self, exchange: Exchange, result: Settled) -> Steps[Settled]:
-        """Encode a response in steps too, if building it took more than one time slice."""
-        while isinstance(result, DeferredResponse) and (steps := result.take_steps()) is not None:
-            result = yield from steps  # the wait has already ended
-        if self._response_in_steps is None or not isinstance(result, Message):
-            return result
-        if exchange.is_observed and not self._is_closed:
-            self._admission.on_response(exchange, result)
-        header = exchange.header
-        frame = yield from encode_response_frame_in_steps(
-            header.api_key, header.api_version, header.correlation_id, result
-        )
-        encoded = DeferredResponse()
-        encoded.frame = cast("list[Part]", frame)
-        encoded.complete(result)
-        return encoded
+    def _add_placeholder(self, exchange: Exchange) -> DeferredResponse:
+        """Keep the last place in the queue for a request. Completing the returned placeholder fills that place."""
+        placeholder = DeferredResponse()
+        placeholder.listen(self._settle)
+        self._queue.add(exchange, placeholder)
+        return placeholder
 
     def _on_steps_done(self, exchange: Exchange, route: Route, result: Settled) -> None:
-        """Pass on the result of the steps. No place is reserved if they have ended within `_run_steps`."""
-        reserved, self._response_in_steps = self._response_in_steps, None
+        """Pass on what the steps have returned."""
+        placeholder = self._placeholder_of_steps  # None if the steps have ended without a wait or a pause
+        self._placeholder_of_steps = None
         self._request_bytes_in_steps = 0
         if self._is_closed:  # steps run to their end even if the client has gone
             if isinstance(result, DeferredResponse):
@@ -572,46 +601,117 @@ class KafkaSession:
             else:
                 release(frame_of(exchange, result))
         elif isinstance(result, DeferredResponse) and not result.is_complete:
-            self._wait_for(exchange, route, result, reserved or self._reserve_response(exchange))
-        elif reserved is None:
+            if placeholder is None:
+                placeholder = self._add_placeholder(exchange)
+            self._wait_for_deferred(exchange, route, result, placeholder)
+        elif placeholder is None:
             self._respond(exchange, route, result)
-        elif isinstance(result, DeferredResponse):
-            reserved.frame = result.frame
-            reserved.complete(result.response)
+        elif isinstance(result, DeferredResponse):  # it is complete, and may carry the frame from `_finish_steps`
+            placeholder.frame = result.frame
+            placeholder.complete(result.response)
         else:
-            reserved.complete(result)
+            placeholder.complete(result)
 
-    def _wait_for(self, exchange: Exchange, route: Route, result: DeferredResponse, reserved: DeferredResponse) -> None:
-        """The steps returned a `result` that is not complete yet. Pass it on to `reserved` once it is."""
+    def _wait_for_deferred(
+        self, exchange: Exchange, route: Route, result: DeferredResponse, placeholder: DeferredResponse
+    ) -> None:
+        """Have `_after_deferred` called when `result`, which the steps have returned, is complete."""
+        # The steps are over. So a Produce request, which now waits only for its flush, lets later ones start.
         self._blocks_later_requests = not route.is_pipelined
-        reserved.cancel, reserved.finish_now = result.cancel, result.finish_now
-        self._queue.set_held_bytes(reserved, result.held_bytes)
-        result.listen(partial(self._after_wait, exchange, route, result, reserved))
-        if self._is_finishing and reserved.finish_now is not None:
-            reserved.finish_now()
+
+        # The queue knows only the placeholder. Through it, the queue must be able to end the wait and count its memory.
+        placeholder.cancel = result.cancel
+        placeholder.finish_now = result.finish_now
+        self._queue.set_held_bytes(placeholder, result.held_bytes)
+
+        result.listen(partial(self._after_deferred, exchange, route, result, placeholder))
+        if self._is_finishing and placeholder.finish_now is not None:
+            placeholder.finish_now()  # `finish` was called during the steps, too early to end this wait
         else:
             self._advance()
 
-    def _after_wait(
-        self, exchange: Exchange, route: Route, result: DeferredResponse, reserved: DeferredResponse
+    def _after_deferred(
+        self, exchange: Exchange, route: Route, result: DeferredResponse, placeholder: DeferredResponse
     ) -> None:
-        """Fill the reserved place with the completed `result`, or start the steps that build the response."""
-        remaining = result.take_steps()
-        if remaining is None:
-            reserved.complete(result.response)
+        """Complete the placeholder now that the wait of `result` is over, or start the handler's further steps."""
+        further_steps = result.take_steps()
+        if further_steps is None:
+            placeholder.complete(result.response)
             return
-        assert self._response_in_steps is None, "only one request at a time is handled in steps"
-        self._response_in_steps = reserved
-        reserved.cancel = reserved.finish_now = None
-        self._queue.set_held_bytes(reserved, 0)  # the steps claim this memory again, and would wait for themselves
-        self._start(exchange, route, self._remaining_steps(exchange, remaining))
+        assert self._placeholder_of_steps is None, "only one request at a time is handled in steps"
+        self._placeholder_of_steps = placeholder
+        placeholder.cancel = None
+        placeholder.finish_now = None
+        # The further steps wait while the memory for responses is full (see `_schedule_steps`). If this request still
+        # counted as holding memory, its steps could wait for memory that only their own end would free.
+        self._queue.set_held_bytes(placeholder, 0)
+        self._schedule_steps(exchange, route, self._run_and_finish(exchange, further_steps))
 
     def _on_steps_failed(self, error: Exception) -> None:
-        if self._response_in_steps is not None:
-            self._response_in_steps = None
+        if self._placeholder_of_steps is not None:
+            self._placeholder_of_steps = None
             self._request_bytes_in_steps = 0
-            self._queue.drop_last()  # the place that was reserved for the response
+            self._queue.drop_last()  # the placeholder is last, because the steps have blocked all later requests
         self._close_because(error, after_responses=True)
+
+    def _after_first_step(self, exchange: Exchange, steps: Steps[Settled], wait: object) -> Steps[Settled]:
+        """Run the rest of a handler. `wait` is what its first step has yielded: a wait, or None to offer a pause.
+
+        A handler that only waits has a small response, which `_send` encodes in one piece. An offer to pause shows that
+        the handler does long work, so its response may have to be encoded in steps too.
+        """
+        result: Settled = None
+        has_ended = False
+        self._steps_only_wait = True
+        try:
+            while wait is not None:
+                yield wait
+                wait = next(steps)
+        except StopIteration as end:
+            has_ended = True
+            result = end.value
+        self._steps_only_wait = False
+
+        if not has_ended:  # the handler has offered a pause
+            result = yield from steps
+        elif isinstance(result, Message):  # the handler has only waited
+            return result
+        return (yield from self._finish_steps(exchange, result))
+
+    def _handle_large(self, exchange: Exchange, route: Route, frame: memoryview, body_at: int) -> Steps[Settled]:
+        """Decode, handle and encode a request in steps. `frame` must not be a view of the receive buffer."""
+        request = yield from decode_in_steps(route.request, exchange.header.api_version, frame, body_at, MAX_ELEMENTS)
+        self._context.is_long = True
+        result = self._dispatch(exchange, route, request)
+        if isinstance(result, Generator):
+            return (yield from self._run_and_finish(exchange, result))
+        return (yield from self._finish_steps(exchange, result))
+
+    def _run_and_finish(self, exchange: Exchange, steps: Steps[Settled]) -> Steps[Settled]:
+        result = yield from steps
+        return (yield from self._finish_steps(exchange, result))
+
+    def _finish_steps(self, exchange: Exchange, result: Settled) -> Steps[Settled]:
+        """Do what remains after a handler has returned `result`: run its further steps, and encode a large response."""
+        # A deferred response has further steps already if its wait has ended before the session could listen to it.
+        while isinstance(result, DeferredResponse) and (further_steps := result.take_steps()) is not None:
+            result = yield from further_steps
+
+        if self._placeholder_of_steps is None:
+            return result  # it was built without a wait or a pause, so `_send` can encode it in one piece
+        if not isinstance(result, Message):
+            return result  # there is no message to encode, or none yet
+
+        if exchange.is_observed and not self._is_closed:  # interceptors may change a response until it is encoded
+            self._admission.on_response(exchange, result)
+        header = exchange.header
+        frame = yield from encode_response_frame_in_steps(
+            header.api_key, header.api_version, header.correlation_id, result
+        )
+        encoded = DeferredResponse()  # nothing is deferred here: it only carries the frame to `_on_steps_done`
+        encoded.frame = cast("list[Part]", frame)
+        encoded.complete(result)
+        return encoded
 
     # -- responses ------------------------------------------------------------------------------------------------
 
@@ -624,6 +724,7 @@ class KafkaSession:
             return
         response = result.response if isinstance(result, DeferredResponse) else result
         if response is not None and (self._queue.in_flight or exchange.delay_seconds):
+            # The response is ready, but must wait in the queue, behind earlier ones or for an injected delay.
             deferred = DeferredResponse()
             deferred.complete(response)
             self._queue.add(exchange, deferred)
@@ -631,7 +732,7 @@ class KafkaSession:
             self._send(exchange, response, ())
 
     def _settle(self) -> None:
-        """Send the completed responses at the head of the queue, then continue with buffered requests."""
+        """Move the completed responses at the head of the queue to the output, and arrange for `_continue`."""
         if self._is_closed:
             return
         try:
@@ -640,10 +741,13 @@ class KafkaSession:
             self._close_because(error)
             return
         if self._is_advancing or self._is_continue_scheduled:
-            return
-        # The fsync that has completed these responses may complete more. Each write wakes the client, so gather them.
-        may_complete_more = bool(self._out) and self._queue.in_flight > 0
-        # The caller may be halfway through a change of state, such as a rebalance, which no request may see.
+            return  # `_advance` or `_continue` will write the output, and go on with the buffered frames
+
+        # There are two reasons to leave `_continue` to the next iteration of the event loop.
+        # First, the flush that has completed these responses may complete more. One write for all of them is cheaper.
+        may_complete_more = bool(self._output) and self._queue.in_flight > 0
+        # Second, the code that has completed a response may be halfway through a change of state, as when a rebalance
+        # answers one JoinGroup after the other. A request that started in this call would see the unfinished change.
         has_next_request = self._parked_frame is not None or self._reader.pending_bytes > 0
         if may_complete_more or has_next_request:
             self._is_continue_scheduled = True
@@ -654,7 +758,7 @@ class KafkaSession:
     def _continue(self) -> None:
         self._is_continue_scheduled = False
         if not self._is_closed:
-            self._flush()
+            self._write_output()
             self._advance()
             self._maybe_close()
 
@@ -665,18 +769,20 @@ class KafkaSession:
             if ready is None:
                 return
             self._send(ready.exchange, ready.deferred.response, ready.deferred.frame)
-        self._blocks_later_requests = False
+        self._blocks_later_requests = False  # the queue is empty
 
     def _send(self, exchange: Exchange, response: Message | None, frame: Sequence[Part]) -> None:
-        """Add a response to the output that `_flush` writes. `frame` is its encoding, or empty if it has none yet."""
+        """Add a response to `_output`. `frame` is its encoding, or empty if it has not been encoded yet."""
         if not frame:
             if exchange.is_observed:
                 self._admission.on_response(exchange, response)
             frame = frame_of(exchange, response)
+
+        # An interceptor may have asked to drop the response, to close the connection or to throttle the client.
         if exchange.drops_response:
             release(frame)
         else:
-            self._out += frame
+            self._output += frame
         if exchange.closes_connection:
             raise CloseConnection
         if exchange.throttle_ms:
@@ -699,11 +805,11 @@ class KafkaSession:
         exchange.delay_seconds = 0.0
         self._settle()
 
-    def _flush(self) -> None:
-        out = self._out
+    def _write_output(self) -> None:
+        out = self._output
         if not out:
             return
-        self._out = []
+        self._output = []
         first = out[0]
         if len(out) == 1 and isinstance(first, bytes):
             self._channel.write(first)
@@ -728,7 +834,7 @@ class KafkaSession:
         elif not isinstance(error, CloseConnection):
             _log.error("connection ended: internal error in a request", exc_info=error, extra={"peer": peer})
         if after_responses and self._queue.in_flight:
-            self._flush()  # finished responses must not wait, nor hold their spans if the client disconnects first
+            self._write_output()  # the responses that are already in the output must not wait for the queued ones
             self._is_finishing = True
         else:
             self._close()
@@ -736,6 +842,6 @@ class KafkaSession:
     def _close(self) -> None:
         if self._is_closed:
             return
-        self._flush()
+        self._write_output()
         self._is_closed = True
         self._channel.close()
