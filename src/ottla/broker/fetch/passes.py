@@ -1,20 +1,26 @@
-"""Reads a fetch's partitions once, within its byte limits. That is a *pass*; `reader.py` decides whether to wait.
+"""Reads a fetch's partitions once, within its byte limits. That is a *pass*. Read the top of `reader.py` first.
 
-The limits are Kafka's. Partitions are read in order, and each gets at most its own limit and what remains of the
-request's. The first batch found is returned even if it exceeds both, or a consumer could never get past a large batch.
+The limits are Kafka's. Suppose that a request allows 1 MiB for each partition and 1.5 MiB in all, and that its three
+partitions have plenty of records. They are read in order: the first gets up to 1 MiB, the second what remains of the
+1.5 MiB, and the third nothing. There is one exception. The first batch that a pass finds is returned even if it exceeds
+both limits, or a consumer could never get past a large batch.
 
 A pass must also not harm the other connections, which could happen in three ways:
 
-* **Memory.** Small reads are copied, which is faster than sending them from their files. But a slow consumer keeps the
-  copies in memory. So each pass has an *allowance*. Past a quarter of it the pass asks for file spans instead of
-  copies, and at the allowance it takes no more records.
+* **Memory.** A read returns either a copy of the records, or a *file span*, from which they are sent later. For small
+  reads a copy is faster, but it stays in memory until the consumer has received it. So each pass has an *allowance* of
+  memory. Past a quarter of the allowance the pass asks for file spans, and at the allowance it takes no more records.
 * **Many partitions.** A pass is divided into steps of a few reads each, between which other work may run.
 * **A slow disk.** Reads run on the event loop, which is fastest while the data is in the page cache. Asking the page
   cache first has a cost, so normally reads are only timed. After a slow one, the next `CHECKED_READS` do ask. If the
   data is *cold*, which means not cached, the pass pauses while a thread loads it.
 
-A read of data that is still being loaded from an object store (`engine.ReadResult.pending`) does not pause the pass. It
-counts as empty, and the partition counts as changed when the data has arrived.
+So records can be unavailable in two ways, whose names are alike:
+
+| Where the records are | How the read says so | What the pass does |
+| --- | --- | --- |
+| On the local disk, but cold | It raises the exception `Pending` | It pauses, and then repeats the read |
+| Still in an object store | It is empty, and has the field `pending` | It goes on; the load's end counts as a change |
 """
 
 from __future__ import annotations
@@ -33,9 +39,12 @@ from ottla.errors import InconsistentTopicId, KafkaError, NotLeaderOrFollower, U
 from ottla.model import NO_LEADER_EPOCH
 
 UNLIMITED: Final = 1 << 40
-READS_PER_STEP: Final = 32
-IDLE_PER_READ: Final = 64
-"""How many idle entries count as one read when a step is measured out."""
+_IDLE_ENTRY_COST: Final = 1
+"""The work for an *idle* entry: one that had no records at its last read, and whose partition has not changed since."""
+_READ_COST: Final = 64
+"""The work for an entry whose partition must be read, in the same unit."""
+_STEP_COST: Final = 32 * _READ_COST
+"""The work after which a step ends."""
 SLOW_READ_SECONDS = 0.001  # not `Final`: the simulation lowers it
 CHECKED_READS: Final = 256
 """How many reads check the page cache after one that was slow or had to wait for a thread."""
@@ -81,30 +90,38 @@ class FetchPass:
         self.step_seconds = 0.0
         """The time spent on reads since other work could last run."""
         self.loading: Ticket | None = None
-        """The load of cold data that the next read waits for."""
+        """The load of cold data from the local disk, if the next read waits for one."""
         self.loads = 0
         """How often the next read has waited for a load."""
 
         self.available_bytes = 0
         """What counts towards the request's `min_bytes`."""
         self.is_due = not may_wait or plan.max_wait_ms <= 0 or plan.min_bytes <= 0
-        """Whether the response must be sent without a wait."""
+        """Whether the response must be sent without a wait. That is so from the start if the request does not wait."""
         self.has_known = False
-        """Whether the request has a partition that exists, and so has something to wait for."""
+        """Whether the request has a partition that exists and that the client may read, and so can wait for records."""
+
         if plan.has_session:
+            # A fetch session remembers all of a consumer's partitions, but a pass reads only the *active* ones, such as
+            # those that have changed. More may become active during a wait, so each pass lists the plan's entries anew.
             plan.entries = plan.tracker.active_in_order()
-            self.has_known = len(plan.entries) < len(plan.tracker.entries)  # the others are idle, so they exist
+            # An entry that is left out is idle. Its last read has succeeded, so its partition exists.
+            self.has_known = len(plan.entries) < len(plan.tracker.entries)
 
     @property
     def must_wait(self) -> bool:
+        """Whether the fetch waits after this pass. One without any known partition reports its errors at once."""
         return self.has_known and not self.is_due
 
     def add(self, entry: FetchEntry, read: PartitionRead) -> None:
         """Count the read of the next entry against the limits, and note whether it makes the response due."""
         self.reads.append(read)
         self.loads = 0
+        # A partition is *unknown* if it does not exist, or the client may not read it. Such an error can last. If it
+        # ended the wait for the other partitions, the consumer would poll without a pause. `InconsistentTopicId` is
+        # different: the topic was deleted and created again, and the consumer should learn of that at once.
         if read.is_unknown and not isinstance(read.error, InconsistentTopicId):
-            return  # if this error ended the wait for the other partitions, the consumer would poll without a pause
+            return
         self.has_known = True
         if read.size_bytes:
             self.has_records = True
@@ -113,7 +130,7 @@ class FetchPass:
             if self.memory_bytes < self.allowance:
                 self.left_bytes = max(0, self.left_bytes - read.size_bytes)
             else:
-                self.left_bytes = 0
+                self.left_bytes = 0  # the allowance is used up, so later partitions get no records
         self.available_bytes += available_bytes_of(entry, read)
         if ends_wait(read) or self.available_bytes >= self.plan.min_bytes:
             self.is_due = True
@@ -134,7 +151,11 @@ class PassReader:
         self._clock = clock
         self._memory = memory
         self._long_passes = 0
-        """The passes that are being read in steps. The budget does not count their reads yet, so they share it."""
+        """How many passes are being read in steps.
+
+        `ResponseMemory` counts a response only once it is built. So each of these passes lowers the allowance of a new
+        one, or many passes could each take the same free memory.
+        """
         self._checked_reads = 0
         """How many more reads ask the page cache first."""
 
@@ -156,10 +177,10 @@ class PassReader:
                 current.step_seconds = 0.0
                 loading = current.loading
                 if loading is None:
-                    yield
+                    yield  # offers a pause
                 else:
                     current.loading = None
-                    yield loading.on_done
+                    yield loading.on_done  # waits for the thread
         finally:
             self._long_passes -= 1
 
@@ -170,37 +191,39 @@ class PassReader:
         """
         plan = current.plan
         entries = plan.entries
-        budget = READS_PER_STEP * IDLE_PER_READ
+        cost_left = _STEP_COST
         for index in range(len(current.reads), len(entries)):
-            if budget <= 0 or (may_pause and current.step_seconds >= SLICE_SECONDS):
+            if cost_left <= 0 or (may_pause and current.step_seconds >= SLICE_SECONDS):
                 return True
             entry = entries[index]
             if entry.idle_read is not None:  # nothing has changed since a read found no records
                 current.add(entry, entry.idle_read)
-                budget -= 1
-            elif entry is plan.probed and plan.probe is not None and not current.has_records:
-                # The read that has ended the wait had the limits that apply to the first partition with records.
-                current.add(entry, plan.probe)
-                plan.probe = None
+                cost_left -= _IDLE_ENTRY_COST
+            elif entry is plan.kept_entry and plan.kept_read is not None and not current.has_records:
+                # `DelayedFetch.is_done` has just read this entry, with the request's whole byte limit. That read fits
+                # only if no earlier entry of this pass has records. Otherwise the entry is read again below.
+                current.add(entry, plan.kept_read)
+                plan.kept_read = None
             else:
                 try:
                     read = self._read_timed(current, entry, may_pause)
-                except Pending as pending:  # the data is cold, and a thread has begun to load it
-                    current.loading = pending.ticket
+                except Pending as cold:  # the data is not in the page cache, and a thread has begun to load it
+                    current.loading = cold.ticket
                     current.loads += 1
                     self._checked_reads = CHECKED_READS
                     return True
                 current.add(entry, read)
-                if plan.has_session or not current.is_due:  # otherwise nobody will read this entry again
+                # A watch is needed only if the entry may be read again: by the session's next request, or after a wait.
+                if plan.has_session or not current.is_due:
                     self._watches.add(entry, plan, read)
-                budget -= IDLE_PER_READ
+                cost_left -= _READ_COST
         return False
 
     def _read_timed(self, current: FetchPass, entry: FetchEntry, may_pause: bool) -> PartitionRead:
         """Read one partition within what the pass has left, and decide whether later reads ask the page cache."""
         max_bytes = min(entry.max_bytes, current.left_bytes)
         at_least_one_batch = not current.has_records
-        prefers_span = 4 * current.memory_bytes >= current.allowance
+        prefers_span = 4 * current.memory_bytes >= current.allowance  # a quarter of the allowance is used
         defers_cold = may_pause and self._checked_reads > 0 and current.loads < MAX_LOADS
         started_at = self._clock.monotonic()
         read = self.read_entry(entry, current.plan, max_bytes, at_least_one_batch, prefers_span, defers_cold)
@@ -221,21 +244,25 @@ class PassReader:
         prefers_span: bool = False,
         defers_cold: bool = False,
     ) -> PartitionRead:
-        """Read one partition. Errors are returned in the result. Raises `Pending` only with `defers_cold`."""
+        """Read one partition. Errors are returned in the result.
+
+        With `defers_cold`, the read asks the page cache first, and raises `Pending` if the data is cold.
+        """
         try:
             partition = self._find_partition(entry)
-        except KafkaError as error:  # a denial takes precedence, so that it does not reveal which topics exist
+        except KafkaError as error:
+            # A client without permission is told only that, or it could find out which topics exist.
             return unknown_read(_denial(entry, plan) or error.with_traceback(None))
         denial = _denial(entry, plan)
         if denial is not None:
-            return unknown_read(denial)
+            return unknown_read(denial)  # to this client, the partition is as good as missing
         try:
             partition.check_leader()
             partition.check_leader_epoch(entry.current_leader_epoch)
             if plan.is_follower:
                 raise _follower_error(entry.current_leader_epoch)
             if entry.pending is not None and entry.pending.error is not None:
-                return PartitionRead(NO_OFFSETS, entry.pending.error)
+                return PartitionRead(NO_OFFSETS, entry.pending.error)  # the load from the object store has failed
             if entry.last_fetched_epoch != NO_LEADER_EPOCH:
                 diverging = partition.find_divergence(entry.last_fetched_epoch, entry.fetch_offset)
                 if diverging is not None:
@@ -261,6 +288,7 @@ class PassReader:
 
 
 def _denial(entry: FetchEntry, plan: FetchPlan) -> KafkaError | None:
+    """Return the error for a client that has no permission to read this entry, or None if it has."""
     return None if plan.deny is None else plan.deny(entry)
 
 
@@ -272,7 +300,13 @@ def _follower_error(current_leader_epoch: int) -> KafkaError:
 
 
 def ends_wait(read: PartitionRead) -> bool:
-    """Whether the response is due regardless of `min_bytes`."""
+    """Whether this read makes the response due regardless of `min_bytes`, because waiting would not help.
+
+    * It has an error.
+    * It has a *diverging epoch*. The fetcher has read records that this log does not have, and must be told to go back.
+    * It `is_behind`. For example, it has stopped at the end of an older segment. More records already exist, but only
+      the consumer's next fetch can get them.
+    """
     return read.error is not None or read.diverging_epoch is not None or read.is_behind
 
 

@@ -1,8 +1,18 @@
 """What a fetch reads, and which of its partitions have changed since they were last read.
 
-A partition whose consumer has caught up is *idle*. Its result is kept, and it is not read again until the partition
-reports a change. This holds within one request (before and after its wait) and across the requests of a fetch session,
-whose cost therefore depends only on the partitions that changed.
+* A *plan* is one Fetch request.
+* An *entry* is one partition that the consumer asks for, with the offset to read from.
+* A *tracker* has one consumer's entries, and notes which of them have changed.
+
+Without a fetch session, these belong together: a request for three partitions has one plan, three entries and one
+tracker, and all end with the request.
+
+In a *fetch session* (KIP-227), the broker remembers the consumer's partitions, so that later requests name only what
+is different. The session then owns the entries and the tracker. Each request is a new plan that uses them.
+
+An entry is *idle* if its last read found that the consumer has caught up, and its partition has not changed since.
+That empty read is kept, and the partition is not read again. So if one of a session's 1,000 partitions gets a record,
+the next request reads only that partition.
 """
 
 from __future__ import annotations
@@ -64,9 +74,9 @@ class FetchEntry:
         self.idle_read: PartitionRead | None = None
         """The result of the last read, if the consumer had caught up and nothing has changed since."""
         self.pending: Ticket | None = None
-        """The load that the last read was waiting for."""
+        """The load, as from an object store, of the records that the last read could not return yet."""
         self.watchers: dict[FetchEntry, ChangeTracker] | None = None
-        """The partition's watchers, while this entry is one of them."""
+        """The `Watch.entries` that contains this entry, so that `unwatch` can remove it. None if it is in no watch."""
         # Used only by fetch sessions.
         self.order = 0
         self.is_forgotten = False
@@ -93,10 +103,11 @@ class ChangeTracker:
         """With `is_retained`, the entries stay watched between requests, until `release`."""
         self.entries = entries
         self.active: dict[FetchEntry, None] = {}
-        """The entries that a session's next response must consider."""
+        """The entries that a session's next pass must read, as an ordered set. The pass skips the other entries."""
         self.plans: list[FetchPlan] = []
         """The requests in progress: more than one only if a session is used on several connections."""
         self.latest: FetchPlan | None = None
+        """The request that has begun last, until it ends."""
         self._is_retained = is_retained
         self._scope: object = None
 
@@ -162,11 +173,11 @@ class FetchPlan:
         "has_session",
         "is_follower",
         "isolation",
+        "kept_entry",
+        "kept_read",
         "max_bytes",
         "max_wait_ms",
         "min_bytes",
-        "probe",
-        "probed",
         "tracker",
     )
 
@@ -195,9 +206,10 @@ class FetchPlan:
         """Must differ from the session's previous request whenever `deny` may decide differently."""
         self.changed: dict[FetchEntry, None] = {}
         """The entries that changed since this request last read them."""
-        self.probed: FetchEntry | None = None
-        self.probe: PartitionRead | None = None
-        """The read of `probed` that ended the wait, kept for the response."""
+        self.kept_read: PartitionRead | None = None
+        """The read that has ended the wait. It is kept so that the response can use it without reading again."""
+        self.kept_entry: FetchEntry | None = None
+        """The entry to which `kept_read` belongs."""
 
     @property
     def is_long(self) -> bool:
@@ -205,8 +217,8 @@ class FetchPlan:
         return len(self.tracker.entries) > LONG_ENTRIES
 
     def close(self) -> None:
-        """End the request: stop watching its partitions and release an unused probe."""
-        if self.probe is not None:
-            self.probe.release()
-            self.probe = None
+        """End the request, and release an unused `kept_read`. Its watches end too, unless a session keeps them."""
+        if self.kept_read is not None:
+            self.kept_read.release()
+            self.kept_read = None
         self.tracker.end(self)

@@ -1,26 +1,43 @@
 """Answers a fetch at once if there is enough data, and otherwise lets it wait. The rules are Kafka's.
 
-A fetch makes up to two *passes* over its partitions, which `passes.py` reads:
+The handler describes a Fetch request as a *plan* (`FetchPlan`). The plan has the request's limits, and one *entry*
+(`FetchEntry`) for each partition, with the offset to read from. A *pass* reads the plan's entries once, in order, and
+gives one *read* (`PartitionRead`) for each entry: some records, no records, or an error.
 
-1. The first pass finds out whether the response is due. That is so if the request does not wait, `min_bytes` are
-   available, a partition has an error or a diverging epoch, or a read has stopped at the end of an older segment.
-   A partition that is unknown from the start does not end the wait for the others.
-2. Otherwise the fetch releases what it has read, so that no records are kept in memory, and waits as a `DelayedFetch`.
-   When a partition changes (`watches.py`), the fetch reads only that partition, to see whether the response is due now.
-3. When the response is due or `max_wait_ms` has passed, the last pass reads the records for the response.
+## One ordinary fetch
 
-Nearly all fetches are quick, and should not pay for a generator. But one with many partitions or a slow disk must be
-read in steps, so that other connections are served meanwhile. The caller therefore takes one of two paths:
+A consumer has read all of partitions 0 and 1. It asks for at least 1 byte (`min_bytes`), and will wait up to 500 ms.
 
-    begin -> read_quickly -- True ---> settle ----------> the reads
-      |           |                      |
-      |           | False                +-- waits -----> `reply` is called with the reads
-      |           v
-      +---> fetch_in_steps -----------------------------> the reads
-    (long plan)   |
-                  +-- waits --> `ready` is called, and runs read_in_steps --> the reads
+1. The *first pass* reads both partitions, and finds no records. It leaves a *watch* on each partition, which is a note
+   that the entry must be read again when the partition changes.
+2. There is nothing to send, so the fetch waits as a `DelayedFetch` in the *purgatory*. That is Kafka's name for the
+   place where requests wait for an event or a deadline.
+3. A producer's record in partition 1 becomes readable, and the broker calls `notify`. The watch marks the entry of
+   partition 1 as changed, and the purgatory *wakes* the fetch: it calls `DelayedFetch.is_done`.
+4. `is_done` reads only the changed entry. It finds enough bytes, so the response is *due*: it must be sent now.
+5. The *last pass* collects the reads for the response. The plan is then *closed*, which means that it hears of no
+   further change.
 
-`fetch` is the upper path in one call, and never pauses. Each path closes the plan, also if its wait is cancelled.
+If no record arrives, step 5 happens after the 500 ms. If the response is due in step 1, the first pass's reads are the
+response. A fetch that finds too few bytes releases them before it waits, so that it keeps no records in memory.
+
+A response can be due with less than `min_bytes`. `ends_wait` and `FetchPass`, both in `passes.py`, have those cases.
+`watches.py` explains the watches, and `plan.py` how the requests of a fetch session share their entries.
+
+## The order of the calls
+
+Nearly all fetches are quick, and should not pay for a generator. The handler serves them like this:
+
+1. `begin` returns the first pass, and `read_quickly` reads it.
+2. `settle` returns the reads if the response is due. Otherwise the fetch waits, and `reply` gets the reads later.
+
+A fetch with many partitions (`FetchPlan.is_long`), or one that `read_quickly` could not complete, must not keep the
+event loop from other connections. So the handler goes on in steps, with the same first pass:
+
+1. `fetch_in_steps` completes the first pass, and returns the reads if the response is due.
+2. Otherwise the fetch waits, and `ready` is called later. `ready` must run `read_in_steps`, which makes the last pass.
+
+These methods close the plan themselves, also if its wait is cancelled.
 """
 
 from __future__ import annotations
@@ -39,14 +56,15 @@ from ottla.broker.runtime.time_slices import SLICE_SECONDS, Steps, TimeSlices
 from ottla.clock import Clock
 
 WAKES_PER_STEP = 128  # not `Final`: the simulation lowers it
+"""How many waiting fetches are woken between two checks of whether the time slice is used up."""
 
 Reply = Callable[[list[PartitionRead]], None]
-"""Receives one read for each of the plan's `entries`, in order, and owns their spans."""
+"""Receives one read for each of the plan's `entries`, in order. It must send or release each of those reads."""
 
 
 @final
 class DelayedFetch:
-    """A plan in the purgatory. It remembers each partition's available bytes, so a wake reads only what changed."""
+    """A fetch that waits. It remembers how many bytes each partition has, so a wake reads only the changed ones."""
 
     __slots__ = ("_on_finish", "_passes", "_sizes", "_total_bytes", "_watches")
 
@@ -64,22 +82,28 @@ class DelayedFetch:
                     read.release()
 
     def is_done(self, key: FetchPlan) -> bool:
-        """Read the partitions that changed, and return whether the response is due."""
+        """Read the partitions that have changed, and return whether the response is due.
+
+        The purgatory passes the key under which the fetch waits. That key is the fetch's own plan (see `_wait`).
+        """
         plan = key
         changed, plan.changed = plan.changed, {}
         for entry in changed:
             max_bytes = min(entry.max_bytes, plan.max_bytes)
             read = self._passes.read_entry(entry, plan, max_bytes, at_least_one_batch=True)
-            self._watches.add(entry, plan, read)
+            self._watches.add(entry, plan, read)  # the change has ended the previous watch
             self._total_bytes += read.size_bytes - self._sizes.get(entry, 0)
             if ends_wait(read) or self._total_bytes >= plan.min_bytes:
-                plan.probed, plan.probe = entry, read  # the last pass need not repeat this read
+                # Keep this read, so that the last pass need not repeat it.
+                plan.kept_entry = entry
+                plan.kept_read = read
                 return True
             self._sizes[entry] = read.size_bytes
             read.release()
         return False
 
     def finish(self) -> None:
+        """Called by the purgatory when the wait ends, because the response is due or the time is up."""
         self._on_finish()
 
 
@@ -107,10 +131,13 @@ class FetchReader:
         self._watches = Watches(self.notify)
         self._passes = PassReader(node_id, find_partition, self._watches, clock, memory)
         self._wakes_left = WAKES_PER_STEP
-        """The wakes until the time slice is checked. The count spans calls, since one flush advances many logs."""
+        """How many more fetches may be woken before the time slice is checked.
+
+        The count goes on across calls of `notify`, because one flush can cause many calls that each wake only a few.
+        """
 
     def fetch(self, plan: FetchPlan, reply: Reply) -> list[PartitionRead] | Waiting[FetchPlan]:
-        """Return the reads if the response is due; otherwise return the wait, after which `reply` receives them."""
+        """Make the whole first pass without a pause, however long that takes, and then do as `settle` does."""
         first = self.begin(plan)
         self._passes.read_at_once(first)
         return self.settle(first, reply)
@@ -132,7 +159,7 @@ class FetchReader:
         return True
 
     def settle(self, first: FetchPass, reply: Reply) -> list[PartitionRead] | Waiting[FetchPlan]:
-        """Return the reads of a complete first pass, or else the wait after which `reply` receives the reads."""
+        """Return the first pass's reads if the response is due. Otherwise return a wait, which ends in `reply`."""
         plan = first.plan
         if first.must_wait:
             delayed = DelayedFetch(self._passes, self._watches, first, partial(self._reply, plan, reply))
@@ -141,6 +168,7 @@ class FetchReader:
         return first.reads
 
     def _reply(self, plan: FetchPlan, reply: Reply) -> None:
+        """Make the last pass of a plan whose wait has ended, and give its reads to `reply`."""
         last = self._passes.begin(plan, may_wait=False)
         self._passes.read_at_once(last)
         plan.close()
@@ -158,8 +186,8 @@ class FetchReader:
             plan.close()
             return first.reads
         delayed = DelayedFetch(self._passes, self._watches, first, ready)
-        # Records may have arrived between two steps, in a partition that had already been read. Their wake has found
-        # nobody in the purgatory, so without this check the fetch would wait although its response is due.
+        # Records may have arrived between two steps, in a partition that had already been read. The fetch was not in
+        # the purgatory yet, so nothing has woken it. Without this check, it would wait although its response is due.
         if delayed.is_done(plan):
             return (yield from self.read_in_steps(plan))
         return self._wait(plan, delayed)
@@ -175,7 +203,8 @@ class FetchReader:
 
     def _wait(self, plan: FetchPlan, delayed: DelayedFetch) -> Waiting[FetchPlan]:
         deadline = self._clock.monotonic() + plan.max_wait_ms / 1000
-        waiting = self._purgatory.wait(delayed, (plan,), deadline)
+        keys = (plan,)  # the watches know which plans a change concerns, so a fetch is woken by its plan
+        waiting = self._purgatory.wait(delayed, keys, deadline)
         waiting.on_cancel = plan.close
         return waiting
 
@@ -189,10 +218,14 @@ class FetchReader:
 
     def notify(self, partitions: list[Partition]) -> None:
         """Report that reading these partitions may give a new result, and complete the fetches that are now due."""
-        self._wake(self._watches.fire(partitions), 0)
+        plans = self._watches.fire(partitions)
+        self._wake(plans, 0)
 
     def _wake(self, plans: list[FetchPlan], start: int) -> None:
-        """Wake the plans from `start` on. One record can complete thousands, so this pauses when the slice is over."""
+        """Wake the plans from the index `start` on. A plan that is not waiting in the purgatory is unaffected.
+
+        One record can complete thousands of fetches. So when the time slice is used up, the rest wait for the next one.
+        """
         for index in range(start, len(plans)):
             if self._wakes_left <= 0:
                 if self._time_slices.is_over():
