@@ -107,9 +107,11 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             clock=clock,
             on_retry=on_retry,
         )
-        # An application's subclass may already use any private name that this class has not used in a release, such as
-        # `_core`. So a new member belongs in the core, whose own name is mangled.
+        # Add no attribute to this class; put new state in the core. Applications subclass `Consumer`, and a new name
+        # such as `_core` could collide with one of theirs. Python mangles `__core`, so that name cannot collide. The
+        # five names below it were already in a release, so no working subclass uses them.
         self.__core = core
+        # Despite its name, this always exists. It runs `process`, `transform` and `replay`, and closes the consumer.
         self._running_call = ConsumerCalls(core, self, self._letter_reader)
         # These shortcuts save a lookup in the methods that run for each record.
         self._cluster = core.cluster
@@ -139,6 +141,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         listener is raised after the consumer has closed. Later offset lookups and commits reconnect.
         """
         self._cluster.check_loop()
+        # If the application may not have finished the last poll's records, move the position back before the commit.
         self._poller.unread_unfinished(sys.exception())
         await self._running_call.close()
 
@@ -482,8 +485,11 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
     def lag(self, partition: TopicPartition) -> int | None:
         """Get the distance from the position to the high watermark, or under READ_COMMITTED the last stable offset.
 
-        The end is that of the last Fetch response. While `process` holds fetches back, it looks the end up every 5
-        seconds. The records that it has read and not finished count too.
+        Records that have been fetched and still wait in the buffer count towards the lag. While `process` runs, the
+        records that `process` has taken from the buffer and not finished count too.
+
+        The partition's end comes from the last Fetch response. If `process` has stopped fetching because its handlers
+        are behind, the consumer looks the end up every 5 seconds.
 
         Args:
             partition: An assigned partition.
@@ -790,7 +796,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             The iterator.
         """
         take = self._poller.batch_taker(max_records, join_batches)
-        return self._poller.iterate(take, self if until_end else None)
+        until_end_of = self if until_end else None  # the poller finds the end through this consumer's public methods
+        return self._poller.iterate(take, until_end_of)
 
     def records(self, *, until_end: bool = False) -> AsyncIterator[ConsumerRecord[ReadKeyT, ReadValueT]]:
         """Iterate over records until the consumer is closed. Raises the errors of `next_record`.
@@ -802,7 +809,10 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Returns:
             The iterator.
         """
-        return self._poller.iterate(lambda _: self._poller.take_record(), self) if until_end else self
+        if not until_end:
+            return self
+        # The poller passes the offset at which to stop. Only a batch has to be cut there, so it is ignored here.
+        return self._poller.iterate(lambda _end_offset: self._poller.take_record(), until_end_of=self)
 
     def __aiter__(self) -> Self:
         return self

@@ -15,12 +15,15 @@ application has finished it. A position can be ahead of the finished work in two
 1. A poll moves the position past its result at once, while the application is still working on that result. The next
    poll or commit shows that the work is done. But `assign`, `subscribe`, `unsubscribe` and closing may auto-commit
    without another poll, for example while an exception unwinds the stack. So each of them first calls
-   `Poller.unread_unfinished`, which moves the position back unless the last result is known to be finished.
+   `Poller.unread_unfinished`. To *unread* a result is to move the position back to its first record, and that method
+   does so unless the last result is known to be finished.
 2. A worker reads far ahead of its handlers. So the position that the application sees comes from `progress`, and
    `progress` is told of each seek, pause and removed partition. `progress.py` explains this.
 
-A position can also be behind. The blocking consumer takes records from a *loan* on its own thread, and the position
-catches up only when the loan is recalled. So `FetchCollector.recall` comes before each use of a position.
+A position can also be behind. The blocking consumer runs on the application's thread, and to ask the event loop for
+each record would be slow. So the collector lends that thread some buffered records, which is a *loan* (`loan.py`). The
+position stays where it is meanwhile. `FetchCollector.recall` takes the unused records back, and moves the position past
+the used ones. So code that needs an exact position recalls the loan first.
 
 One event loop owns all of this state. A method that does not await is therefore atomic.
 """
@@ -242,7 +245,7 @@ class ConsumerCore:
         return self.progress.position(state) if state.has_position else None
 
     async def wait_for_position(self, partition: TopicPartition) -> int:
-        """Wait until a partition has a position, and return it as `known_position` does."""
+        """Wait for a position that `known_position` has not found. That call has already recalled any loan."""
         while True:
             state = self.subscription.state(partition)  # raises if a rebalance has removed it during the wait
             if state.has_position:
@@ -254,14 +257,18 @@ class ConsumerCore:
             await self.poller.wait_for_change(None)
 
     def lag(self, partition: TopicPartition) -> int | None:
-        """Return the number of offsets that are not read yet or are pending, or None if that is not known yet."""
+        """Return the number of offsets that are left to handle, or None if that is not known yet.
+
+        Those are the offsets from the position on, fetched or not, and the records that are pending in a worker.
+        """
         self.collector.recall()
         state = self.subscription.state(partition)
-        unread = state.stable_lag if self.settings.isolation_level is IsolationLevel.READ_COMMITTED else state.lag
-        if unread is None:
+        is_read_committed = self.settings.isolation_level is IsolationLevel.READ_COMMITTED
+        after_position = state.stable_lag if is_read_committed else state.lag
+        if after_position is None:
             return None
         pending_records, _ = self.progress.pending(state)
-        return unread + pending_records
+        return after_position + pending_records
 
     def seek(self, partition: TopicPartition, offset: int | OffsetAndMetadata) -> None:
         self.cluster.check_loop()
@@ -273,8 +280,10 @@ class ConsumerCore:
         if state.topic_id not in (ZERO_TOPIC_ID, topic_id_of(self.cluster, partition.topic)):
             state.epochs.clear()  # they belong to a deleted topic
         state.seek(target.offset, target.leader_epoch)
+        # The offset is meant for the topic that has this name now, so forget the id of any earlier topic. But a group
+        # assigns a partition together with its topic id. That id is *pinned*, and only a rebalance may change it.
         if not state.is_pinned:
-            state.topic_id = ZERO_TOPIC_ID  # the offset is meant for the current topic of that name
+            state.topic_id = ZERO_TOPIC_ID
         self.fetcher.kick_soon()
 
     def seek_to_time(self, partitions: Sequence[Partitions], timestamp_ms: int) -> None:
@@ -299,6 +308,8 @@ class ConsumerCore:
         states = dict(self.subscription.states)
         committed = await group.committed(list(states)) if states else {}
         self.progress.check_seek(states.values())  # not earlier, since a worker may read records during the lookup
+        # A program that calls this after `assign` and before its first poll chooses its own start, and so manages its
+        # offsets itself. In that case, this turns auto-commit off.
         group.commits.note_own_start()
         for partition, state in states.items():
             self.collector.forget(state)

@@ -22,16 +22,22 @@ The member is in one of four states:
                |
             REMOVED <-- from any state: the coordinator rejects the member, or the application stops polling
 
-| State | Shown by | Heartbeats |
+| State | Shown by | `_send_heartbeats` sends |
 |---|---|---|
-| JOINING | `_synced_identity` is None | None are needed, since a waiting JoinGroup keeps the session alive |
+| JOINING | `_synced_identity` is None | No |
 | SYNCED | `_synced_identity` is set | Yes |
-| PREPARING | The same, while `_follow_assignments` is between its wait and the next join | Yes |
+| PREPARING | `_synced_identity` is still set, and `_must_rejoin` is set or the pattern matches other topics | Yes |
 | REMOVED | `removal`, in the base class, is set | No |
 
-`GroupMembership.run` starts the three tasks of this class, and cancels them when the member is removed.
-`_follow_assignments` walks through the first three states. `_send_heartbeats` keeps the session alive, and sets
-`_must_rejoin` when it learns that a rebalance is due. `_support_lease` matters only while a worker runs.
+While the coordinator holds a member's JoinGroup or SyncGroup, it keeps that member's session alive. Between those two
+requests the session timeout runs, so the work between them must be short.
+
+`GroupMembership.run` starts the three tasks of this class, and cancels them when the member is removed:
+
+* `_follow_assignments` walks through the first three states.
+* `_send_heartbeats` keeps the session alive, and sets `_must_rejoin` when it learns that a rebalance is due.
+* `_support_lease` sends heartbeats in the state JOINING, but only while a worker runs. A worker depends on the member's
+  *lease*, which is the time for which the member can be sure that it still owns its partitions (`lease.py`).
 
 This is one rebalance, in which member A owns partitions 0 and 1, and member B arrives:
 
@@ -53,9 +59,9 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Coroutine, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ottla.client.errors import raise_error
 from ottla.client.group.assignors import ASSIGNORS, is_cooperative
@@ -94,9 +100,9 @@ NO_GENERATION: Final = -1
 JOIN_GRACE_MS: Final = 5_000
 """Added to the rebalance timeout, for which the coordinator may hold a JoinGroup."""
 HELD_JOIN_SECONDS: Final = 1.0
-"""A JoinGroup that has not failed by then may be waiting in a rebalance, so earlier errors are no longer raised."""
+"""A JoinGroup that has not failed after this time is probably being held for a rebalance."""
 LONG_JOIN_SECONDS: Final = 10.0
-"""A coordinator that holds a JoinGroup this long is working. It is more than a group's initial rebalance delay."""
+"""A coordinator that holds a JoinGroup this long is working. The time exceeds a group's initial rebalance delay."""
 SEVERAL_MEMBERS_FROM: Final = 3
 """The first version of LeaveGroup that takes a list of members."""
 MIN_PATTERN_SECONDS: Final = 0.1
@@ -170,7 +176,8 @@ class ClassicMembership(GroupMembership):
             # JOINING
             assigned = await self._rebalance()
 
-            # SYNCED. If the next rebalance is due before a poll has taken this assignment, it is withdrawn.
+            # SYNCED. `race` waits for the first of its arguments, and cancels the other. So if the next rebalance is
+            # due before a poll has taken this assignment, the assignment is withdrawn.
             await race(self._apply_assignment(assigned), self._must_rejoin.wait())
             await self._wait_until_rebalance_is_due()
 
@@ -182,10 +189,10 @@ class ClassicMembership(GroupMembership):
         await self._assigner.revoke(list(self._assigner.owned))
 
     async def _wait_until_rebalance_is_due(self) -> None:
-        if self._pattern is None:
-            await race(self._must_rejoin.wait())
-        else:
-            await race(self._must_rejoin.wait(), self._watch_pattern())
+        reasons: list[Coroutine[Any, Any, object]] = [self._must_rejoin.wait()]
+        if self._pattern is not None:
+            reasons.append(self._watch_pattern())
+        await race(*reasons)
 
     def _reset(self, removal: KafkaError) -> None:
         self._generation_id = NO_GENERATION
@@ -241,6 +248,7 @@ class ClassicMembership(GroupMembership):
         if self._settings.group_instance_id is None:
             return False
         assigned_topics = {partition.topic for partition in assigned}
+        # `has_changed_topics` is set if this membership replaces an earlier one, because `subscribe` was called again.
         return self.has_changed_topics or not assigned_topics.issubset(self._joined_topics)
 
     async def _join(self) -> JoinGroupResponse:
@@ -329,10 +337,18 @@ class ClassicMembership(GroupMembership):
 
     @contextmanager
     def _ending_outage_if_held(self) -> Iterator[None]:
-        """End the current outage if the coordinator holds a JoinGroup, which shows that it is working.
+        """Keep the time for which the coordinator holds a JoinGroup from counting as an outage.
 
-        Otherwise the errors before and after a long rebalance would count as one long outage. A JoinGroup that times
-        out shows nothing.
+        An *outage* is a series of failed requests that has lasted for `api_timeout_ms`, counted from `_failing_since`.
+        The base class then stores the last error, which a worker or a read with `until_end` raises.
+
+        A long rebalance must not look like an outage, which could happen in two ways:
+
+        * An error was stored before this JoinGroup, and would be raised although the coordinator is back. So the error
+          is forgotten after `HELD_JOIN_SECONDS`. That may be done early, because the next failure stores one again.
+        * One request fails before the rebalance and one after it, and all the time between them would count. So the
+          count restarts if the JoinGroup was held for `LONG_JOIN_SECONDS`. That needs more certainty, or a coordinator
+          that fails each JoinGroup slowly would never be reported. A JoinGroup that has timed out proves nothing.
         """
         loop = asyncio.get_running_loop()
         sent_at = loop.time()
@@ -341,14 +357,18 @@ class ClassicMembership(GroupMembership):
             yield
         finally:
             timer.cancel()
-            if LONG_JOIN_SECONDS <= loop.time() - sent_at < self._rebalance_timeout_ms / 1000:
-                self._failing_since = loop.time()
+            held_seconds = loop.time() - sent_at
+            has_timed_out = held_seconds >= self._rebalance_timeout_ms / 1000
+            if held_seconds >= LONG_JOIN_SECONDS and not has_timed_out:
+                self._failing_since = loop.time()  # matters only if a later request of this join fails
 
     @contextmanager
     def _watching_brokers(self) -> Iterator[None]:
         """Refresh the metadata while the coordinator holds a request, which it may do for minutes.
 
-        A frozen coordinator looks like a long rebalance. A refresh disconnects once the cluster has fenced it.
+        A frozen coordinator looks like a long rebalance. But the cluster soon drops a frozen broker from its metadata.
+        When a refresh shows that, the client closes its connections to that broker. The held request then fails, and
+        the member looks for the new coordinator.
         """
         loop, cluster = asyncio.get_running_loop(), self._link.cluster
         seconds = cluster.settings.connection.request_timeout_ms / 1000
@@ -375,9 +395,11 @@ class ClassicMembership(GroupMembership):
             await self._retry(cluster.refresh)  # the leader may know of a newer topic
         topic_ids = {partition: topic_id_of(cluster, partition.topic) for partition in assigned}
 
-        # A partition whose topic was deleted and created again has a new topic id. It is revoked, but not added, since
-        # its offset would be fetched here, before the revocation has committed. It returns with the next rebalance.
+        # A partition is revoked if it is no longer assigned, or if its topic id has changed. The id changes when the
+        # topic is deleted and created again.
         revoked = sorted(partition for partition, topic_id in owned.items() if topic_ids.get(partition) != topic_id)
+        # A partition with a changed id is still in `owned`, so it is not added here. Its start offset would be looked
+        # up below, before the revocation's commit, and so could be outdated. It returns with the next rebalance.
         added = {partition: topic_ids[partition] for partition in sorted(topic_ids) if partition not in owned}
 
         # An open transaction delays this lookup, and the application may have to return from its poll to end that
@@ -436,7 +458,8 @@ class ClassicMembership(GroupMembership):
             member_id=identity.member_id,
             group_instance_id=identity.instance_id,
         )
-        # The successor of a frozen coordinator waits for the member for only one session.
+        # If the coordinator freezes, another broker takes over, and removes each member that it does not hear from
+        # within one session timeout. So wait no longer than that, or the member would look for that broker too late.
         timeout_ms = min(connection.request_timeout_ms, self._settings.session_timeout_ms)
         sent_at = self._lease.now()
         response = await connection.call(ApiKey.HEARTBEAT, request, HeartbeatResponse, timeout_ms)

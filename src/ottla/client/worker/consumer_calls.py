@@ -54,7 +54,7 @@ class ConsumerCalls(RunningCall["PartitionSource"]):
         self._new_reader = new_reader
         self._replay: Replay | None = None
         self._reader_at_error: object = None
-        """The task that had polled last when an error ended the worker."""
+        """The task that had polled last when an error ended the worker. `problems` uses it to notice a later poll."""
 
     # ---- the worker
 
@@ -168,6 +168,7 @@ class ConsumerCalls(RunningCall["PartitionSource"]):
         """Return the value of `ConsumerStatus.problems` at the loop time `now`."""
         core = self.core
         failure = self.describe_error()
+        # A worker polls on a task of its own, which ends with the worker. So any later poll comes from another task.
         has_polled_since = core.poller.reader is not self._reader_at_error
         if failure is not None and not has_polled_since:
             return {"stopped": failure}
