@@ -19,6 +19,9 @@ other brokers. So a deletion takes four steps:
 A deletion cannot be undone, so a required group whose position is unknown has finished nothing. This package stores
 nothing, and adds no work to Produce, Fetch or a commit. `docs/design/unread.md` has the limits and the size caps.
 
+The parts get the broker as a `ShareHost`. That is only a narrow view of `Broker`, named after the share groups for
+which it was written. The parts use it for every kind of group.
+
     parts.py            creates the parts below, for one broker
     guard.py            starts a review when an engine asks for one
     review.py           one review: what may be deleted, and who has missed what

@@ -73,14 +73,16 @@ class Backlogs:
                 self._health.resolve(ProblemKind.BACKLOG, subject)
 
     def _still_exists(self, group_id: str, partition: Partition, backlog: Backlog) -> bool:
-        """Return False if the records are gone, the topic's settings have changed, or another broker leads now."""
+        """Return whether this broker still leads the partition, and the group still keeps expired records in it."""
         config = partition.config
         is_topic_deleted = partition.topic_id not in self._topics.by_id
         is_required = group_id in config.ottla_required_groups
-        is_still_expired = "delete" in config.cleanup_policy and 0 <= config.retention_ms <= backlog.retention_ms
+        deletes_by_age = "delete" in config.cleanup_policy and config.retention_ms >= 0  # -1 keeps records for ever
+        # The records had expired under the retention of that time, so they have also expired under a shorter one.
+        is_still_expired = deletes_by_age and config.retention_ms <= backlog.retention_ms
         if is_topic_deleted or not is_required or not is_still_expired:
             return False
         try:
             return partition.offsets().log_start_offset < backlog.offsets.stop
-        except KafkaError:
+        except KafkaError:  # this broker no longer serves the partition
             return False

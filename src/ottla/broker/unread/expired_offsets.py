@@ -78,13 +78,17 @@ class ExpiredOffsets:
             yield
 
     def _count_partition(self, loss: Loss, partition: Partition, unread: range) -> Steps[None]:
-        """Add the records among the `unread` offsets to a loss."""
-        empty = yield from self._calls.empty_offsets(partition, unread)
-        if not empty.has_inspected(unread):
-            # The inspection may have ended early because the offsets were deleted under it. They would all count as
-            # records, even markers. Leave them out, since the review of that deletion has counted them.
+        """Add the records among the `unread` offsets to a loss.
+
+        Not every offset holds a record: it may be a transaction marker, for example. So the leader *inspects* the
+        offsets, and reports which are empty. It may stop early, and an offset that it has not inspected counts too.
+        """
+        inspection = yield from self._calls.empty_offsets(partition, unread)
+        if not inspection.has_inspected(unread):
+            # The inspection may have stopped because retention has just deleted the next offsets. They would all count
+            # as records, even markers. Leave them out, since the review of that deletion has counted them.
             (log_start,) = yield from self._calls.start_offsets([partition.topic_partition])
-            if isinstance(log_start, int) and log_start > empty.inspected.stop:
+            if isinstance(log_start, int) and log_start > inspection.inspected.stop:
                 unread = range(log_start, unread.stop)
-                empty = yield from self._calls.empty_offsets(partition, unread)
-        self._losses.add(loss, unread, empty)
+                inspection = yield from self._calls.empty_offsets(partition, unread)
+        self._losses.add(loss, unread, inspection)

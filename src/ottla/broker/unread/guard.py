@@ -20,7 +20,7 @@ from ottla.engine import DeletionReview, PlannedDeletion
 from ottla.model import TopicPartition
 
 REVIEW_SECONDS: Final = 10.0
-"""A review begins no call after this time. It still waits for a call that it has begun."""
+"""A review begins no call after this time. It still waits up to `CALL_TIMEOUT_MS` for a call that it has begun."""
 
 
 class GroupGuard:

@@ -22,7 +22,10 @@ class LogInspector:
     def read_empty_offsets(
         self, partition: PartitionRef, offsets: range, max_bytes: int
     ) -> Steps[EmptyOffsets | KafkaError]:
-        """Serve `Peers.read_empty_offsets`: inspect the first of these offsets, by reading about `max_bytes`."""
+        """Serve `Peers.read_empty_offsets`: read about `max_bytes`, beginning at the start of `offsets`.
+
+        The result says how far that read has got, and which of the offsets up to there hold no record.
+        """
 
         def read(reader: LogReader) -> ShareChunk:
             # A read is repeated after a wait for the disk or the object store. Meanwhile the broker may have closed, or

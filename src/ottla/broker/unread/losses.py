@@ -60,15 +60,15 @@ class Losses:
         self._clock = clock
         self._unknown_quiet_until = -math.inf
 
-    def add(self, loss: Loss, missed: range, empty: EmptyOffsets) -> None:
+    def add(self, loss: Loss, missed: range, inspection: EmptyOffsets) -> None:
         """Count the records among the `missed` offsets of one partition. The warning follows in `report`."""
-        count = empty.count_records(missed)
+        count = inspection.count_records(missed)
         if count == 0:
             return
         tally = self.tallies.setdefault(loss, LossTally())
         tally.records += count
         tally.unlogged_records += count
-        if not empty.has_inspected(missed):
+        if not inspection.has_inspected(missed):
             tally.is_exact = False
         tally.kept_until = self._clock.monotonic() + KEPT_SECONDS
 

@@ -109,6 +109,8 @@ def _read_shard(
 ) -> Steps[None]:
     """Add a shard's positions to `found`. Raises `KafkaError` if the shard is not served."""
     yield from shards.wait_for(number)
+    # The two coordinators store different objects. The group coordinator wraps each shard, and keeps the positions in
+    # the shard's `offsets`. The share coordinator stores the shard itself.
     if shards.topic == OFFSETS_TOPIC:
         shard = shards.get(number).shard
         positions = shard.offsets.positions(partitions)

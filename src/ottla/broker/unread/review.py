@@ -67,10 +67,11 @@ class GroupReview:
         self._partitions = {partition.topic_partition: partition for partition in deletions}
         yield from self._collect_positions(list(deletions), node_id)
         for partition, deletion in deletions.items():
+            # Find the offsets that are *due*: those that would be deleted if the topic had no required groups. Records
+            # are protected from the given offset on, and `ALL_FINISHED` is beyond every offset, so it protects none.
             due_end = deletion.deletable_before(protected_from=ALL_FINISHED)
             if due_end > 0 and self._calls.is_wanted():
                 with suppress(KafkaError):  # the partition was deleted, or has a new leader
-                    # These offsets would be deleted if the topic had no required groups.
                     due = range(partition.offsets().log_start_offset, due_end)
                     yield from self._inspect(partition, deletion, due)
             yield
@@ -106,14 +107,14 @@ class GroupReview:
         has read everything, so it is judged by its first unread record, and not by its position.
         """
         unread = range(max(position, due.start), due.stop)
-        empty = yield from self._inspect_until_record(group_id, partition, position, unread)
-        first_unread = empty.first_record
+        inspection = yield from self._inspect_until_record(group_id, partition, position, unread)
+        first_unread = inspection.first_record
         deletable_end = deletion.deletable_before(protected_from=first_unread)
         if deletable_end < due.stop:  # this group keeps records that would otherwise be deleted
             backlog = Backlog(
                 offsets=range(first_unread, due.stop),
                 retention_ms=partition.config.retention_ms,
-                begins_with_record=first_unread in empty.inspected,
+                begins_with_record=first_unread in inspection.inspected,
             )
             self._backlogs.add(group_id, partition, backlog)
         else:
@@ -128,7 +129,9 @@ class GroupReview:
         if backlog is not None and backlog.begins_with_record and backlog.offsets.start == unread.start:
             # The group has not moved since an earlier review found a record here. Without this shortcut, every pass of
             # retention would read that old segment again, for as long as the group is away.
-            self._empty_offsets[key] = EmptyOffsets(inspected=range(unread.start, unread.start + 1))
+            # So make up the result of that read: one offset was inspected, and it was not empty.
+            first_offset_only = range(unread.start, unread.start + 1)
+            self._empty_offsets[key] = EmptyOffsets(inspected=first_offset_only, ranges=())
         elif key not in self._empty_offsets:
             self._empty_offsets[key] = yield from self._calls.empty_offsets(partition, unread, until_record=True)
         return self._empty_offsets[key]
@@ -166,8 +169,8 @@ class GroupReview:
             current_position = self._local.current(group_id, partition) or 0  # the group may have read on
             first_missed = max(offsets.start, position, current_position)
             missed = range(first_missed, offsets.stop)
-            empty = self._empty_offsets_after(partition, position)
-            self._losses.add(Loss(group_id, name.topic, cause), missed, empty)
+            inspection = self._empty_offsets_after(partition, position)
+            self._losses.add(Loss(group_id, name.topic, cause), missed, inspection)
 
     # -- what both phases look up -------------------------------------------------------------------------------------
 

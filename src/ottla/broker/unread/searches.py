@@ -20,8 +20,14 @@ from ottla.errors import UnknownTopicOrPartition
 from ottla.model import TopicPartition
 
 CALL_TIMEOUT_MS: Final = 5_000
+"""How long a search waits for one call to a coordinator or a leader, including the retries of that call.
 
-_log = logging.getLogger("ottla.broker.unread.readers")  # the released name
+A review makes several calls, and begins none after `guard.REVIEW_SECONDS`. Keep this timeout well below that limit, or
+one silent broker uses up a whole review.
+"""
+
+# An earlier release logged these messages under this name, and operators may have configured it. So the name stays.
+_log = logging.getLogger("ottla.broker.unread.readers")
 
 T = TypeVar("T")
 
