@@ -8,6 +8,7 @@ from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log.crash import LastRun, Shutdown
 from ottla.storage.log.loading import LoadPoint
 from ottla.storage.log.recovery import bytes_to_validate
+from ottla.storage.log.resume_points import INTERVAL_BYTES
 from tests.storage.harness import CLEAN, UNCLEAN, make_batch, make_host, open_log
 
 BATCH_BYTES = len(make_batch())
@@ -159,3 +160,15 @@ def test_a_sync_of_the_volume_does_not_vouch_for_records_whose_fsync_may_have_fa
     point = LoadPoint(LastRun(shutdown, is_volume_synced=True), recovery_point=5)
     host, _ = make_host(fsync=True)
     assert open_log(tmp_path, CONFIG, host=host, point=point).flushed_offset == flushed_offset
+
+
+@pytest.mark.parametrize(("shutdown", "has_point"), [(Shutdown.KILL, False), (Shutdown.POWER_CUT, True)])
+def test_no_resume_point_vouches_for_records_that_wait_for_the_next_flush(tmp_path, shutdown, has_point):
+    log = open_log(tmp_path, LogConfig())
+    while log.size_bytes < INTERVAL_BYTES:
+        log.append(make_batch(value=bytes(100_000)), 0)
+    log.close()
+    (points := tmp_path / "resume-points").unlink(missing_ok=True)
+    host, _ = make_host(fsync=True)
+    open_log(tmp_path, LogConfig(), host=host, point=LoadPoint(LastRun(shutdown, is_volume_synced=True)))
+    assert points.exists() == has_point

@@ -496,18 +496,19 @@ def _open(log: LoadingLog, scope: _Scope, next_flush_from: int | None, *, is_res
     if is_reset or not opened.size_bytes:
         opened.pending_flush.add_created(files=(), directories=_directory_and_parent(log))
     if _uses_resume_points(log):
-        opened.resume_writer = _new_resume_writer(log, scope.resume)
+        opened.resume_writer = _new_resume_writer(log, scope.resume, is_synced=next_flush_from is None)
     return opened
 
 
-def _new_resume_writer(log: LoadingLog, resume: ResumePoint | None) -> ResumeWriter:
+def _new_resume_writer(log: LoadingLog, resume: ResumePoint | None, *, is_synced: bool) -> ResumeWriter:
     """Return the object with which the log's flushes will store resume points."""
     active = log.segments[-1]
     path = active.path if RESUME_POINTS in log.names else None
     writer = ResumeWriter(log.filesystem, path, _bytes_before_resume_point(active, resume))
-    if log.last_run.needs_validation:
-        # Store a point now, if one is due, so that the next recovery need not validate the same batches again. This is
-        # done even if `_sync_validated` has left the last sync of those batches to the next flush.
+    if log.last_run.needs_validation and is_synced:
+        # Store a point now, if one is due, so that the next recovery need not validate the same batches again. If their
+        # sync was left to the next flush, that flush stores the point. Otherwise the flush could fail just before a
+        # second kill, and the next recovery would trust the point instead of writing those batches again.
         writer.take(active, log.producers)
         writer.store(log.directory)
     return writer
