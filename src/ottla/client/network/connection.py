@@ -117,6 +117,7 @@ class Connection(asyncio.BufferedProtocol):
         """If a timeout has closed the connection, the loop time at which the broker's silence began."""
         self.may_lack_login = False
         """Whether the broker has closed the connection as a listener with SASL would; see `sasl_hint.py`."""
+        self._is_closed_by_client = False
         self.request_timeout_ms = settings.request_timeout_ms
         self._settings = settings
         self._loop = asyncio.get_running_loop()
@@ -285,6 +286,7 @@ class Connection(asyncio.BufferedProtocol):
         return as_coroutine(self._close)
 
     def _close(self) -> asyncio.Future[None]:
+        self._is_closed_by_client = True
         closed = asyncio.shield(self._lost)
         if self.is_open and self._transport is not None and not self._transport.get_write_buffer_size():
             self._transport.close()
@@ -296,6 +298,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def abandon(self) -> None:
         """Close without waiting; requests in flight end with `ConnectionLost`."""
+        self._is_closed_by_client = True
         if self._transport is not None and not self._lost.done():
             self._transport.abort()
 
@@ -325,7 +328,8 @@ class Connection(asyncio.BufferedProtocol):
             if not isinstance(exc, tls.SSLError):
                 self._reason += self._tls_hint()
                 has_only_greeted = self._last_response_key == ApiKey.API_VERSIONS
-                self.may_lack_login = has_only_greeted and self._settings.authenticate is None
+                is_anonymous = self._settings.authenticate is None
+                self.may_lack_login = has_only_greeted and is_anonymous and not self._is_closed_by_client
         if self.on_lost is not None:  # first, so that the receivers find the pool without this connection
             self.on_lost(self)
         if self._reauthentication is not None:
