@@ -63,6 +63,8 @@ def write_examples(directory):
         for block in blocks(page):
             if block.language == "python" and "ottla" in block.text:
                 name = block.value if block.mark == "elsewhere" else str(block)
+                if block.mark == "file" and block.value == "mailer.py":  # the next example of its page imports it
+                    name = "mailer"
                 programs.setdefault(directory / (re.sub(r"\W", "_", name) + ".py"), []).append(block.text)
     for path, texts in programs.items():
         path.write_text("\n".join([*texts, NO_ANNOTATIONS_NEEDED]), encoding="utf-8")
