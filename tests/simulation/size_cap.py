@@ -4,7 +4,7 @@ import asyncio
 import re
 
 from tests.simulation.faults import Faults
-from tests.simulation.model import require
+from tests.simulation.model import DAY_MS, require
 from tests.simulation.network import check
 
 BROKER_RESOURCE, DELETE = 4, 1
@@ -52,8 +52,11 @@ def expose_to_cap(world):
 
 
 async def size_cap(world, auditor):
-    """A generous cap deletes nothing. A tight one is met as far as it can be, and only from plain `delete` topics."""
-    topic = await auditor.must(auditor.create, "capped", 2, {"retention.ms": -1, "segment.ms": 1})
+    """A generous cap deletes nothing. A tight one is met as far as it can be, and only from plain `delete` topics.
+
+    The cap may spare the topics with `retention.ms=-1`. `out_of_space.py` checks that it does.
+    """
+    topic = await auditor.must(auditor.create, "capped", 2, {"retention.ms": 10_000 * DAY_MS, "segment.ms": 1})
     await auditor.check_writes(topic.partitions * world.random.randint(1, 5))
     await auditor.must(set_cap, auditor, 100 * total_bytes(world))
     await asyncio.sleep(45)
@@ -72,8 +75,11 @@ async def size_cap(world, auditor):
 
     async def check_size():
         sizes = segment_sizes(world)
-        deletable = [one for one in exposed if any(sizes.get(str(one), [])[:-1])]
-        require(total_bytes(world) <= limit_bytes or not deletable, "cap exceeded", limit_bytes, deletable, sizes)
+        kept = [one for one in exposed if one.topic.retention("ms") is None]
+        spared_bytes = min(sum(sum(sizes.get(str(one), [])) for one in kept), limit_bytes // 2)
+        deletable = [one for one in exposed if one not in kept and any(sizes.get(str(one), [])[:-1])]
+        is_met = total_bytes(world) <= limit_bytes + spared_bytes
+        require(is_met or not deletable, "cap exceeded", limit_bytes, deletable, sizes)
 
     await world.eventually(check_size)
     await auditor.must(set_cap, auditor, None)
