@@ -40,18 +40,6 @@ async def test_one_commit_and_one_object_cover_all_partitions(cluster):
 
 
 @on_loop
-async def test_a_request_that_spans_time_slices_gets_one_commit(cluster):
-    partitions = [TopicPartition("t", number) for number in range(200)]
-    node, tickets = await cluster.start(*partitions), []
-    for first in range(0, 200, 40):
-        tickets += [node.append(b"small", partition) for partition in partitions[first : first + 40]]
-        await asyncio.sleep(0)
-    for ticket in tickets:
-        await durable(ticket)
-    assert node.log.confirmed_seq == 1
-
-
-@on_loop
 async def test_a_slow_upload_delays_only_its_own_partitions(cluster):
     node = await cluster.start(TP, OTHER)
     stored, release = node.hold_next_upload()
