@@ -103,7 +103,7 @@ class FetchPass:
 
         if plan.has_session:
             # A fetch session remembers all of a consumer's partitions, but a pass reads only the *active* ones, such as
-            # those that have changed. More may become active during a wait, so each pass lists the plan's entries anew.
+            # those that have changed. More may become active during a wait, so each pass lists the entries again.
             plan.entries = plan.tracker.active_in_order()
             # An entry that is left out is idle. Its last read has succeeded, so its partition exists.
             self.has_known = len(plan.entries) < len(plan.tracker.entries)
@@ -251,7 +251,7 @@ class PassReader:
         try:
             partition = self._find_partition(entry)
         except KafkaError as error:
-            # A client without permission is told only that, or it could find out which topics exist.
+            # Without permission, a client gets no other error, or it could find out which topics exist.
             return unknown_read(_denial(entry, plan) or error.with_traceback(None))
         denial = _denial(entry, plan)
         if denial is not None:

@@ -36,7 +36,7 @@ class Watch:
 
     def __init__(self) -> None:
         self.entries: dict[FetchEntry, ChangeTracker] = {}
-        """Each entry with its tracker, which is told of the change."""
+        """Each entry with its tracker, which is notified of the change."""
         self.idle_read: PartitionRead | None = None
         """The latest read that had caught up. It holds only for `idle_offset` and `idle_isolation`."""
         self.idle_offset = 0
@@ -50,7 +50,7 @@ class Watches:
     __slots__ = ("_on_loaded", "by_partition")
 
     def __init__(self, on_loaded: Callable[[list[Partition]], None]) -> None:
-        """`on_loaded` is told of a partition when records that a read could not return yet have been loaded."""
+        """`on_loaded` is called with a partition when records that a read could not return yet have been loaded."""
         self._on_loaded = on_loaded
         self.by_partition: dict[Partition, Watch] = {}
 

@@ -1,6 +1,6 @@
 """`TrimReview`: counts the records that a trim (DeleteRecords) takes from groups that have not read them.
 
-A trim deletes what it is told to, even if a required group still needs it. Its review serves only to report the loss.
+A trim deletes the requested records, even if a required group still needs them. Its review only reports the loss.
 
 Only the log can tell a record from a transaction marker, so the review should end before the trim begins. But a trim
 is also how an operator frees a full disk, when a coordinator may not respond. So the trim waits only briefly. If the

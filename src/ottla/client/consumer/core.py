@@ -18,7 +18,7 @@ application has finished it. A position can be ahead of the finished work in two
    `Poller.unread_unfinished`. To *unread* a result is to move the position back to its first record, and that method
    does so unless the last result is known to be finished.
 2. A worker reads far ahead of its handlers. So the position that the application sees comes from `progress`, and
-   `progress` is told of each seek, pause and removed partition. `progress.py` explains this.
+   `progress` is notified of each seek, pause and removed partition. `progress.py` explains this.
 
 A position can also be behind. The blocking consumer runs on the application's thread, and to ask the event loop for
 each record would be slow. So the collector lends that thread some buffered records, which is a *loan* (`loan.py`). The

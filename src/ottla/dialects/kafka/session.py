@@ -7,7 +7,7 @@ requests. And all connections share one event loop, so a session must neither bl
 
 A client sends an ApiVersions request. It arrives as a *frame*, which is the bytes of one request or response.
 
-1. `received` is told of the new bytes. It calls `_advance`, which handles the buffered frames one after the other.
+1. `received` runs when bytes arrive. It calls `_advance`, which handles the buffered frames one after the other.
 2. `_handle_general` decodes the frame. It creates an `Exchange`, which describes the request until it is answered.
 3. `_dispatch` shows the request to the *interceptors*, and then calls the handler. An interceptor is a hook that checks
    permissions, applies quotas, counts requests or injects a test's faults. `_admission` holds all of them.
