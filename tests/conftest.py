@@ -61,6 +61,13 @@ def pytest_collection():
 
 
 @pytest.fixture
+def caplog(caplog):
+    """Keep earlier tests out of this test's log. asyncio logs a future's unseen exception when it is collected."""
+    gc.collect()
+    return caplog
+
+
+@pytest.fixture
 def stall_warnings(monkeypatch):
     """Let brokers in this process log their stalls."""
     monkeypatch.setattr(STALL_LOGGER, "disabled", False)
