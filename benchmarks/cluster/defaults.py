@@ -58,7 +58,11 @@ class Cluster(NamedTuple):
 
 
 def start_services(stack: ExitStack, store: str) -> Cluster:
-    postgres = stack.enter_context(Postgres(fsync=True))
+    return start_beside(stack, stack.enter_context(Postgres(fsync=True)), store)
+
+
+def start_beside(stack: ExitStack, postgres: Postgres, store: str) -> Cluster:
+    """Start the store and the delaying proxies, for a PostgreSQL that is running already."""
     database = stack.enter_context(delayed(postgres.create_database(), postgres.port, DATABASE_SECONDS))
     if store == "s3":
         seaweedfs = stack.enter_context(isolated_seaweedfs())

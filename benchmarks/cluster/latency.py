@@ -5,6 +5,9 @@ python -m benchmarks.cluster.latency [--rounds 3] [--seconds 25] [--store s3 dat
 Each load gets a new cluster, so it never runs beside the background work of an earlier load. The links are those of
 `benchmarks.cluster.defaults`.
 
+PostgreSQL has the disk to itself, as it does in a real cluster. The broker's cache and the object store are in memory,
+because writing them back to the same disk can delay a commit by half a second.
+
 With 200 partitions, the broker packs its small commits about every ten seconds. The worst second of a load therefore
 shows the latency during a pack, and the median second shows the latency without one.
 
@@ -16,12 +19,14 @@ from __future__ import annotations
 
 import argparse
 import os
+import tempfile
 from collections.abc import Sequence
 from contextlib import ExitStack
 from statistics import median
 from typing import Final
+from unittest.mock import patch
 
-from benchmarks.cluster.defaults import STORES, start_services, warm_up_kafka
+from benchmarks.cluster.defaults import STORES, start_beside, warm_up_kafka
 from benchmarks.cluster.services import count_commits
 from benchmarks.java import DefaultProducer, Paced
 from benchmarks.loads import plural
@@ -29,9 +34,11 @@ from benchmarks.processes import cpu_seconds
 from benchmarks.report import KAFKA, Sheet, progress, publish
 from benchmarks.systems import SYSTEMS
 from benchmarks.target import Target, started
+from tests.cluster.services import Postgres
 
 MEGABYTES_PER_SECOND: Final = 5
 WARM_UP_SECONDS: Final = 2
+MEMORY_FOLDER: Final = "/dev/shm"
 
 Figures = dict[str, float]
 
@@ -60,16 +67,18 @@ def measure_kafka(java: DefaultProducer, kafka: Target, partitions: int, seconds
 
 def measure_cluster(java: DefaultProducer, store: str, partitions: int, seconds: float) -> Figures:
     with ExitStack() as stack:
-        cluster = start_services(stack, store)
+        postgres = stack.enter_context(Postgres(fsync=True))
+        stack.enter_context(patch.object(tempfile, "tempdir", MEMORY_FOLDER))
+        cluster = start_beside(stack, postgres, store)
         target = stack.enter_context(started(cluster.system))
         topic = warm_up(java, target, partitions)
 
         def read_counters() -> Figures:
-            commits, _ = count_commits(cluster.postgres, cluster.database)
+            commits, _ = count_commits(postgres, cluster.database)
             return {
                 "commits per MB": commits,
                 "broker's CPU, ms per MB": target.server.cpu_seconds() * 1000,
-                "PostgreSQL's CPU, ms per MB": cpu_seconds(cluster.postgres.process.pid) * 1000,
+                "PostgreSQL's CPU, ms per MB": cpu_seconds(postgres.process.pid) * 1000,
             }
 
         before = read_counters()
