@@ -10,7 +10,7 @@ class UnknownItem(Exception):
     """No later attempt can ship this order."""
 
 
-DEAD_LETTERS = DeadLetters("shipping.dead", bad=UnknownItem)  # create it with retention.ms=-1
+DEAD_LETTERS = DeadLetters("shipping.dead", bad=UnknownItem)
 
 
 async def ship(record: ConsumerRecord[bytes, Order]) -> None:
