@@ -38,6 +38,7 @@ from tests.cluster.services import Postgres
 
 MEGABYTES_PER_SECOND: Final = 5
 WARM_UP_SECONDS: Final = 2
+SPARE_WAL_FILES: Final = 20
 MEMORY_FOLDER: Final = "/dev/shm"
 
 Figures = dict[str, float]
@@ -49,6 +50,16 @@ def warm_up(java: DefaultProducer, target: Target, partitions: int) -> str:
     java.send_paced(target.address, topic, MEGABYTES_PER_SECOND, WARM_UP_SECONDS)
     os.sync()
     return topic
+
+
+def prepare_wal_files(postgres: Postgres) -> None:
+    """Give a new PostgreSQL the spare WAL files that it has in service.
+
+    It would otherwise fill a new file of 16 MB with zeros every three seconds, while all commits wait.
+    """
+    for _ in range(SPARE_WAL_FILES):
+        postgres.sql("select pg_logical_emit_message(false, 'filler', ''), pg_switch_wal()")
+    postgres.sql("checkpoint")
 
 
 def latencies(paced: Paced) -> Figures:
@@ -68,6 +79,7 @@ def measure_kafka(java: DefaultProducer, kafka: Target, partitions: int, seconds
 def measure_cluster(java: DefaultProducer, store: str, partitions: int, seconds: float) -> Figures:
     with ExitStack() as stack:
         postgres = stack.enter_context(Postgres(fsync=True))
+        prepare_wal_files(postgres)
         stack.enter_context(patch.object(tempfile, "tempdir", MEMORY_FOLDER))
         cluster = start_beside(stack, postgres, store)
         target = stack.enter_context(started(cluster.system))
