@@ -9,10 +9,9 @@ PostgreSQL has the disk to itself, as it does in a real cluster. The broker's ca
 because writing them back to the same disk can delay a commit by half a second.
 
 With 200 partitions, the broker packs its small commits about every ten seconds. The worst second of a load therefore
-shows the latency during a pack, and the median second shows the latency without one.
+shows the latency during a pack, unless the disk has paused for longer. A load of 6 s ends before the first pack.
 
-The targets are a median with 200 partitions of 1.25 times that with 12, and a p99 in the worst second of twice that in
-the median second.
+The targets are a median with 200 partitions of 1.25 times that with 12, and a p99 during a pack of twice that without.
 """
 
 from __future__ import annotations

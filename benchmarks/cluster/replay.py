@@ -5,7 +5,7 @@ python -m benchmarks.cluster.replay [--megabytes 400] [--rounds 3] [--store data
 The links are those of `benchmarks.cluster.defaults`. Each round starts a new broker. Only sealed segments are read,
 because a broker loads the rest of a partition before it serves any of it.
 
-The target is 0.8 of the bare reads, with as many at a time as the broker makes.
+It is compared with bare reads, of which as many run at a time as the broker makes.
 """
 
 from __future__ import annotations
