@@ -9,6 +9,7 @@ from ottla.client import Admin, Batched, ClusterSettings, DeadLetters, Retry, sy
 from ottla.client.admin import ConfigResource, ResourceType
 from ottla.client.errors import LockLost
 from ottla.client.worker.letters.letter_format import ERROR, PROVISIONAL, REPLAYED, letter_id
+from ottla.errors import OutOfSpace
 from ottla.protocol.apis import ApiKey
 from tests.client.worker.processing import FOREVER, Handler, dead_letters, member
 from tests.client.worker.queues import (
@@ -47,6 +48,19 @@ async def set_limit(limit):
 
 async def refuse_letters(is_refusing=True):
     await configure(ConfigResource(ResourceType.TOPIC, "dead"), {"max.message.bytes": "1" if is_refusing else "9999"})
+
+
+def run_out_of_space(script):
+    """Refuse the dead-letter topic as the size cap or a full disk does. Returns a function that makes room again."""
+
+    def guard(partition, config, size_bytes):
+        if partition.topic == "dead":
+            raise OutOfSpace("no room")
+        return 0
+
+    space = script.world.machine.process.server.broker.space
+    space.add_guard(guard)
+    return lambda: space.remove_guard(guard)
 
 
 async def prepare_last_delivery(script):
@@ -358,6 +372,46 @@ async def test_a_silent_topic_holds_up_the_stop_only_briefly_and_is_logged(scrip
     assert script.loop.now - began < 16
     expected = "job t-0@0 is in its last delivery" if missing == "letter" else "job t-0@0 has finished, but a replay"
     assert script.warnings[0].startswith(expected)
+
+
+# ---- the topic has no room for the letter
+
+
+@pytest.mark.parametrize("is_limit_known", [True, False])
+@staged
+async def test_a_job_that_kills_its_worker_waits_until_there_is_room_for_its_letter(script, is_limit_known):
+    await prepare_last_delivery(script)
+    if not is_limit_known:
+        silence(script, ApiKey.DESCRIBE_CONFIGS)
+    script.loop.call_later(200, run_out_of_space(script))  # after api_timeout_ms and delivery_timeout_ms
+    await run_until_killed(script, lambda _: "kill")
+    await asyncio.sleep(5)
+    assert await replayed() == [0]
+
+
+@staged
+async def test_a_worker_says_why_it_waits_and_goes_on_when_there_is_room(script):
+    await prepare_last_delivery(script)
+    make_room = run_out_of_space(script)
+    async with working(handler := Jobs(default=0), on_error=POLICY) as consumer:
+        await script.append("t", 1)
+        await asyncio.sleep(130)
+        assert (handler.started, list(consumer.status().problems)) == ([], ["dead_letters"])
+        assert script.warnings[0].startswith("no job runs until job t-0@0 is stored in the dead-letter topic")
+        make_room()
+        await asyncio.sleep(5)
+        assert (handler.finished, await lag(), consumer.status().is_healthy) == ([0, 1], 0, True)
+
+
+@staged
+async def test_an_early_delivery_under_an_unknown_limit_does_not_wait_for_room(script):
+    await prepare(script, 1)
+    await use_up(1)
+    silence(script, ApiKey.DESCRIBE_CONFIGS)
+    run_out_of_space(script)
+    async with working(handler := Jobs(default=0), on_error=POLICY):
+        await asyncio.sleep(70)
+        assert handler.finished == [0]
 
 
 # ---- the topic refuses the letter

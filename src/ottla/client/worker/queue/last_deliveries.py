@@ -21,8 +21,11 @@ that has crashed can store nothing. So the worker stores the job first:
 A receipt is stored only after the handler has returned, so a crash at any later step can only make a job run twice.
 
 The time from the broker's delivery to step 3 remains unprotected, since a handler that is already running may kill the
-worker. Only the broker's own dead-letter topic covers that gap. If the topic does not take the letter in time, the job
-runs without it: the next stop would lose a job that only waits, whereas a job that runs will probably finish.
+worker. Only the broker's own dead-letter topic covers that gap.
+
+Step 3 waits as long as the broker is unreachable or out of space. The job may have killed its earlier workers, so
+running it without a letter would lose it. Waiting does not cure other errors, such as a missing topic. After those, the
+job runs without its letter, because the next stop would lose a job that only waits.
 """
 
 from __future__ import annotations
@@ -40,6 +43,7 @@ from ottla.client.share.locks import RecordLock
 from ottla.client.share.member import ShareGroupMember
 from ottla.client.worker.jobs import Ending, Job
 from ottla.client.worker.letters.letter_format import place_of
+from ottla.client.worker.letters.outside_failures import is_cluster_outage
 from ottla.client.worker.letters.writer import DeadLetterWriter, StoredLetter, retry_delay_seconds
 from ottla.client.worker.queue.acknowledgements import Acknowledgements
 from ottla.client.worker.queue.delivery_limit import DEFAULT_LIMIT, LOWEST_LIMIT, DeliveryLimit
@@ -77,11 +81,21 @@ class _Delivery:
     def record(self) -> ConsumerRecord:
         return cast(ConsumerRecord, self.lock.record)
 
+    @property
+    def is_probably_last(self) -> bool:
+        """Any deployment makes healthy jobs come again, so under an unknown limit this assumes the default one."""
+        return self.is_known_last or self.lock.record.delivery_count >= DEFAULT_LIMIT
+
+    @property
+    def needs_letter(self) -> bool:
+        return self.letter is None and self.ending is Ending.UNFINISHED
+
 
 class LastDeliveries:
     """Follows each delivery that may be the last with a task, from `add` until its letter or receipt is stored.
 
-    Other jobs wait at most `patience_seconds` for a letter. Without `DeadLetters`, no delivery is followed.
+    If the topic refuses a letter for good, jobs wait for `patience_seconds`. Without `DeadLetters`, no delivery is
+    followed.
     """
 
     def __init__(
@@ -121,7 +135,7 @@ class LastDeliveries:
         if letters is None or lock.record.delivery_count < LOWEST_LIMIT:
             return
         delivery = self._deliveries[lock] = _Delivery(lock)
-        self._holds[delivery] = self._loop.call_later(self._patience_seconds, self._go_on_without_letter, delivery)
+        self._hold_for_letter(delivery)
         task = asyncio.create_task(self._follow(letters, delivery))
         self._tasks.add(task)
         task.add_done_callback(partial(self._forget, delivery))
@@ -173,10 +187,7 @@ class LastDeliveries:
         if has_deliveries_left or not letters.can_store(delivery.record):
             return
         delivery.is_known_last = limit is not None
-        # Any deployment makes healthy jobs come again. So without the limit, only a job that has reached the default
-        # limit is worth a warning, and is counted if it does not finish.
-        is_probably_last = delivery.is_known_last or delivery_count >= DEFAULT_LIMIT
-        if is_probably_last and not delivery.is_known_last:
+        if delivery.is_probably_last and not delivery.is_known_last:
             self._limit.warn_of_unknown_limit()
 
         await self._store_letter(letters, delivery)
@@ -191,7 +202,7 @@ class LastDeliveries:
         if delivery.ending is Ending.SUCCEEDED:
             while not await self._try(delivery, partial(letters.store_receipt, delivery.letter)):
                 await asyncio.sleep(MAX_RETRY_SECONDS)
-        elif delivery.ending is Ending.UNFINISHED and is_probably_last:
+        elif delivery.ending is Ending.UNFINISHED and delivery.is_probably_last:
             await self._leave_to_replay(letters, delivery)
 
     async def _store_letter(self, letters: DeadLetterWriter, delivery: _Delivery) -> None:
@@ -202,7 +213,7 @@ class LastDeliveries:
 
         failures = 0
         while delivery.ending is Ending.UNFINISHED and not await self._try(delivery, store):
-            if self._is_topic_broken:
+            if self._is_topic_broken and not _is_worth_waiting_for(delivery):
                 self._go_on_without_letter(delivery)
             failures += 1
             await asyncio.sleep(min(retry_delay_seconds(failures), MAX_RETRY_SECONDS))
@@ -260,8 +271,23 @@ class LastDeliveries:
 
     # ---- holding other jobs back
 
+    def _hold_for_letter(self, delivery: _Delivery) -> None:
+        self._holds[delivery] = self._loop.call_later(self._patience_seconds, self._review_hold, delivery)
+
+    def _review_hold(self, delivery: _Delivery) -> None:
+        """Decide whether the worker keeps waiting for a letter that is overdue."""
+        if _is_worth_waiting_for(delivery):
+            message = (
+                "no job runs until job %s is stored in the dead-letter topic, and stopping this worker may lose that "
+                "job; check that the broker is reachable, and that neither its disk nor its size cap is full"
+            )
+            self._worker.throttle.remind(_log, message, place_of(delivery.record))
+            self._hold_for_letter(delivery)
+        else:
+            self._go_on_without_letter(delivery)
+
     def _go_on_without_letter(self, delivery: _Delivery) -> None:
-        if delivery in self._holds and delivery.letter is None and delivery.ending is Ending.UNFINISHED:
+        if delivery in self._holds and delivery.needs_letter:
             self._is_topic_broken = True
             message = "job %s is not stored as a dead letter yet; the worker goes on, but a crash may now lose the job"
             _log.error(message, place_of(delivery.record))
@@ -273,11 +299,18 @@ class LastDeliveries:
             self._member.locks.changed.set()  # wakes the source, which starts and fetches jobs
 
 
+def _is_worth_waiting_for(delivery: _Delivery) -> bool:
+    """Return whether a job depends on a letter that the topic will take once the broker is back or has room."""
+    # The producer retries such errors by itself, so the first of them arrives only after `delivery_timeout_ms`.
+    is_temporary = delivery.error is None or is_cluster_outage(delivery.error)
+    return delivery.needs_letter and delivery.is_probably_last and is_temporary
+
+
 def _report_unstored(delivery: _Delivery) -> None:
     """Log what the end of a stop has cut short. This is never throttled, since it may be a job's only trace."""
     place, cause = place_of(delivery.record), delivery.error or "the topic has not answered before the end of the stop"
     if delivery.ending is Ending.SUCCEEDED:
         _log.warning("job %s has finished, but a replay may run it again, because it has no receipt: %s", place, cause)
-    elif delivery.ending is Ending.UNFINISHED and delivery.letter is None:
+    elif delivery.needs_letter:
         message = "job %s %s its last delivery and cannot be stored as a dead letter, so the broker may give it up: %s"
         _log.error(message, place, "is in" if delivery.is_known_last else "may be in", cause)
