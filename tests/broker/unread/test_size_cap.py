@@ -126,6 +126,7 @@ async def test_producers_of_the_full_topic_wait_until_its_group_has_caught_up(sc
     (problem,) = cap_problems(scene)
     assert (problem.topic, problem.group, problem.is_outage) == ("t", group, False)
     assert f"producers to t wait, because the required group {group!r} has not finished" in problem.message
+    assert "or raise the cap; if the records may be lost, trim the topic" in problem.message
     assert not await is_refused(scene, letters)
     await scene.move(group, 300)
     assert await scene.start_after(MINUTE) > 0

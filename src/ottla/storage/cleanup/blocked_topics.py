@@ -59,16 +59,19 @@ class BlockedTopics:
         if len(holder.groups) > 1:
             names = " and ".join(map(repr, holder.groups))
             reason = f"the required groups {names} have not finished"
-            remedy = f"run the groups' consumers, remove them from the topic's {REQUIRED_GROUPS}"
+            remedy = "run the groups' consumers or raise the cap"
+            release = f"remove the groups from the topic's {REQUIRED_GROUPS}"
         elif holder.groups:
             reason = f"the required group {holder.groups[0]!r} has not finished"
-            remedy = f"run the group's consumers, remove it from the topic's {REQUIRED_GROUPS}"
+            remedy = "run the group's consumers or raise the cap"
+            release = f"remove the group from the topic's {REQUIRED_GROUPS}"
         else:
             reason = "retention.ms=-1 keeps"
-            remedy = "give the topic a retention.ms"
+            remedy = "raise the cap"
+            release = "give it a retention.ms"
         message = (
             f"{self._setting}: producers to {topic} wait, because {reason} {holder.kept_bytes} bytes of its records, "
-            f"and {POLICY_SETTING} is block; {remedy}, trim the topic, or raise the cap"
+            f"and {POLICY_SETTING} is block; {remedy}; if the records may be lost, trim the topic or {release}"
         )
         return problem_of_topic(ProblemKind.SIZE_CAP, _subject(topic), message, topic, holder.groups)
 
