@@ -30,8 +30,6 @@ LATEST_TIERED_TIMESTAMP: Final = -5
 EARLIEST_PENDING_UPLOAD_TIMESTAMP: Final = -6
 
 NO_OFFSET: Final = -1
-NOT_COMMITTED: Final = "ottla.not.committed"
-"""The metadata of an offset in OffsetFetch that is no commit, but the log start at which a required group begins."""
 NO_TIMESTAMP_MS: Final = -1
 NO_LEADER_EPOCH: Final = -1
 NO_PRODUCER_ID: Final = -1

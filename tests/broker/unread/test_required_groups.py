@@ -5,8 +5,9 @@ from unittest.mock import patch
 
 import pytest
 
+from ottla.client import OffsetAndMetadata, TopicPartition, sync
+from ottla.dialects.kafka.handlers.offset_fetch import NOT_COMMITTED
 from ottla.errors import InvalidConfig, KafkaStorageError
-from ottla.model import NOT_COMMITTED
 from tests.broker.unread.harness import LASTING_OFFSETS, REQUIRED, on_scene
 from tests.simulation.loop import DAY, HOUR, MINUTE
 from tests.simulation.size_cap import set_cap, total_bytes
@@ -211,7 +212,8 @@ async def fetch_named(scene, group_id, numbers):
     return [(row.partition_index, row.committed_offset) for row in response.topics[0].partitions]
 
 
-async def fetch_all(scene, group_id):
+async def fetch_all(scene, group_id, software="apache-kafka-java"):
+    await scene.client.call("API_VERSIONS", 3, client_software_name=software, client_software_version="1.0")
     response = await scene.client.call("OFFSET_FETCH", 7, group_id=group_id, topics=None)
     return [(row.committed_offset, row.metadata) for topic in response.topics for row in topic.partitions]
 
@@ -238,7 +240,7 @@ async def test_a_log_that_cannot_be_opened_gives_its_stored_start(scene, trimmed
 
 
 @on_scene()
-async def test_a_request_for_all_topics_gets_the_start_where_a_required_group_has_no_offset(scene):
+async def test_kafkas_tools_get_the_start_where_a_required_group_has_no_offset(scene):
     await scene.create("new,old,share", partitions=2, segments=1)
     await scene.move("old", 1, 1)
     await scene.move("share", 1)
@@ -249,6 +251,23 @@ async def test_a_request_for_all_topics_gets_the_start_where_a_required_group_ha
     assert await fetch_all(scene, "share") == await fetch_all(scene, "later") == []
     await scene.configure(REQUIRED, "later")
     assert (await fetch_all(scene, "new"), len(await fetch_all(scene, "later"))) == ([], 2)
+
+
+@pytest.mark.parametrize("software", ["ottla-python", "librdkafka", "kafka-python"])
+@on_scene()
+async def test_other_clients_get_only_the_offsets_that_a_required_group_has_committed(scene, software):
+    """A program may give a group without offsets its first ones, or copy a group's offsets to another broker."""
+    await scene.create("new,old", partitions=2, segments=1)
+    await scene.move("old", 1, 1)
+    assert (await fetch_all(scene, "new", software), await fetch_all(scene, "old", software)) == ([], [(1, "")])
+
+
+def test_a_commit_counts_even_if_a_tool_has_copied_the_metadata_of_a_start(ottla_broker):
+    ottla_broker.produce("t", "unread")
+    copied = {TopicPartition("t", 0): OffsetAndMetadata(0, metadata=NOT_COMMITTED)}
+    with sync.Admin(ottla_broker.address) as admin:
+        admin.groups.commit("g", copied)
+        assert admin.groups.committed("g") == copied
 
 
 @on_manual_clock()

@@ -19,7 +19,7 @@ from ottla.client.requests.chunks import chunks
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.errors import GroupIdNotFound, KafkaError, UnknownTopicOrPartition, UnsupportedVersion
 from ottla.health.lag import partition_lag, sum_lags
-from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, NOT_COMMITTED, TopicPartition
+from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.list_groups import ListedGroup, ListGroupsRequest, ListGroupsResponse
 from ottla.protocol.messages.offset_fetch import OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponse
@@ -194,7 +194,7 @@ async def _batched_positions(cluster: Cluster, node_id: int, names: Sequence[str
             TopicPartition(topic.name, row.partition_index): _Position(row.committed_offset, row.metadata or "")
             for topic in group.topics
             for row in topic.partitions
-            if row.committed_offset >= 0 and row.metadata != NOT_COMMITTED
+            if row.committed_offset >= 0
         }
         for group in response.groups
         if not group.error_code and not any(row.error_code for topic in group.topics for row in topic.partitions)

@@ -13,7 +13,7 @@ from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.network.cluster import Cluster
 from ottla.errors import KafkaError, UnknownTopicId, UnknownTopicOrPartition, error_for_code
-from ottla.model import NO_OFFSET, NOT_COMMITTED, ZERO_TOPIC_ID, TopicId, TopicPartition
+from ottla.model import NO_OFFSET, ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.offset_commit import (
     OffsetCommitRequest,
@@ -288,7 +288,7 @@ def _take(
     error = error_for_code(error_code)
     if error is not None and not isinstance(error, UnknownTopicOrPartition):
         raise error
-    if error is None and committed.metadata != NOT_COMMITTED:
+    if error is None:
         found[partition] = committed
 
 

@@ -78,6 +78,8 @@ class RequestContext:
         self.api_key = -1
         self.api_version = api_version
         self.client_id: str | None = None
+        self.client_software = ""
+        """The name that the client's library has given in ApiVersions."""
         self.is_long = False
         """True if the request is large enough that the handler should work in steps."""
 

@@ -44,6 +44,7 @@ def handle(request: ApiVersionsRequest, context: RequestContext) -> ApiVersionsR
             return ApiVersionsResponse(error_code=error_code)
     response = ApiVersionsResponse(api_keys=list(_ADVERTISED))
     if version >= SOFTWARE_FROM_VERSION:
+        context.client_software = request.client_software_name
         _add_features(response, context)
     return response
 

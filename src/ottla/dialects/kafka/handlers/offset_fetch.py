@@ -7,9 +7,10 @@ offset that a power loss could undo.
 For a partition that the request names, a group in `ottla.required.groups` gets at least the log start offset. Its
 consumers therefore never apply their reset policy when they start.
 
-A request for all topics comes from a tool. It gets the stored offsets unchanged, so that it can tell what a group has
-missed. Where a required group has none, it gets the log start offset with the metadata `NOT_COMMITTED`. Kafka's
-`--reset-offsets --to-current` would otherwise commit the end of that partition, and skip the backlog.
+A request for all topics gets the stored offsets unchanged, so that a program can tell what a group has committed and
+what it has missed. Kafka's Java client is the exception, because `--reset-offsets --to-current` commits the end of each
+partition that the response lacks, and so would skip the backlog. Where a required group has no offset, that client gets
+the log start offset with the metadata `NOT_COMMITTED`.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from ottla.errors import (
     UnknownTopicId,
     UnstableOffsetCommit,
 )
-from ottla.model import NO_OFFSET, NOT_COMMITTED, TopicPartition
+from ottla.model import NO_OFFSET, TopicPartition
 from ottla.protocol.messages.offset_fetch import (
     OffsetFetchRequest,
     OffsetFetchRequestGroup,
@@ -49,6 +50,9 @@ from ottla.protocol.messages.offset_fetch import (
 GROUP_ERROR_FROM_VERSION: Final = 2
 SEVERAL_GROUPS_FROM_VERSION: Final = 8
 TOPIC_IDS_FROM_VERSION: Final = 10
+
+JAVA_CLIENT: Final = "apache-kafka-java"
+NOT_COMMITTED: Final = "ottla.not.committed"
 
 
 def handle(request: OffsetFetchRequest, context: RequestContext) -> Steps[OffsetFetchResponse]:
@@ -138,7 +142,8 @@ class _OffsetReader:
         group_id = requested.group_id
         group = self._broker.groups.find(group_id)
         is_share = group is not None and group.group_type == GroupType.SHARE  # its positions are no committed offsets
-        required = dict.fromkeys(() if is_share else self._starts.topics_of(group_id))
+        adds_starts = self._context.client_software == JAVA_CLIENT and not is_share
+        required = dict.fromkeys(self._starts.topics_of(group_id) if adds_starts else ())
         rows = []
         for name in dict.fromkeys([*self._broker.groups.committed_offsets(group_id), *required]):
             if not self._context.allows(Operation.DESCRIBE, Resource.TOPIC, name, log=False):
