@@ -33,7 +33,6 @@ HARMFUL = [
     ("groups forget g", REPEATED),
     (f"configs set broker default {CAP}=1100000", UNREAD),
     (f"configs set broker 1 {CAP}=1100000", UNREAD),
-    ("configs set topic t retention.bytes=1100000", "up to 7 records of t that the required group 'g' has not read"),
 ]
 
 
@@ -74,6 +73,14 @@ def test_a_harmful_change_stops_a_strict_command_and_is_one_warning_in_a_script(
     warned = ottla(command)
     assert (warned.code, warned.err.count(harm)) == (0, 1)
     assert state(ottla) != before
+
+
+@pytest.mark.parametrize(
+    "command", ["configs set topic t retention.bytes=1100000", "configs set broker default log.retention.bytes=1100000"]
+)
+def test_a_lower_retention_names_the_group_but_stops_no_strict_script(ottla, admin, command):
+    result = ottla(command, "--strict")
+    assert (result.code, "up to 7 records of t that the required group 'g' has not read" in result.err) == (0, True)
 
 
 @pytest.mark.parametrize(

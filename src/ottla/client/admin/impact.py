@@ -11,7 +11,8 @@ Each `impact_of_...` function counts the records before the change is sent, and 
 doubt. Other groups are left out, because on Kafka too they miss what is deleted, and scripts rely on that.
 
 A check never prevents a change by failing. If the user may not read the topics' settings, no group is known to be
-required. If a required group's loss cannot be counted in `MAX_SECONDS`, that is only a warning.
+required. If a required group's loss cannot be counted in `MAX_SECONDS`, that is only a warning. A lower
+`retention.bytes` is only a warning too, because strict scripts lower a topic's retention in order to delete records.
 """
 
 from __future__ import annotations
@@ -47,7 +48,8 @@ class Harm(NamedTuple):
     """What a change does to one group in one topic, as a clause of a message."""
 
     text: str
-    is_counted: bool = True
+    may_stop: bool = True
+    """False if even a strict command only warns of this harm."""
 
 
 class Impact(NamedTuple):
@@ -55,16 +57,16 @@ class Impact(NamedTuple):
 
     @property
     def text(self) -> str:
-        """The first harms, beginning with the counted ones. It is empty if there are none."""
-        clauses = [harm.text for harm in sorted(self.harms, key=lambda harm: not harm.is_counted)]
+        """The first harms, beginning with those that stop a command. It is empty if there are none."""
+        clauses = [harm.text for harm in sorted(self.harms, key=lambda harm: not harm.may_stop)]
         if len(clauses) > MAX_NAMED:
             clauses[MAX_NAMED:] = [f"and {len(clauses) - MAX_NAMED:,} more like these"]
         return "; ".join(clauses)
 
     def check(self, *, is_dry_run: bool = False) -> None:
-        """Report the harms as one doubt. It is only a warning in a dry run, or if no harm could be counted."""
+        """Report the harms as one doubt. It is only a warning in a dry run, or if no harm may stop a command."""
         if self.harms:
-            may_stop = not is_dry_run and any(harm.is_counted for harm in self.harms)
+            may_stop = not is_dry_run and any(harm.may_stop for harm in self.harms)
             with nullcontext() if may_stop else only_warning():
                 doubt(self.text, option="if that is meant, add --force")
 
@@ -101,7 +103,7 @@ class _Inquiry:
         unread = await self.ask(count)
         records = f"of {topic} that the required group {group_id!r} has not read"
         if unread is None:
-            return Harm(f"{event} any records {records}, which could not be counted", is_counted=False)
+            return Harm(f"{event} any records {records}, which could not be counted", may_stop=False)
         return Harm(f"{event} up to {_records(unread)} {records}") if unread else None
 
 
@@ -200,4 +202,6 @@ async def _harms_of_limits(inquiry: _Inquiry, limits: SizeLimits) -> list[Harm]:
     endangered = limits.find_endangered([standing for standing in standings if standing is not None])
     whole = dict.fromkeys(endangered, INT64_MAX)
     harms = await _gather(inquiry.loss(*reader, "the new size limit may delete", whole) for reader in readers)
-    return harms if limits.has_sizes else [harm._replace(is_counted=False) for harm in harms]
+    if limits.cap is not None and limits.has_sizes:
+        return harms
+    return [harm._replace(may_stop=False) for harm in harms]
