@@ -193,6 +193,14 @@ async def test_a_replay_stores_two_marks_and_none_if_all_letters_are_finished(sc
 
 
 @staged
+async def test_a_program_that_skips_receipts_skips_marks_too(script):
+    await store_letters(script, 5)
+    await Program().run()
+    letters = [one for one in await dead_letters() if not dict(one.headers).get("ottla.dead.replayed")]
+    assert len(letters) == 5
+
+
+@staged
 async def test_a_replay_that_cannot_store_its_marks_still_tries_its_letters(script):
     await store_letters(script, 1)
     script.stage.network.is_silent = lambda _, api_key: api_key == ApiKey.PRODUCE

@@ -46,6 +46,8 @@ _log = client_logger("ottla.client.consumer.replay")
 MARK: Final = letter_format.HEADER_PREFIX + "mark"
 MARK_GROUP: Final = MARK + ".group"
 """With the group header of a letter, other groups' workers would warn that they handle a foreign letter."""
+NO_LETTER: Final = b"none"
+"""Takes the place of a receipt's letter id. A program that skips receipts by that value would not skip an empty one."""
 STARTED: Final = b"started"
 IDLE: Final = b"idle"
 DEATHS_OF_SUSPECT: Final = 2
@@ -100,7 +102,7 @@ class MarkWriter:
         if self._has_failed or mark == self._last_mark:
             return
         self._last_mark = mark
-        headers = [(letter_format.REPLAYED, b""), (MARK, mark), *self._group_headers]
+        headers = [(letter_format.REPLAYED, NO_LETTER), (MARK, mark), *self._group_headers]
         try:
             async with timeout_after(MARK_SECONDS):
                 await self._producer.send_and_wait(
