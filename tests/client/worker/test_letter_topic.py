@@ -7,7 +7,7 @@ import pytest
 from ottla.acls import Acl, Operation, Resource
 from ottla.client import ClusterSettings, DeadLetters, ProducerSettings, sync
 from ottla.client.admin import ConfigResource, ResourceType
-from ottla.errors import UnknownTopicOrPartition
+from ottla.errors import GroupAuthorizationFailed, UnknownTopicOrPartition
 
 KINDS = ["process", "transform", "queue"]
 FOR_EVER, ONE_WEEK = "-1", "604800000"
@@ -102,3 +102,30 @@ def test_a_worker_that_may_not_read_the_brokers_settings_leaves_the_creation_to_
     run(ottla_broker)
     assert (len(ottla_broker.records("dead")), retention_of(ottla_broker, "dead")) == (1, ONE_WEEK)
     assert caplog.text.count("cannot create it with retention.ms=-1") == 1
+
+
+@pytest.mark.ottla(
+    {
+        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "allow.everyone.if.no.acl.found": True,
+    }
+)
+def test_a_worker_that_may_only_consume_stores_no_letter_for_a_second_delivery(ottla_broker):
+    ottla_broker.create_topic("t", configs={"ottla.required.groups": "g"})
+    ottla_broker.produce("t", "job")
+    own, foreign = (ConfigResource(ResourceType.GROUP, name) for name in ("g", "other"))
+    with sync.Admin(ottla_broker.address) as admin:  # any ACL on a group ends the default permission
+        admin.acls.create([Acl("User:ANONYMOUS", Operation.READ, Resource.GROUP, "g")])
+        admin.acls.create([Acl("User:ANONYMOUS", Operation.DESCRIBE, Resource.GROUP, "other")])
+        limit = "share.delivery.count.limit"
+        for resource, names in [(foreign, [limit]), (own, None), (own, [limit, "share.isolation.level"])]:
+            assert isinstance(admin.describe_configs([resource], names)[resource], GroupAuthorizationFailed)
+
+    jobs = []
+    with sync.ShareConsumer(ottla_broker.address, group="g") as consumer:
+        consumer.subscribe("t")
+        consumer.release(consumer.next_record())
+    with sync.ShareConsumer(ottla_broker.address, group="g") as consumer:
+        consumer.subscribe("t")
+        consumer.process(jobs.append, on_error=DeadLetters("dead", bad=LookupError), until_end=True)
+    assert ([job.delivery_count for job in jobs], "dead" in ottla_broker.topics()) == ([2], False)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from ottla.acls import Operation
+from ottla.acls import Operation, Resource
 from ottla.broker.admin.loggers import describe_loggers
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.restore_mark import read_restore_mark
@@ -45,6 +45,7 @@ from ottla.protocol.messages.describe_configs import (
     DescribeConfigsSynonym,
 )
 
+DELIVERY_LIMIT: Final = "share.delivery.count.limit"
 SCOPES: Final[Mapping[ResourceType, Scope]] = {
     ResourceType.TOPIC: Scope.TOPIC,
     ResourceType.BROKER: Scope.BROKER,
@@ -88,9 +89,10 @@ def _result(
     resource: DescribeConfigsResource, request: DescribeConfigsRequest, context: RequestContext
 ) -> DescribeConfigsResult:
     kind = ResourceType(resource.resource_type)
-    denial = config_denial(context, Operation.DESCRIBE_CONFIGS, kind, resource.resource_name)
-    if denial is not None:
-        return _refused(resource, denial)
+    if not _is_member_asking_for_limit(resource, context):
+        denial = config_denial(context, Operation.DESCRIBE_CONFIGS, kind, resource.resource_name)
+        if denial is not None:
+            return _refused(resource, denial)
     try:
         entries = _DESCRIBERS[kind](resource, context.broker)
     except KafkaError as error:
@@ -99,6 +101,16 @@ def _result(
     if request.include_documentation and scope is not None:
         entries = documented(entries, scope)
     return _described(resource, entries, request)
+
+
+def _is_member_asking_for_limit(resource: DescribeConfigsResource, context: RequestContext) -> bool:
+    """Whoever may take a queue's jobs may read its delivery limit, which the deliveries would reveal anyway.
+
+    A worker that does not know the limit must store a dead letter for every job that is delivered a second time.
+    """
+    if resource.resource_type != ResourceType.GROUP or resource.configuration_keys != [DELIVERY_LIMIT]:
+        return False
+    return context.allows(Operation.READ, Resource.GROUP, resource.resource_name, log=False)
 
 
 def _described(
