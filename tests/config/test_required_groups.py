@@ -13,8 +13,10 @@ from ottla.config.alter import (
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.effects import unknown_setting
 from ottla.config.log_config import LogConfig
+from ottla.config.mirror_mark import MirrorMark
 from ottla.config.required_groups import looks_misspelled
 from ottla.config.resource_type import ResourceType
+from ottla.config.topic_settings import MIRROR
 from ottla.errors import InvalidConfig
 
 REQUIRED = "ottla.required.groups"
@@ -70,6 +72,13 @@ def test_a_list_cannot_grow_beyond_100_names(stored, operation, value):
 def test_a_long_stored_list_can_shrink_and_leaves_other_settings_free():
     assert alter(names(500), SUBTRACT, "g499") == names(499)
     assert alter(names(500), SET, "1", name="retention.ms") == names(500)
+
+
+def test_a_mirror_takes_the_long_list_that_its_source_has_stored():
+    mirror = {MIRROR: MirrorMark("source", "topic").format()}
+    changes = alter_incrementally(TOPIC, mirror, [ConfigChange(REQUIRED, SET, names(500))])
+    check_values(TOPIC, mirror, changes, BROKER)
+    assert changes == {REQUIRED: names(500)}
 
 
 def test_a_name_is_found_in_a_long_stored_list_without_comparing_it_to_the_others():

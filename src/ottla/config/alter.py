@@ -115,7 +115,8 @@ def check_values(
         raise InvalidRequest("the resource has no name")
     elif resource.type is ResourceType.TOPIC:
         validate_topic_configs(values)
-        check_group_count(current.get(REQUIRED_GROUPS), changes.get(REQUIRED_GROUPS))
+        if MIRROR not in current:  # a mirror takes the list that its source has stored, however long it is
+            check_group_count(current.get(REQUIRED_GROUPS), changes.get(REQUIRED_GROUPS))
         if FORMAT in changes:
             raise InvalidConfig(f"{FORMAT}: the format cannot be changed after the topic is created")
         if MIRROR in changes:

@@ -9,7 +9,6 @@ from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.topic_settings import required_in
 from ottla.client.requests.chunks import chunks
 from ottla.config import erasure_mark
-from ottla.config.required_groups import MAX_GROUPS
 from ottla.config.topic_settings import EAGER_COMPACTION, KAFKA_TOPIC_SETTINGS, MIRROR, REQUIRED_GROUPS
 from ottla.errors import InvalidConfig, KafkaError
 from ottla.mirror.model import Messages, some
@@ -116,8 +115,8 @@ def failures_of(results: Mapping[str, list[str] | KafkaError]) -> list[str]:
     ]
     if names := [name for name, one in results.items() if isinstance(one, list) and REQUIRED_GROUPS in one]:
         failures.append(
-            f"the target does not know {REQUIRED_GROUPS} or refuses the list, so after a promotion its retention "
-            f"would delete unread records of {some(names)}; upgrade it, or list at most {MAX_GROUPS} groups"
+            f"the target does not know {REQUIRED_GROUPS}, so after a promotion its retention would delete unread "
+            f"records of {some(names)}; upgrade it"
         )
     return failures
 
