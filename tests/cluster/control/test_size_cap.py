@@ -3,12 +3,16 @@
 import asyncio
 import os
 
+import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from ottla.client.admin.admin import NewTopic
 from ottla.client.admin.configs import ConfigResource
 from ottla.cluster.data.usage import CAP_SETTING
+from ottla.cluster.tools.health import read_health
+from ottla.config.size_cap import POLICY_SETTING
 from ottla.errors import KafkaStorageError
+from ottla.server import StartError
 from tests.cluster.control.harness import clustered, until_reported
 from tests.support.batches import batch
 from tests.support.polling import until
@@ -86,3 +90,22 @@ async def test_a_block_survives_a_handover_and_leaves_room_for_outputs_until_the
     await asyncio.to_thread(consumer.close)
     await until(is_writable)
     assert await first.wire.bounds("outputs") == (0, 1)
+
+
+@clustered
+async def test_a_broker_that_lacks_the_policy_of_its_peers_joins_only_once_it_is_set_for_the_cluster(nodes):
+    cap = {CAP_SETTING: "1000000"}
+    first = await nodes.start(1, cap | {POLICY_SETTING: "block"})
+    with pytest.raises(StartError, match=f"broker 1 has {POLICY_SETTING}=block, but this broker lacks that setting"):
+        await nodes.start(2, cap)
+    await (await nodes.admin(first)).alter_configs({ConfigResource.broker(None): {POLICY_SETTING: "block"}})
+    await nodes.start(2, cap)
+    assert (await nodes.tool(read_health)).warnings == []
+
+
+@clustered
+async def test_a_broker_joins_with_the_explicit_policy_delete_and_health_names_it(nodes):
+    await nodes.start(1, {CAP_SETTING: "1000000", POLICY_SETTING: "block"})
+    await nodes.start(2, {CAP_SETTING: "1000000", POLICY_SETTING: "delete"})
+    (warning,) = (await nodes.tool(read_health)).warnings
+    assert "can delete protected records on broker 2;" in warning

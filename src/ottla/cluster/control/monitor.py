@@ -50,6 +50,9 @@ class MonitoredBroker(Protocol):
     @property
     def cap_bytes(self) -> int | None: ...
 
+    @property
+    def cap_policy(self) -> str | None: ...
+
     def problems(self) -> list[str]: ...
 
     def end_lease(self, reason: str) -> None: ...
@@ -296,6 +299,7 @@ class Monitor:
             cap_bytes=self._member.cap_bytes,
             clock_warning=self._clock_warning,
             warnings=warnings,
+            cap_policy=self._member.cap_policy,
         )
 
     def _warnings_to_report(self) -> list[str]:

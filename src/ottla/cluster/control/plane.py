@@ -27,6 +27,7 @@ from ottla.broker.metadata.registration import BrokerIdentity
 from ottla.broker.metadata.state import TopicChanges
 from ottla.broker.runtime.lease import Lease
 from ottla.cluster.control.access_settings import check_enforces_acls, check_matches_peers
+from ottla.cluster.control.cap_policy import check_cap_policy
 from ottla.cluster.control.controller import SharedController
 from ottla.cluster.control.halt import check_active, halt
 from ottla.cluster.control.leadership import ClusterLeadership
@@ -46,6 +47,7 @@ from ottla.cluster.leased_log import LeasedLog
 from ottla.cluster.services import Services
 from ottla.cluster.store_owner import rule_out_stale_promotion
 from ottla.config.broker_config import BrokerConfig
+from ottla.config.size_cap import POLICY_SETTING
 from ottla.engine import Offload
 from ottla.errors import DuplicateBrokerRegistration
 from ottla.health.health import Health
@@ -119,6 +121,10 @@ class ControlPlane:
         cap_bytes = self.metadata.settings.values.integer(CAP_SETTING)
         return None if cap_bytes < 0 else cap_bytes
 
+    @property
+    def cap_policy(self) -> str | None:
+        return self.metadata.settings.values.text(POLICY_SETTING)
+
     def problems(self) -> list[str]:
         """Return why this broker cannot serve; an empty list if it can."""
         if not self.is_member:
@@ -145,6 +151,7 @@ class ControlPlane:
         await rule_out_copy(self._services, self._session)
         await rule_out_store_copy(self._services, self._session, trusts_address=True)
         await self.metadata.load()
+        check_cap_policy(self.metadata.settings.values, peers)
         check_search_path(self._services, self._view)
         async with self._session.use() as connection:
             for warning in await describe_publications(connection):

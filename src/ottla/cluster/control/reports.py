@@ -26,6 +26,8 @@ class Report(NamedTuple):
     """Separate from `problems`, which make `ottla cluster health` fail."""
     warnings: list[str] | None = None
     """The other warnings that do not make it fail. None in the report of a release up to 0.10.0."""
+    cap_policy: str | None = None
+    """None in the report of a release up to 0.11.0, whose cap protects no records."""
 
 
 async def publish_report(connection: Connection, node_id: int, report: Report, valid_seconds: float) -> float:

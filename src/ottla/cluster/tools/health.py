@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from ottla.broker.metadata.image import BrokerImage, MetadataView
+from ottla.cluster.control.cap_policy import describe_policy_difference
 from ottla.cluster.control.halt import check_active
 from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.metadata_log import load_state
@@ -104,6 +105,8 @@ async def read_health(services: Services) -> ClusterHealth:
     caps = [report.cap_bytes for report in reports.values() if report.cap_bytes is not None]
     if len({report.cap_bytes for report in reports.values()}) > 1:
         warnings.append(f"the brokers differ in {CAP_SETTING}, so they do not keep to it; give all the same value")
+    if policy_difference := describe_policy_difference(reports):
+        warnings.append(policy_difference)
     return ClusterHealth(
         *(services.cluster_id, services.state, brokers, led.total(), problems),
         **totals,
