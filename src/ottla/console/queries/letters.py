@@ -12,6 +12,7 @@ from typing import Final
 
 from ottla.client.admin.admin import Admin
 from ottla.client.worker.letters.letter_format import REPLAYED, is_letter, letter_id
+from ottla.client.worker.replay_marks import NO_LETTER
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Record
@@ -34,7 +35,7 @@ class Replayed:
     def add(self, partition: TopicPartition, record: Record, *, is_match: bool) -> None:
         """Take a partition's next record. A receipt finishes its letters even if it is no match itself."""
         if (finished := _finished_by(record)) is not None:
-            is_mark = not finished  # a replay's mark has the form of a receipt, but names no letter
+            is_mark = finished == NO_LETTER  # a replay's mark has the form of a receipt, but names no letter
             self.receipts += is_match and not is_mark
             self.letters += self._unfinished.pop(hash((partition, finished)), 0)
         elif is_match and is_letter(record):
