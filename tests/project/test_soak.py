@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.pages import ROOT
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.soak
 
 SCRIPT = """
 source "$(dirname "$0")/steps"
