@@ -5,8 +5,7 @@ python -m benchmarks.cluster.latency [--rounds 3] [--seconds 25] [--store s3 dat
 Each load gets a new cluster, so it never runs beside the background work of an earlier load. The links are those of
 `benchmarks.cluster.defaults`.
 
-PostgreSQL has the disk to itself, as it does in a real cluster. The broker's cache and the object store are in memory,
-because writing them back to the same disk can delay a commit by half a second.
+The broker's cache and the object store are in memory, so that PostgreSQL has the disk to itself, as in a real cluster.
 
 With 200 partitions, the broker packs its small commits about every ten seconds. The worst second of a load therefore
 shows the latency during a pack, unless the disk has paused for longer. A load of 6 s ends before the first pack.

@@ -83,7 +83,8 @@ class _Delivery:
 
     @property
     def is_probably_last(self) -> bool:
-        """Any deployment makes healthy jobs come again, so under an unknown limit this assumes the default one."""
+        """Whether the job has reached the delivery limit, or the default limit if the real one is unknown."""
+        # Each deployment makes the broker deliver healthy jobs again, so a second delivery is no sign of danger.
         return self.is_known_last or self.lock.record.delivery_count >= DEFAULT_LIMIT
 
     @property

@@ -104,9 +104,10 @@ def _result(
 
 
 def _is_member_asking_for_limit(resource: DescribeConfigsResource, context: RequestContext) -> bool:
-    """Whoever may take a queue's jobs may read its delivery limit, which the deliveries would reveal anyway.
+    """Return whether a principal with READ on a share group asks only for that group's delivery limit.
 
-    A worker that does not know the limit must store a dead letter for every job that is delivered a second time.
+    Such a request needs no DESCRIBE_CONFIGS, because the delivery counts would reveal the limit anyway. A worker that
+    does not know the limit must store a dead letter for every job that is delivered a second time.
     """
     if resource.resource_type != ResourceType.GROUP or resource.configuration_keys != [DELIVERY_LIMIT]:
         return False
