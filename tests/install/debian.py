@@ -119,7 +119,7 @@ def booted(directory: Path, base=BASE):
     host = Host(directory / "root")
     subprocess.run(["cp", "--archive", "--reflink=auto", base, host.root], check=True)
     clone = host.root / "root/ottla"
-    for name in ("contrib", "src/ottla"):
+    for name in ("contrib", "requirements", "src/ottla"):
         shutil.copytree(ROOT / name, clone / name, ignore=shutil.ignore_patterns("__pycache__"), dirs_exist_ok=True)
     for file in filter(Path.is_file, ROOT.iterdir()):
         shutil.copy(file, clone)
