@@ -41,9 +41,10 @@ async def test_retention_and_the_cap_agree_with_the_model(cluster, seed):
         await node.jobs.apply_retention()
     assert starts() == model.starts()
 
-    model.apply_cap()
+    # The brokers take turns. If the first deletes a large segment, the second may no longer have to delete a small one.
     for node in nodes * 2:
+        model.apply_cap_to({partition for partition, leader in leaders.items() if leader is node})
         node.log.apply_settings(BrokerConfig.from_properties(model.settings(CAP_SETTING)))
         await node.jobs.cap.check()
-    assert starts() == model.starts()
+        assert starts() == model.starts()
     assert [model.refused_by(node.log.space) for node in nodes] == [model.blocked_topics()] * 2

@@ -105,6 +105,14 @@ class Model(GuardWithoutBroker):
         while self._size() > self.limit and (logs := self._logs_that_may_lose()):
             max(logs, key=lambda log: (log.is_old(log.segments[0]), log.segments[0].age_ms)).delete_first()
 
+    def apply_cap_to(self, partitions):
+        """Choose among all logs, but delete only from these partitions, as one broker of a cluster does."""
+        before = [(log, log.start, log.segments.copy()) for log in self.logs]
+        self.apply_cap()
+        for log, start, segments in before:
+            if log.partition not in partitions:
+                log.start, log.segments = start, segments
+
     def _logs_that_may_lose(self):
         logs = [log for log in self.logs if log.segments and log.is_deletable(log.segments[0])]
         kept_bytes = sum(log.kept_bytes(one) for log, one in self._segments() if log.is_deletable(one))
