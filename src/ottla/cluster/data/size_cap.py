@@ -1,9 +1,8 @@
 """The cap on a cluster's size: deletes the oldest segments by a single broker's rules, and makes producers wait.
 
 Every broker measures the whole cluster, chooses by the same rules, and carries out the part that concerns its own
-partitions. So brokers need no agreement. A broker that checks later sees what the others have deleted, and deletes only
-what is still too much. Under `block`, every broker refuses the same topics, also those that it does not lead, so a
-handover lifts no block.
+partitions. Brokers need no agreement, because each measurement shows what the other brokers have already deleted.
+Under `block`, every broker refuses the same topics, also those that it does not lead, so a handover lifts no block.
 
 Deleted records occupy the database until they are collected and vacuumed. Each check therefore also allots a share of
 the remaining room to this broker's producers, which wait once they have used it.
