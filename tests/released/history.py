@@ -30,6 +30,10 @@ class MissingHistory(Exception):
     """Git cannot provide a release's files."""
 
 
+def releases_since(version):
+    return RELEASES[[folder.name for folder in RELEASES].index(version) :]
+
+
 def facts_of(release):
     return json.loads((release / "facts.json").read_text())
 

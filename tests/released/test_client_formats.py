@@ -6,8 +6,8 @@ from pyarrow import parquet
 
 from ottla.client import sync
 from tests.cli.harness import Ottla
-from tests.released.client_formats import ARCHIVE, EXPORTED, POLICY, STILL_BAD
-from tests.released.history import RELEASES
+from tests.released.client_formats import ARCHIVE, EXPORTED, POLICY, QUEUE_POLICY, STILL_BAD, run_replay
+from tests.released.history import RELEASES, releases_since
 from tests.released.snapshot import KEEP_RECORDS, unpack
 from tests.support.process import started
 
@@ -28,6 +28,26 @@ def test_a_replay_handles_only_the_letters_without_a_receipt(stored):
     ):
         consumer.replay(handled.append, POLICY)
     assert {(one.topic, one.key, one.value) for one in handled} == {("orders", *one) for one in STILL_BAD}
+
+
+@pytest.fixture(params=releases_since("0.12.0"), ids=lambda path: path.name)
+def after_crashes(request, tmp_path):
+    unpack(request.param / ARCHIVE, tmp_path)
+    with started(tmp_path / "crashes", KEEP_RECORDS) as broker:
+        yield broker.address
+
+
+def test_a_replay_handles_only_the_provisional_letter_of_a_job_that_crashed(after_crashes):
+    handled = []
+    with sync.Consumer(after_crashes, group="workers") as consumer:
+        consumer.replay(handled.append, QUEUE_POLICY)
+    assert [one.value for one in handled] == [b"crashed"]
+
+
+def test_a_replay_runs_the_letter_last_in_which_a_releases_replays_died(after_crashes):
+    handled = []
+    run_replay(after_crashes, handled.append)
+    assert [one.key for one in handled] == [b"harmless", b"suspect"]
 
 
 @pytest.fixture
