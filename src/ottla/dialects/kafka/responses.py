@@ -1,6 +1,6 @@
 """The handler interface: the request context, and the results that a handler may return.
 
-* A response, sent after those of earlier requests.
+* A response, sent after those of earlier requests. It is a `Message`, or on a fast path an `EncodedResponse`.
 * None: no response (Produce with acks=0).
 * `Steps` that end in a result, for a request that waits or is large. The connection handles no other request meanwhile.
 * A `DeferredResponse`, completed by a callback, if the wait is pipelined or must be cancelled on disconnect.
@@ -10,7 +10,7 @@ See `docs/design/requests.md`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from ottla.acls import CLUSTER_NAME, Operation, Resource
@@ -29,6 +29,14 @@ RowT = TypeVar("RowT")
 
 ITEMS_PER_STEP: Final = 32
 """Response entries built between two yields: about a millisecond for the most expensive ones."""
+
+EncodedResponse = list[Part]
+"""The frame of a response, ready for the socket. Interceptors cannot read or change it any more.
+
+It is the list that an encoder returns, and no class of its own, so that the fast paths allocate nothing for it.
+"""
+Response = Message | EncodedResponse | None
+"""What is sent for a request. None sends nothing, as for a Produce request with acks=0."""
 
 
 class Authenticator(Protocol):
@@ -116,9 +124,9 @@ class RequestContext:
 
 
 class DeferredResponse:
-    """A response that the handler completes later. The session listens for it."""
+    """A handler's promise of a `Response`. The handler completes it when its wait is over, and the session listens."""
 
-    __slots__ = ("_on_complete", "_steps", "cancel", "finish_now", "frame", "held_bytes", "is_complete", "response")
+    __slots__ = ("_on_complete", "_steps", "cancel", "finish_now", "held_bytes", "is_complete", "response")
 
     def __init__(self) -> None:
         self.cancel: Callable[[], None] | None = None
@@ -128,14 +136,12 @@ class DeferredResponse:
         self.held_bytes = 0
         """The memory that the request keeps while it waits."""
         self.is_complete = False
-        self.response: Message | None = None
-        self.frame: Sequence[Part] = ()
-        """The encoded response, if it has been encoded already."""
+        self.response: Response = None
         self._steps: Steps[Settled] | None = None
         """The work that remains after the wait."""
         self._on_complete: Callable[[], None] | None = None
 
-    def complete(self, response: Message | None) -> None:
+    def complete(self, response: Response) -> None:
         """Send `response`, or nothing if it is None."""
         self.response = response
         self.is_complete = True
@@ -171,7 +177,8 @@ def map_in_steps(items: Iterable[ItemT], row: Callable[[ItemT], RowT]) -> Steps[
     return rows
 
 
-Settled = Message | DeferredResponse | None
+Settled = Response | DeferredResponse
+"""What a handler comes to when it has no more steps to run."""
 HandlerResult = Settled | Steps[Settled]
 Handler = Callable[[Any, RequestContext], HandlerResult]
 """Called with the decoded request of its API."""

@@ -17,10 +17,10 @@ A client sends an ApiVersions request. It arrives as a *frame*, which is the byt
 ## A response that has to wait
 
 A Produce request is answered only when its records have been flushed to disk. So its handler returns a
-`DeferredResponse`, which is an object that the handler completes later. Until then, the response has a place in
+`DeferredResponse`, which is an object that the handler completes later. Until then, the request has a `Place` in
 `_queue` (see `response_queue.py`). Suppose that a client sends two Produce requests and a Metadata request at once:
 
-1. The first Produce request appends its records, and its response takes a place in the queue.
+1. The first Produce request appends its records, and takes a place in the queue.
 2. The second Produce request does the same, without waiting for the first, so that one flush can serve both. An API
    whose requests may overlap in this way is *pipelined*. For clients, only Produce is pipelined.
 3. Metadata is not pipelined, so it may start only when the queue is empty. Its frame is kept as `_parked_frame`.
@@ -45,6 +45,9 @@ The first example took the general path. The two fast paths exist only for speed
 | Direct Fetch | A simple Fetch, which is parsed straight into its handler's arguments | `_try_direct_fetch` |
 | Large | A request of many bytes or elements, which is even decoded in steps | `_handle_large` |
 | General | Any other request | `_handle_general` |
+
+On the general path a response is a `Message` until it is sent. The other paths may encode it earlier, into an
+`EncodedResponse`, which `_send` passes on as it is.
 
 ## Why the next request may have to wait
 
@@ -77,11 +80,13 @@ handler may start while earlier requests are not yet durable. If it returns a `D
 
 * Make its change first, because the next request starts as soon as the handler has returned.
 * Complete the response with `complete`, not with `continue_with`. Only one request at a time can be in steps.
-* Not have set the response's `frame` yet, because `_accept` sends such a frame at once, ahead of the queue.
 
 ## Errors
 
 A malformed or unsupported request closes the connection, as in Kafka. Only ApiVersions gets a response in any version.
+
+If the connection is lost, `lost` cancels the waits in the queue and releases the responses that were never sent. Steps
+cannot be cancelled, because they may be halfway through a change. They run to their end, and their result is discarded.
 """
 
 from __future__ import annotations
@@ -98,8 +103,15 @@ from ottla.dialects.kafka.errors import CloseConnection, unsupported_request
 from ottla.dialects.kafka.handlers.fetch import serve_fetch
 from ottla.dialects.kafka.handlers.fetch_decoding import FetchArguments
 from ottla.dialects.kafka.handlers.produce_fast_path import RUN_REQUESTS, AppendedRun, append_run
-from ottla.dialects.kafka.response_queue import ResponseQueue, discard, frame_of, release
-from ottla.dialects.kafka.responses import Authenticator, DeferredResponse, HandlerResult, RequestContext, Settled
+from ottla.dialects.kafka.response_queue import Place, ResponseQueue, discard, frame_of, release
+from ottla.dialects.kafka.responses import (
+    Authenticator,
+    DeferredResponse,
+    HandlerResult,
+    RequestContext,
+    Response,
+    Settled,
+)
 from ottla.dialects.kafka.router import Route, Router
 from ottla.dialects.request_memory import LARGE_REQUEST_BYTES, expected_size
 from ottla.dialects.session import Channel, Part
@@ -164,7 +176,7 @@ class KafkaSession:
         "_is_finishing",
         "_output",
         "_parked_frame",
-        "_placeholder_of_steps",
+        "_place_of_steps",
         "_queue",
         "_reader",
         "_request_bytes_in_steps",
@@ -197,8 +209,8 @@ class KafkaSession:
         the authentication ends at once. That must not start the next request in the middle of the current one."""
 
         # The request that is being handled in steps, if there is one
-        self._placeholder_of_steps: DeferredResponse | None = None
-        """Keeps that request's place in the queue. It is set only once the steps have had to wait or pause."""
+        self._place_of_steps: Place | None = None
+        """That request's place in the queue. It is set only once the steps have had to wait or pause."""
         self._request_bytes_in_steps = 0
         self._steps_only_wait = False
         """True while the steps have yielded only to wait, as for a flush, and never to pause in long work."""
@@ -335,7 +347,7 @@ class KafkaSession:
         reader = self._reader
         self._write_output()
         reader.hold()  # keeps the unhandled frames, although the receive buffer is reused
-        if self._placeholder_of_steps is None:
+        if self._place_of_steps is None:
             must_pause_for_steps = False
         elif self._steps_only_wait:
             # Such a wait is usually short, and to pause and resume the socket would cost two system calls each time.
@@ -443,7 +455,8 @@ class KafkaSession:
             return
         deferred = run.defer()
         deferred.listen(self._settle)
-        self._queue.add(self._fast_exchange, deferred, run.count)
+        place = self._queue.add(self._fast_exchange, run.count)
+        self._queue.wait_for(place, deferred)
 
     def _handle_general(self, frame: memoryview, appended: Sequence[Ticket]) -> None:
         """Decode a request and call its handler.
@@ -503,14 +516,14 @@ class KafkaSession:
 
     def _accept(self, exchange: Exchange, route: Route, result: HandlerResult) -> None:
         """Send, queue or run what a handler has returned."""
-        if isinstance(result, DeferredResponse) and result.frame:
-            # A direct Fetch has not had to wait. Its `DeferredResponse` is complete, and only carries the frame.
-            assert not self._queue.in_flight, "a direct Fetch would overtake earlier responses"
-            self._send(exchange, None, result.frame)
-        elif result is None or isinstance(result, (Message, DeferredResponse)):
-            self._respond(exchange, route, result)
-        else:
+        if result is None or isinstance(result, (list, Message)):  # a `Response`
+            self._respond(exchange, result)
+        elif not isinstance(result, DeferredResponse):  # `Steps`
             self._first_step(exchange, route, result)
+        elif result.is_complete:  # the handler has not had to wait after all
+            self._respond(exchange, result.response)
+        else:
+            self._respond_later(exchange, route, result)
 
     def _dispatch(self, exchange: Exchange, route: Route, request: Message) -> HandlerResult:
         """Call the handler, unless an interceptor responds instead."""
@@ -535,23 +548,24 @@ class KafkaSession:
     # Take an OffsetCommit request, whose handler stores the offsets and then waits until they are durable:
     #
     # 1. `_first_step` runs the handler up to its first `yield`, which is the wait for the flush.
-    # 2. `_run_steps` gives the rest of the handler to the scheduler, `TimeSlices`. There is no response yet, so it adds
-    #    a *placeholder* to the queue: an empty `DeferredResponse` that keeps the request's place. Later requests wait.
+    # 2. `_run_steps` gives the rest of the handler to the scheduler, `TimeSlices`. There is no response yet, so it
+    #    reserves a `Place` in the queue for the request. Later requests wait.
     # 3. The flush ends. The scheduler resumes the handler, which returns its response.
-    # 4. `_on_steps_done` completes the placeholder with that response. `_settle` sends it, and later requests go on.
+    # 4. `_on_steps_done` fills the place with that response. `_settle` sends it, and later requests go on.
     #
-    # Steps that end without a wait or a pause need no placeholder. Their result is sent like that of any other handler.
+    # Steps that end without a wait or a pause need no place. Their response is sent like that of any other handler.
     #
-    # Steps can also end before their request does, by returning a `DeferredResponse` that is not complete. A Fetch of
-    # 1,000 partitions does so if it finds no records. Its step 4 is replaced by these:
+    # Steps can also end before their request does, by returning a `DeferredResponse`. A Fetch of 1,000 partitions does
+    # so if it finds no records. Its step 4 is replaced by these:
     #
-    # 4. `_on_steps_done` calls `_wait_for_deferred`, which leaves the placeholder in the queue.
-    # 5. Records arrive, and `_after_deferred` is called. The Fetch has further steps, which read the records and build
-    #    the response, so they go to the scheduler. (A large Produce has none, and its placeholder is completed here.)
-    # 6. Those steps end, and `_on_steps_done` completes the placeholder.
+    # 4. `_on_steps_done` calls `_wait_after_steps`, which lets the place wait for the `DeferredResponse`.
+    # 5. Records arrive, and `_after_wait` is called. The Fetch has further steps, which read the records and build the
+    #    response, so they go to the scheduler. (A large Produce has none, and its response is sent here.)
+    # 6. Those steps end, and `_on_steps_done` fills the place.
     #
     # The methods up to `_on_steps_failed` drive the steps, in the order above. The generators after it wrap a handler's
-    # steps, so that a large response is encoded in steps too.
+    # steps, so that a large response is encoded in steps too. They also unwrap a `DeferredResponse` that is complete,
+    # so one that reaches `_on_steps_done` always stands for a wait.
 
     def _first_step(self, exchange: Exchange, route: Route, steps: Steps[Settled]) -> None:
         """Run a handler up to its first `yield`. Most handlers end without one, and so need no scheduler."""
@@ -562,16 +576,16 @@ class KafkaSession:
             if isinstance(result, DeferredResponse):  # it may bring further steps, now or after its wait
                 self._run_steps(exchange, route, self._finish_steps(exchange, result))
             else:
-                self._respond(exchange, route, result)
+                self._respond(exchange, result)
         else:
             self._run_steps(exchange, route, self._after_first_step(exchange, steps, wait))
 
     def _run_steps(self, exchange: Exchange, route: Route, steps: Steps[Settled]) -> None:
         """Run the latest request's steps. If they have to wait or pause, keep its place and block later requests."""
-        assert self._placeholder_of_steps is None, "only one request at a time is handled in steps"
+        assert self._place_of_steps is None, "only one request at a time is handled in steps"
         work = self._schedule_steps(exchange, route, steps)
         if not work.is_over:
-            self._placeholder_of_steps = self._add_placeholder(exchange)
+            self._place_of_steps = self._queue.add(exchange)
             self._request_bytes_in_steps = exchange.request_bytes
             self._blocks_later_requests = True
 
@@ -583,75 +597,53 @@ class KafkaSession:
         metered = self._response_memory.meter(steps)
         return self._time_slices.run(metered, done, self._on_steps_failed, self._report_stall)
 
-    def _add_placeholder(self, exchange: Exchange) -> DeferredResponse:
-        """Keep the last place in the queue for a request. Completing the returned placeholder fills that place."""
-        placeholder = DeferredResponse()
-        placeholder.listen(self._settle)
-        self._queue.add(exchange, placeholder)
-        return placeholder
-
     def _on_steps_done(self, exchange: Exchange, route: Route, result: Settled) -> None:
         """Pass on what the steps have returned."""
-        placeholder = self._placeholder_of_steps  # None if the steps have ended without a wait or a pause
-        self._placeholder_of_steps = None
+        place = self._place_of_steps  # None if the steps have ended without a wait or a pause
+        self._place_of_steps = None
         self._request_bytes_in_steps = 0
         if self._is_closed:  # steps run to their end even if the client has gone
-            if isinstance(result, DeferredResponse):
-                discard(exchange, result)
-            else:
-                release(frame_of(exchange, result))
-        elif isinstance(result, DeferredResponse) and not result.is_complete:
-            if placeholder is None:
-                placeholder = self._add_placeholder(exchange)
-            self._wait_for_deferred(exchange, route, result, placeholder)
-        elif placeholder is None:
-            self._respond(exchange, route, result)
-        elif isinstance(result, DeferredResponse):  # it is complete, and may carry the frame from `_finish_steps`
-            placeholder.frame = result.frame
-            placeholder.complete(result.response)
+            discard(exchange, result)
+        elif isinstance(result, DeferredResponse):
+            if place is None:
+                place = self._queue.add(exchange)
+            self._wait_after_steps(route, place, result)
+        elif place is None:
+            self._respond(exchange, result)
         else:
-            placeholder.complete(result)
+            place.fill(result)
+            self._settle()
 
-    def _wait_for_deferred(
-        self, exchange: Exchange, route: Route, result: DeferredResponse, placeholder: DeferredResponse
-    ) -> None:
-        """Have `_after_deferred` called when `result`, which the steps have returned, is complete."""
+    def _wait_after_steps(self, route: Route, place: Place, deferred: DeferredResponse) -> None:
+        """Have `_after_wait` called when `deferred`, which the steps have returned, is complete."""
         # The steps are over. So a Produce request, which now waits only for its flush, lets later ones start.
         self._blocks_later_requests = not route.is_pipelined
-
-        # The queue knows only the placeholder. Through it, the queue must be able to end the wait and count its memory.
-        placeholder.cancel = result.cancel
-        placeholder.finish_now = result.finish_now
-        self._queue.set_held_bytes(placeholder, result.held_bytes)
-
-        result.listen(partial(self._after_deferred, exchange, route, result, placeholder))
-        if self._is_finishing and placeholder.finish_now is not None:
-            placeholder.finish_now()  # `finish` was called during the steps, too early to end this wait
+        self._queue.wait_for(place, deferred)
+        deferred.listen(partial(self._after_wait, route, place, deferred))
+        if self._is_finishing and deferred.finish_now is not None:
+            deferred.finish_now()  # `finish` was called during the steps, too early to end this wait
         else:
             self._advance()
 
-    def _after_deferred(
-        self, exchange: Exchange, route: Route, result: DeferredResponse, placeholder: DeferredResponse
-    ) -> None:
-        """Complete the placeholder now that the wait of `result` is over, or start the handler's further steps."""
-        further_steps = result.take_steps()
+    def _after_wait(self, route: Route, place: Place, deferred: DeferredResponse) -> None:
+        """Send the response now that `deferred` is complete, or start the handler's further steps."""
+        further_steps = deferred.take_steps()
         if further_steps is None:
-            placeholder.complete(result.response)
+            self._settle()
             return
-        assert self._placeholder_of_steps is None, "only one request at a time is handled in steps"
-        self._placeholder_of_steps = placeholder
-        placeholder.cancel = None
-        placeholder.finish_now = None
+        assert self._place_of_steps is None, "only one request at a time is handled in steps"
+        self._place_of_steps = place
         # The further steps wait while the memory for responses is full (see `_schedule_steps`). If this request still
         # counted as holding memory, its steps could wait for memory that only their own end would free.
-        self._queue.set_held_bytes(placeholder, 0)
+        self._queue.stop_waiting(place)
+        exchange = place.exchange
         self._schedule_steps(exchange, route, self._run_and_finish(exchange, further_steps))
 
     def _on_steps_failed(self, error: Exception) -> None:
-        if self._placeholder_of_steps is not None:
-            self._placeholder_of_steps = None
+        if self._place_of_steps is not None:
+            self._place_of_steps = None
             self._request_bytes_in_steps = 0
-            self._queue.drop_last()  # the placeholder is last, because the steps have blocked all later requests
+            self._queue.drop_last()  # their place is the last one, because the steps have blocked all later requests
         self._close_because(error, after_responses=True)
 
     def _after_first_step(self, exchange: Exchange, steps: Steps[Settled], wait: object) -> Steps[Settled]:
@@ -693,11 +685,14 @@ class KafkaSession:
 
     def _finish_steps(self, exchange: Exchange, result: Settled) -> Steps[Settled]:
         """Do what remains after a handler has returned `result`: run its further steps, and encode a large response."""
-        # A deferred response has further steps already if its wait has ended before the session could listen to it.
-        while isinstance(result, DeferredResponse) and (further_steps := result.take_steps()) is not None:
+        # A deferred response is complete already if its wait has ended before the session could listen to it.
+        while isinstance(result, DeferredResponse) and result.is_complete:
+            further_steps = result.take_steps()
+            if further_steps is None:
+                return result.response
             result = yield from further_steps
 
-        if self._placeholder_of_steps is None:
+        if self._place_of_steps is None:
             return result  # it was built without a wait or a pause, so `_send` can encode it in one piece
         if not isinstance(result, Message):
             return result  # there is no message to encode, or none yet
@@ -708,28 +703,24 @@ class KafkaSession:
         frame = yield from encode_response_frame_in_steps(
             header.api_key, header.api_version, header.correlation_id, result
         )
-        encoded = DeferredResponse()  # nothing is deferred here: it only carries the frame to `_on_steps_done`
-        encoded.frame = cast("list[Part]", frame)
-        encoded.complete(result)
-        return encoded
+        return cast("list[Part]", frame)  # an `EncodedResponse`
 
     # -- responses ------------------------------------------------------------------------------------------------
 
-    def _respond(self, exchange: Exchange, route: Route, result: Settled) -> None:
-        """Send a handler's result, or queue it until it is complete and next in order."""
-        if isinstance(result, DeferredResponse) and not result.is_complete:
-            self._queue.add(exchange, result)
-            self._blocks_later_requests = not route.is_pipelined
-            result.listen(self._settle)
-            return
-        response = result.response if isinstance(result, DeferredResponse) else result
+    def _respond(self, exchange: Exchange, response: Response) -> None:
+        """Send a response now, unless it must wait in the queue: behind earlier ones, or for an injected delay."""
         if response is not None and (self._queue.in_flight or exchange.delay_seconds):
-            # The response is ready, but must wait in the queue, behind earlier ones or for an injected delay.
-            deferred = DeferredResponse()
-            deferred.complete(response)
-            self._queue.add(exchange, deferred)
+            place = self._queue.add(exchange)
+            place.fill(response)
         else:
-            self._send(exchange, response, ())
+            self._send(exchange, response)
+
+    def _respond_later(self, exchange: Exchange, route: Route, deferred: DeferredResponse) -> None:
+        """Keep the request's place in the queue until its handler completes `deferred`."""
+        place = self._queue.add(exchange)
+        self._queue.wait_for(place, deferred)
+        self._blocks_later_requests = not route.is_pipelined
+        deferred.listen(self._settle)
 
     def _settle(self) -> None:
         """Move the completed responses at the head of the queue to the output, and arrange for `_continue`."""
@@ -765,15 +756,18 @@ class KafkaSession:
     def _send_completed(self) -> None:
         queue = self._queue
         while queue.in_flight:
-            ready = queue.take_ready()
-            if ready is None:
+            place = queue.take_ready()
+            if place is None:
                 return
-            self._send(ready.exchange, ready.deferred.response, ready.deferred.frame)
+            self._send(place.exchange, place.response())
         self._blocks_later_requests = False  # the queue is empty
 
-    def _send(self, exchange: Exchange, response: Message | None, frame: Sequence[Part]) -> None:
-        """Add a response to `_output`. `frame` is its encoding, or empty if it has not been encoded yet."""
-        if not frame:
+    def _send(self, exchange: Exchange, response: Response) -> None:
+        """Add a response to `_output`."""
+        frame: Sequence[Part]
+        if isinstance(response, list):  # an `EncodedResponse`: any interceptors have seen it before it was encoded
+            frame = response
+        else:
             if exchange.is_observed:
                 self._admission.on_response(exchange, response)
             frame = frame_of(exchange, response)

@@ -21,7 +21,7 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code
 from ottla.dialects.kafka.handlers.fetch_decoding import CONSUMER_REPLICA_ID, FetchArguments
 from ottla.dialects.kafka.handlers.fetch_encoding import SESSIONS_FROM_VERSION, TopicsEncoder
-from ottla.dialects.kafka.responses import ITEMS_PER_STEP, DeferredResponse, RequestContext, Settled
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, DeferredResponse, EncodedResponse, RequestContext, Settled
 from ottla.errors import (
     InvalidFetchSessionEpoch,
     InvalidRequest,
@@ -129,13 +129,9 @@ class _Fetch:
 
     def run(self, first: FetchPass) -> Settled:
         result = self._broker.fetches.settle(first, self._complete)
-        if not isinstance(result, list):
-            return self._defer(result)
-        response = self._respond(result)
-        if response is not None:
-            return response
-        self._deferred.complete(None)
-        return self._deferred
+        if isinstance(result, list):
+            return self._respond(result)
+        return self._defer(result)
 
     def run_in_steps(self, first: FetchPass) -> Steps[Settled]:
         result = yield from self._broker.fetches.fetch_in_steps(first, self._resume)
@@ -160,16 +156,14 @@ class _Fetch:
         reads = yield from self._broker.fetches.read_in_steps(self._plan)
         return (yield from self._respond_in_steps(reads))
 
-    def _respond(self, reads: list[PartitionRead]) -> FetchResponse | None:
-        """Return the response, or None after storing its frame in the deferred response."""
+    def _respond(self, reads: list[PartitionRead]) -> FetchResponse | EncodedResponse:
         empty = self._discard(reads)
         if empty is not None:
             return empty
         encoder = self._select(reads)
         if self._correlation_id is None:
             return self._response(encoder)
-        self._deferred.frame = encoder.finish_frame(self._correlation_id, self._context.session_id)
-        return None
+        return encoder.finish_frame(self._correlation_id, self._context.session_id)
 
     def _respond_in_steps(self, reads: list[PartitionRead]) -> Steps[FetchResponse]:
         empty = self._discard(reads)

@@ -18,7 +18,7 @@ from ottla.broker.runtime.response_memory import ENTRY_BYTES
 from ottla.broker.topics import Topic
 from ottla.clock import Timer
 from ottla.dialects.kafka.request_stats import ConnectionStats
-from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
+from ottla.dialects.kafka.responses import DeferredResponse, EncodedResponse, RequestContext
 from ottla.engine import Ticket
 from ottla.errors import KafkaError, KafkaStorageError, RequestTimedOut
 from ottla.model import NO_OFFSET, NO_TIMESTAMP_MS
@@ -143,8 +143,8 @@ class AppendedRun:
         if self._timer is not None:
             self._timer.cancel()
         if self._deferred is not None and not self._deferred.is_complete:
-            self._deferred.frame = [self.encode()]
-            self._deferred.complete(None)
+            frames: EncodedResponse = [self.encode()]
+            self._deferred.complete(frames)
 
 
 def _error_of(ticket: Ticket) -> KafkaError:
