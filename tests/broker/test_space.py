@@ -36,6 +36,25 @@ async def test_requests_that_would_share_one_write_are_all_refused(broker):
     assert await broker.bounds("t") == (0, 1)
 
 
+@pytest.mark.parametrize("size_bytes", [10, 900_000], ids=["short", "long"])
+@on_broker()
+async def test_a_producer_without_acks_keeps_its_connection_and_loses_only_the_refused_records(broker, size_bytes):
+    def refuse_one_topic(partition, config, size_bytes):
+        if partition.topic == "full":
+            raise OutOfSpace("no room")
+        return 0
+
+    for topic in ("full", "other"):
+        await broker.create(topic)
+    broker.running.server.broker.space.add_guard(refuse_one_topic)
+    peer = await broker.connect()
+    for topics in (["full"], ["other"], ["full", "other"]):
+        peer.send(produce_request({topic: {0: batch(bytes(size_bytes))} for topic in topics}, acks=0), 12)
+    last = peer.send(produce_request({"other": {0: batch(b"acknowledged")}}), 12)
+    await peer.receive_response(ProduceResponse, 12, last)
+    assert (await broker.bounds("full"), await broker.bounds("other")) == ((0, 0), (0, 3))
+
+
 @pytest.mark.parametrize("stored_as", ["kafka", "jafka"])
 @on_broker(jafka.SETTINGS)
 async def test_a_jafka_producer_is_refused(broker, stored_as):

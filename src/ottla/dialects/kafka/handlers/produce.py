@@ -8,8 +8,9 @@ first failure:
 3. The acks value, then internal topics, then the transaction (`produce_transactional`).
 4. The log's validation (`Broker.append`).
 
-With acks=0 there is no response, and an error closes the connection. Under `ottla.flush.policy=fsync`, both acks=1 and
-acks=all wait for the flush. A partition that is listed twice is appended once (`produce_duplicates`).
+With acks=0 there is no response, and any error but a refusal for lack of space closes the connection. Under
+`ottla.flush.policy=fsync`, both acks=1 and acks=all wait for the flush. A partition that is listed twice is appended
+once (`produce_duplicates`).
 
 A request with the mirror's tagged field goes to `produce_mirror` instead.
 """
@@ -56,6 +57,7 @@ from ottla.errors import (
     error_for_code,
 )
 from ottla.model import NO_OFFSET, NO_TIMESTAMP_MS, format_uuid
+from ottla.protocol.apis import ApiKey
 from ottla.protocol.flat.produce import (
     new_partition_produce_response,
     new_produce_response,
@@ -356,9 +358,23 @@ def _append(
             raise refusal
         ticket = context.broker.append(partition, records, is_zstd_allowed=is_zstd_allowed)
     except KafkaError as error:
+        if acks == ACKS_NONE and isinstance(error, OutOfSpace) and partition is not None:
+            return _discard(partition, error, context)
         has_reached_log = records is not None and refusal is None and is_well_formed(records, is_zstd_allowed)
         return _partition_error(data.index, error, partition if has_reached_log else None)
     return _success(data.index, ticket, acks, unflushed)
+
+
+def _discard(partition: Partition, error: OutOfSpace, context: RequestContext) -> PartitionProduceResponse:
+    """Drop a batch with acks=0 for which there is no space, and return a result that keeps the connection open.
+
+    Closing the connection makes a producer look for the partition's new leader, which does not help here. It would also
+    discard the requests that the producer has already sent behind this one, which may be for topics that have space.
+    """
+    name = partition.topic_partition
+    if context.stats is not None:  # the producer learns nothing, so at least the operator must see the loss
+        context.stats.fail(int(ApiKey.PRODUCE), error, name.topic, name.partition)
+    return PartitionProduceResponse(index=name.partition, base_offset=NO_OFFSET)
 
 
 def _success(
