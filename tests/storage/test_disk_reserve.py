@@ -1,6 +1,8 @@
 """The reserve of a nearly full disk: who is refused, who may use it, and when writes resume."""
 
 import asyncio
+import os
+import sys
 from contextlib import asynccontextmanager
 
 import pytest
@@ -9,6 +11,7 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.errors import KafkaStorageError
 from ottla.server import Server
 from ottla.storage.disk_reserve import RESERVE_BYTES
+from ottla.system.system import preallocate
 from tests.support.batches import batch
 from tests.support.polling import until
 from tests.support.small_disk import BLOCK_BYTES, SmallDisk
@@ -111,6 +114,33 @@ def test_a_topic_whose_records_are_deleted_can_go_on_writing_into_the_reserve(sc
             for _ in range(2 * RESERVE // 200_000):
                 if not await scene.accepts("outputs", 200_000):
                     await until(lambda: not scene.problems(), "the end of the refusal")
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux can allocate blocks beyond the end of a file")
+@pytest.mark.parametrize("position", [0, -1], ids=["rolled", "active"])
+def test_blocks_beyond_the_end_of_a_segment_are_released_before_a_record_is_refused(tmp_path, position):
+    """XFS allocates such blocks by itself for a growing file."""
+
+    class RealBlocks(SmallDisk):
+        def volume_bytes(self, path):
+            return DISK_BYTES, DISK_BYTES - sum(file.stat().st_blocks * 512 for file in tmp_path.glob("orders-0/*.log"))
+
+    scene = Scene(tmp_path, RealBlocks(DISK_BYTES))
+
+    async def scenario():
+        async with scene.running() as client:
+            await client.create("orders", configs={"segment.bytes": str(MIB)})
+            await client.create("letters")
+            assert all([await scene.accepts("orders", 600_000) for _ in range(2)])
+            segment = sorted(tmp_path.glob("orders-0/*.log"))[position]
+            before = segment.read_bytes(), segment.stat().st_mtime_ns
+            with segment.open("r+b") as file:
+                preallocate(file.fileno(), DISK_BYTES - MIB)
+            os.utime(segment, ns=(before[1], before[1]))
+            assert await scene.accepts("letters", MIB - 1000)
+            assert (segment.read_bytes(), segment.stat().st_mtime_ns) == before
 
     asyncio.run(scenario())
 

@@ -19,13 +19,19 @@ appends since then are subtracted from its answer. An append asks its own volume
 reserve, or if several megabytes have been appended since the answer, because another program may be writing too. A
 producer can therefore not overrun the reserve, however fast it is.
 
+A volume can look fuller than it is. XFS allocates blocks beyond the end of a growing file, up to the file's own size,
+and counts them as used. So before a batch may touch the reserve, the open segments give such blocks back. Merely
+counting them as free would be wrong on ZFS, where a file's extra blocks are parity or copies that cannot be freed.
+
 `logdir/reserve.py` has a much smaller reserve, for a disk that fills nevertheless.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+import os
+import sys
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count
@@ -37,6 +43,8 @@ from ottla.errors import KafkaStorageError, OutOfSpace
 from ottla.health.health import ProblemKind, problem_of_topic
 from ottla.model import TopicPartition
 from ottla.storage.log.context import LogContext
+from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.log.segment import Segment
 from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.storage.partitions.registry import PartitionRegistry
 
@@ -47,6 +55,9 @@ _LOOK_BYTES: Final = 8 << 20
 _LOOK_DIVISOR: Final = 64
 _COPIES: Final = 2
 """The estimate counts each appended byte twice, to allow for indexes, the journal and partly used blocks."""
+_MIN_SPARE_BYTES: Final = 64 << 10
+"""The least that XFS allocates ahead. Less than this is only the unused part of a file's last block."""
+_STAT_BLOCK_BYTES: Final = 512
 
 _log = logging.getLogger(__name__)
 
@@ -97,12 +108,20 @@ class DiskReserve:
     """A guard of `Space`. All methods but `look_at` run on the event loop."""
 
     def __init__(
-        self, registry: PartitionRegistry, context: LogContext, size_of: Callable[[TopicPartition], int]
+        self,
+        registry: PartitionRegistry,
+        context: LogContext,
+        size_of: Callable[[TopicPartition], int],
+        open_logs: Collection[PartitionLog],
     ) -> None:
+        """`open_logs` is a live view."""
         self._registry = registry
         self._context = context
         self._space = context.space
         self._size_of = size_of
+        self._open_logs = open_logs
+        self._may_release_blocks = True
+        """Releasing spare blocks visits every open segment, so it is done at most once between two regular looks."""
         self._volumes: dict[LocalLogDirectory, Volume] = {}
         self._shortages: dict[LocalLogDirectory, _Shortage] = {}
 
@@ -118,6 +137,7 @@ class DiskReserve:
         if directory not in self._volumes:  # it has only the metadata log
             return
         self._volumes[directory] = volume
+        self._may_release_blocks = True
         self._space.ask_guards_again()
         shortage = self._shortages.get(directory)
         if shortage is None:
@@ -143,7 +163,11 @@ class DiskReserve:
         return min(volume.trusted_bytes, *(one.bytes_until_reserve(accepted_bytes) for one in self._volumes.values()))
 
     def _look_and_admit(self, topic: str, config: LogConfig, directory: LocalLogDirectory, size_bytes: int) -> None:
-        volume = self._volumes[directory] = self.look_at(directory)
+        volume = self.look_at(directory)
+        if not volume.has_room(size_bytes) and self._may_release_blocks:
+            self._release_spare_blocks()
+            volume = self.look_at(directory)
+        self._volumes[directory] = volume
         if volume.has_room(size_bytes):
             return
         if volume.free_bytes <= 0:
@@ -159,6 +183,17 @@ class DiskReserve:
             self._report(topic, config, directory, volume)
             raise OutOfSpace(f"the broker's disk is too full for more records of {topic}")
         shortage.taken_bytes[topic] += size_bytes
+
+    def _release_spare_blocks(self) -> None:
+        """Visit only the open files, because XFS releases the spare blocks of a file when it is closed."""
+        self._may_release_blocks = False
+        for log in self._open_logs:
+            if log.failure is not None or log.config.preallocate:  # that setting asks for the spare blocks
+                continue
+            for segment in log.segments:
+                if segment.file.is_open:
+                    with suppress(OSError):  # the blocks then count as used, which is the safe side
+                        _release_blocks_beyond_end(segment)
 
     def _topic_bytes(self, topic: str, directory: LocalLogDirectory) -> int:
         size_bytes = 0
@@ -184,6 +219,17 @@ class DiskReserve:
         )
         problem = problem_of_topic(ProblemKind.DISK_SPACE, _subject(topic, directory), message, topic, groups)
         self._context.health.report(problem, _log)
+
+
+def _release_blocks_beyond_end(segment: Segment) -> None:
+    """Truncate a segment's file to the size that it already has, if it occupies much more than that."""
+    if sys.platform != "win32":
+        path = segment.file.path
+        found = os.stat(path)
+        spare_bytes = found.st_blocks * _STAT_BLOCK_BYTES - found.st_size
+        if spare_bytes >= _MIN_SPARE_BYTES and found.st_size == segment.size_bytes:
+            segment.file.get().truncate(segment.size_bytes)
+            os.utime(path, ns=(found.st_atime_ns, found.st_mtime_ns))  # retention may judge the segment by this time
 
 
 def _subject(topic: str, directory: LocalLogDirectory) -> str:

@@ -154,7 +154,7 @@ class LogManager:
         """Returns what to checkpoint about the metadata, or None to leave that file as it is."""
         self.formats = LogFormats(self, self.loader, self._moves, self._context, config)
         self.directory_admin = DirectoryAdmin(self.loader, self._moves, filesystem, self._context.space)
-        self.reserve = DiskReserve(self._registry, self._context, self.size_bytes)
+        self.reserve = DiskReserve(self._registry, self._context, self.size_bytes, self.loader.opened.values())
         self._maintenance = LogMaintenance(
             self.loader, self.formats, self._checkpointer, self._context, self._background, self._deletions
         )
