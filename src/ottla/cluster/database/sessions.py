@@ -1,4 +1,56 @@
-"""PostgreSQL connections that reconnect, time out, and report a commit only if it is durable."""
+"""PostgreSQL connections that reconnect, time out, and report a commit only if it is durable.
+
+A process has one `Database`. Each of its tasks, such as the one that commits records or the one that renews the lease,
+has a `DatabaseSession`. A session lends its connection for a block of statements, which is called a *use*:
+
+    async with session.use() as connection:
+        await connection.execute(...)
+
+If a use fails, the session closes its connection, and the next use opens a new one. A session never repeats a
+statement, because a write may have taken effect although its response was lost. Only the caller can find that out.
+
+## When a commit is durable
+
+PostgreSQL first makes a commit on the primary, and then waits until the synchronous standby has it. In between, a
+failover of the database would lose the commit. There are two ways to mistake such a commit for a durable one.
+
+The first is a warning. If the wait for the standby is cancelled, for example by an operator, PostgreSQL reports success
+and only adds a warning. So any warning makes a use fail when its block ends, although no statement has failed.
+
+The second is a read. Suppose that a broker relied on one:
+
+1. The broker commits records, and its connection breaks before the response arrives.
+2. On a new connection, the broker reads that its commit is there. So it acknowledges the records to their producer.
+3. The primary dies before the standby has received the commit. The standby is promoted, and the records are gone.
+
+A session cannot prevent this, so its callers follow a rule: *after a read, commit a write before acting on the read.*
+The standby receives commits in order, so once a write is confirmed, the standby has all that the read could see. The
+write must be in the same use as the read. A later use may connect to the promoted standby, where the write would
+succeed although the commit that was read is gone.
+
+## Slow or dead
+
+A connection can die without an error, as when a firewall drops its packets. So each use has a time limit. But if a slow
+statement were ended at that limit, its retry would be just as slow, and would be ended too. So the limit counts only
+the time without *progress* (see `progress.py`). Take a use with a limit of 10 s:
+
+1. After each third of the limit, `Progress` checks whether bytes have moved on the connection. If so, the 10 s begin
+   again.
+2. At each check, `Database.note_slow_use` also asks the server, on a new connection, whether it is still working on the
+   statement. That counts as progress too, but only for the first `Limits.work_seconds` of the use.
+3. After 10 s with neither sign, `_on_timeout` closes the connection, and the use raises `DatabaseError`.
+
+## A failover of the database
+
+A former primary may keep its connections open and never confirm a commit. So after a use has outlasted its limit, new
+connections try the URL's other hosts first. As soon as one of them reaches another primary, `Database.connect`
+interrupts all sessions. Their current uses fail at once, and their next uses connect to the new primary.
+
+## What the broker's health checks see
+
+One failure is normal, since connections break now and then. A failure is *lasting* if it goes on while clients wait.
+`control/monitor.py` asks `Database.lasting_failure` for such a failure, and judges whether the broker can still lead.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +76,9 @@ from ottla.system.timeouts import timeout_after
 __all__ = ["Connection", "Database", "DatabaseSession"]
 
 _RETRIED_WITHIN_SECONDS: Final = 5.0
+"""If a session is not used again for this long after a failure, its caller is taken to have given up."""
 _SLOWNESS_KEPT_SECONDS: Final = 600.0
+"""How long `Database.slowest_seconds` remembers a slow use."""
 
 
 class _Failure(NamedTuple):
@@ -32,6 +86,7 @@ class _Failure(NamedTuple):
 
     error: DatabaseError
     is_repeated: bool
+    """Whether the use before it had failed too."""
     occurred_at: float
 
 
@@ -39,30 +94,36 @@ class Database:
     """The cluster's database. If the URL lists several hosts, connections go to the primary."""
 
     def __init__(self, url: str, format_version: int = FORMAT_VERSION, limits: Limits = COMMAND_LIMITS) -> None:
-        """Leases are granted only while the cluster has this version. Raises `ClusterError` for a malformed URL."""
+        """Raises `ClusterError` for a malformed URL.
+
+        Each connection tells the server its `format_version`, and gets a lease only while the cluster has that version.
+        """
         self.limits = limits
         self.url = parsed = parse_database_url(url)
         self.on_commit: Callable[[float], None] = lambda seconds: None
-        """Receives the duration of each fenced commit."""
+        """Receives the duration of each commit that `data/writer.py` makes."""
         self.confirmed_commits = 0
-        """Counts the commits that may have renewed the lease in passing, once the server has confirmed them."""
+        """How many commits the server has confirmed that may also have renewed the lease. See `control/serving.py`."""
         self.trouble_count = 0
-        """Rises whenever the use of a session is slow or fails."""
+        """Rises whenever a use is slow or fails. The monitor then probes the database sooner."""
         self.waits = Waits()
-        """A broker replaces this with its own."""
+        """Shows an operator what hangs. A broker replaces this with the `Waits` that its health checks read."""
         self.name = parsed.name
         """The URL without credentials and parameters."""
         self.sessions: set[DatabaseSession] = set()
-        """Those that have been used and not closed."""
+        """The sessions that have been used and not closed."""
         self.connector = Connector(parsed, format_version, limits)
-        self._retried: dict[object, ServiceError] = {}
-        self._host = self.connector.current_host
-        self._inquiry: asyncio.Task[None] | None = None
+        self._retried: dict[object, ServiceError] = {}  # the latest error of each block of `retrying`
+        self._host = self.connector.current_host  # the host of the sessions' connections
+        self._inquiry: asyncio.Task[None] | None = None  # one question to the server serves all slow sessions
         self._slowest_seconds = 0.0
         self._slow_at = -math.inf
 
     def session(self, *, is_background: bool = False) -> DatabaseSession:
-        """Return a new session, which connects on first use. No client waits for one that `is_background`."""
+        """Return a new session, which connects on first use.
+
+        Pass `is_background` if no client waits for the session's work. Its failures then never count as lasting.
+        """
         return DatabaseSession(self, is_background=is_background)
 
     async def connect(self) -> Connection:
@@ -70,12 +131,17 @@ class Database:
         connection = await self.connector.connect()
         if self._host != self.connector.current_host:
             self._host = self.connector.current_host
-            for session in self.sessions:  # or each would wait for its own timeout
+            # The other sessions are still connected to the former primary. Each would wait there for its own timeout.
+            for session in self.sessions:
                 session.interrupt("moving to another host")
         return connection
 
     async def find_primary(self) -> None:
-        """Wait for all hosts, because only its successor reveals a former primary. Raises like `connect`."""
+        """Ask all hosts which of them is the latest primary. Raises like `connect`.
+
+        The first host that responds is not enough for a starting process. A former primary that has come back looks
+        like a primary, and is revealed only by the higher timeline number of its successor.
+        """
         (await self.connector.connect(asks_all=True)).terminate()
         self._host = self.connector.current_host
 
@@ -83,7 +149,8 @@ class Database:
     def retrying(self, what: str) -> Iterator[Callable[[ServiceError], None]]:
         """Surround the attempts of a write that clients wait for. Yields a function that takes each attempt's error.
 
-        The error counts as lasting until the block ends, even if other statements succeed between the attempts.
+        The error counts as lasting until the block ends. A session's own count of failures would miss it: if a commit
+        always fails, but the small query about its outcome always succeeds, no two uses in a row fail.
         `what` names the write for `Waits`.
         """
         write = object()
@@ -95,25 +162,34 @@ class Database:
 
     def lasting_failure(self) -> ServiceError | None:
         """Return the error of a write or a session that keeps retrying without success while clients wait for it."""
-        of_sessions = (one.lasting_failure for one in self.sessions if not one.is_background)
-        return next(filter(None, (*self._retried.values(), *of_sessions)), None)
+        if self._retried:
+            return next(iter(self._retried.values()))
+        for session in self.sessions:
+            if not session.is_background and (failure := session.lasting_failure) is not None:
+                return failure
+        return None
 
     def note_slow_use(self, limit_seconds: float, seconds: float) -> None:
-        """Ask the server which statements it is working on, because a session has waited this long."""
+        """Ask the server which statements it is working on, because a use has lasted for `seconds` so far."""
         self.trouble_count += 1
-        if seconds >= limit_seconds:
+        if seconds >= limit_seconds:  # only its progress has kept the use from timing out
             self.connector.suspect_host()
-            self._slowest_seconds, self._slow_at = max(seconds, self.slowest_seconds), time.monotonic()
+            self._slowest_seconds = max(seconds, self.slowest_seconds)
+            self._slow_at = time.monotonic()
         if self._inquiry is None or self._inquiry.done():
             self._inquiry = asyncio.create_task(self._inquire())
 
     @property
     def slowest_seconds(self) -> float:
-        """How long the slowest recent use of a session lasted, if progress took any beyond its limit."""
+        """The duration of the slowest recent use that outlasted its limit, or 0 if there was none."""
         return self._slowest_seconds if time.monotonic() - self._slow_at < _SLOWNESS_KEPT_SECONDS else 0.0
 
     async def _inquire(self) -> None:
-        """Use a new connection, which also finds a new primary. Without an answer, the sessions time out."""
+        """Note progress for each session whose statement the server is working on.
+
+        The question needs a new connection, since the slow one is busy. If there is a new primary, connecting finds it.
+        If the question fails, no progress is noted, and the slow uses time out.
+        """
         with suppress(ClusterError, *DRIVER_ERRORS):
             connection = await self.connect()
             try:
@@ -137,26 +213,29 @@ class Database:
 class DatabaseSession:
     """One connection, used by one task at a time and replaced after any failure.
 
-    A read may see a commit that has not reached the standby. Act on it only after a later write in the same `use` or
-    `transaction` block has committed.
+    A read may see a commit that a failover of the database would lose. So act on a read only after a later write in the
+    same `use` or `transaction` block has committed. The top of the module tells what goes wrong otherwise.
     """
 
     def __init__(self, database: Database, *, is_background: bool) -> None:
         self.is_background = is_background
         self.database = database
         self.process_id: int | None = None
-        """Of the server's process. A pooler announces another one to the driver."""
+        """The server's process for this connection. It is queried, because a pooler tells the driver a made-up id."""
         self.progress: Progress | None = None
-        """Of the current or latest use."""
+        """Watches the current use, or has watched the latest."""
         self._connection: Connection | None = None
         self._lock = asyncio.Lock()
         self._problem: str | None = None
+        """Why the current use must fail: a warning, a timeout or an interruption. A callback learns of these, and
+        cannot raise in the task that uses the session. So `_guard` raises for it."""
         self._failure: _Failure | None = None
-        self._used_at = -math.inf
-        self._stated_seconds = database.connector.stated_seconds
+        self._used_at = -math.inf  # the end of the last successful use
+        self._stated_seconds = database.connector.stated_seconds  # see `_state_limit`
 
     @property
     def lasting_failure(self) -> DatabaseError | None:
+        """The latest error, if the last two uses have failed and the caller is still trying."""
         failure = self._failure
         if failure is None or not failure.is_repeated:
             return None
@@ -181,9 +260,10 @@ class DatabaseSession:
                     yield connection
             except DatabaseError as error:
                 self.database.trouble_count += 1
-                self._failure = _Failure(error, self._failure is not None, time.monotonic())
+                self._failure = _Failure(error, is_repeated=self._failure is not None, occurred_at=time.monotonic())
                 raise
-            self._failure, self._used_at = None, time.monotonic()
+            self._failure = None
+            self._used_at = time.monotonic()
 
     def use_briefly(self) -> AbstractAsyncContextManager[Connection]:
         """Like `use`, with a limit that is short enough to replace a dead connection before the lease expires."""
@@ -219,26 +299,40 @@ class DatabaseSession:
         self._disconnect()
 
     async def _live_connection(self) -> Connection:
+        """Return the session's connection, or a new one if there is none or it has died."""
         limits, connector = self.database.limits, self.database.connector
         if self._connection is not None and time.monotonic() - self._used_at >= limits.idle_seconds:
+            # A firewall may have dropped the idle connection. The caller's write would then wait out its whole limit,
+            # and have an unknown outcome. A ping has a short limit, and if it fails, `_guard` closes the connection.
             with suppress(DatabaseError), self._guard(self._connection, limits.ping_seconds):
                 await self._connection.execute("select")
         if self._connection is None or self._connection.is_closed():
             self.database.sessions.add(self)
-            self._connection, self._stated_seconds = await self.database.connect(), connector.stated_seconds
-            # The server may have closed it already.
+            self._connection = await self.database.connect()
+            self._stated_seconds = connector.stated_seconds
+            # Even adding a listener needs the guard, because it raises if the server has closed the connection already.
             with self._guard(self._connection, connector.step_seconds):
                 self._connection.add_log_listener(self._on_warning)
                 self.process_id = await self._connection.fetchval("select pg_backend_pid()")
         return self._connection
 
     def _expected_seconds(self, timeout: float) -> int:
-        """Other processes cannot see progress. If they end a slow transfer, its retry gets twice the time."""
+        """Return the time that `_state_limit` asks other processes to allow for a use.
+
+        Other processes cannot see this one's progress. On a slow link, they may end a session that is still receiving
+        a large result. If the retry asked for the same time, they would end it too. So it asks for twice as long as
+        the slowest recent use has lasted.
+        """
         database = self.database
         return math.ceil(max(timeout, database.limits.statement_seconds, 2 * database.slowest_seconds))
 
     async def _state_limit(self, connection: Connection, seconds: int) -> None:
-        """Tell other processes how long this one waits for a result. See `stalled_sessions.py`."""
+        """Tell other processes how long this one may take to receive a result.
+
+        If this process is paused in the middle of a result, its snapshot keeps the database from being vacuumed. So
+        other processes end the session after that time (`stalled_sessions.py`). The time is published as the key of an
+        advisory lock, which they can read in `pg_locks`, and which disappears with the connection.
+        """
         if seconds != self._stated_seconds:
             await connection.execute(
                 f"select pg_advisory_lock_shared({LIMIT_MARK}, {seconds}), "
@@ -248,14 +342,17 @@ class DatabaseSession:
 
     @contextmanager
     def _guard(self, connection: Connection, limit: float) -> Iterator[None]:
+        """Give a block a time limit, close the connection if the block fails, and translate the driver's errors."""
         self._problem = None
         database = self.database
         on_slow, on_timeout = partial(database.note_slow_use, limit), partial(self._on_timeout, limit)
         self.progress = progress = Progress(connection, limit, database.limits.work_seconds, on_slow, on_timeout)
         try:
             yield
-            self._raise_problem()
+            self._raise_problem()  # after a warning, all statements have succeeded, but the use must fail
         except BaseException as error:
+            # Any exception closes the connection, even a cancellation or the caller's own error. It may have left a
+            # transaction open, and the next use would then run inside that transaction and commit nothing.
             was_closed = connection.is_closed()
             self._disconnect()
             if isinstance(error, asyncpg.DiskFullError):
@@ -275,6 +372,7 @@ class DatabaseSession:
             connection.terminate()
 
     def _raise_problem(self, fallback: str | None = None) -> None:
+        """Raise for `_problem`, or else for `fallback`. After a timeout, the driver knows only of a closed socket."""
         if problem := self._problem or fallback:
             raise DatabaseError(f"{self.database.name}: {problem}") from None
 
@@ -283,5 +381,5 @@ class DatabaseSession:
         self.interrupt(f"no response within {timeout:g} s")
 
     def _on_warning(self, connection: Connection, message: asyncpg.PostgresLogMessage) -> None:
-        if connection is self._connection:
+        if connection is self._connection:  # a late warning from a replaced connection must not fail the current use
             self._problem = message.message
