@@ -212,7 +212,7 @@ def test_an_object_in_a_folder_is_synced_with_its_directories(database_url, tmp_
     async def scenario():
         database, store, *_ = await open_services(database_url, tmp_path.as_uri())
         with closing(database):
-            monkeypatch.setattr("ottla.cluster.store.object_store.LocalFileSystem", lambda: filesystem)
+            monkeypatch.setattr("ottla.cluster.store.folder.LocalFileSystem", lambda: filesystem)
             await store.put("a/b/1", b"records")
 
     synced = []

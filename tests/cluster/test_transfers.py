@@ -17,7 +17,8 @@ import pytest
 from ottla.cluster.errors import CorruptData, MissingObject, StoreError, StoreRefused, StoreSilent
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.services import open_services
-from ottla.cluster.store.object_store import PART_BYTES, ObjectStore
+from ottla.cluster.store.interface import PART_BYTES
+from ottla.cluster.store.object_store import ObjectStore
 from ottla.cluster.store.transfers import Lane
 from ottla.health.waits import BACKGROUND_SECONDS
 from ottla.security.tls import certificates

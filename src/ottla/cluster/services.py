@@ -20,7 +20,8 @@ from ottla.cluster.database.stalled_sessions import ending_stalled_sessions
 from ottla.cluster.errors import ClusterError, MissingObject, StoreError
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.store.database_store import DATABASE_STORE, DatabaseStore
-from ottla.cluster.store.object_store import ObjectStore, Store
+from ottla.cluster.store.interface import Store
+from ottla.cluster.store.object_store import ObjectStore
 from ottla.model import format_uuid
 from ottla.system.random_ids import random_uuid
 

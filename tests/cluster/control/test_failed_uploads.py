@@ -9,7 +9,7 @@ import pytest
 from ottla.cluster.control.probes import ENTRY_PROBE_BYTES
 from ottla.cluster.data.uploader import upload
 from ottla.cluster.errors import StoreError, StoreRefused
-from ottla.cluster.store import object_store as store_module
+from ottla.cluster.store import folder
 from ottla.errors import NotLeaderOrFollower, OutOfOrderSequenceNumber
 from ottla.health.health import ProblemKind
 from ottla.model import ProducerIdentity, TopicPartition
@@ -213,11 +213,11 @@ async def test_a_folder_that_hangs_stores_nothing_twice_and_is_not_taken_for_the
     await node.wire.create("t")
     lease_id, store, hanging = node.lease.incarnation_id, node.control._services.store, []
     nodes.cleanup.callback(is_over.set)
-    monkeypatch.setattr(store_module, "_check_marker", lambda *_: hanging.append(1) or is_over.wait())
+    monkeypatch.setattr(folder, "_check_marker", lambda *_: hanging.append(1) or is_over.wait())
     others = [asyncio.create_task(store.replace(f"other-{number}", b"")) for number in range(64)]
 
     assert await produce(node.wire, LARGE) == NotLeaderOrFollower.code
-    assert len(hanging) == store_module.FOLDER_THREADS
+    assert len(hanging) == folder.FOLDER_THREADS
     await until(lambda: any(one.kind == ProblemKind.STORE and one.is_outage for one in node.broker.health.problems()))
 
     async def has_a_cache():

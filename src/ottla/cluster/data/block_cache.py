@@ -17,7 +17,7 @@ from ottla.cluster.data.cache_directory import CacheDirectory
 from ottla.cluster.data.segments import BLOCK_BYTES, download_block, read_exactly
 from ottla.cluster.data.tasks import Tasks, new_ticket
 from ottla.cluster.errors import ClusterError, CorruptData
-from ottla.cluster.store.object_store import Store
+from ottla.cluster.store.interface import Store
 from ottla.engine import Offload, Pending, Ticket
 from ottla.errors import KafkaStorageError
 from ottla.health.health import Problem, ProblemKind

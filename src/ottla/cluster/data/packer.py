@@ -24,7 +24,7 @@ from ottla.cluster.data.segments import corrupt_cache, read_exactly
 from ottla.cluster.data.wal import PartitionKey, Run, delete_rows, encode_directory, read_live_runs
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database.sessions import Connection, DatabaseSession
-from ottla.cluster.store.object_store import Store, StoredObject
+from ottla.cluster.store.interface import Store, StoredObject
 from ottla.records.crc32c import crc32c
 from ottla.storage.remote import log_path
 

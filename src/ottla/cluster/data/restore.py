@@ -15,7 +15,7 @@ from ottla.cluster.data.tasks import for_each
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import CorruptData, MissingObject, StoreError
-from ottla.cluster.store.object_store import Store
+from ottla.cluster.store.interface import Store
 from ottla.config.log_config import LogConfig
 from ottla.model import TopicPartition
 from ottla.records.crc32c import crc32c

@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 
 from ottla.cluster.database.sessions import Connection, Database
 from ottla.cluster.errors import CorruptData, DatabaseError, DatabaseFull, MissingObject, StoreError, StoreFull
-from ottla.cluster.store.object_store import Store, StoredObject
+from ottla.cluster.store.interface import Store, StoredObject
 from ottla.cluster.store.transfers import Lane
 
 T = TypeVar("T")

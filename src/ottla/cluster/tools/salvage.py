@@ -14,7 +14,7 @@ from ottla.cluster.data.segments import delete_segments, insert_segment, upload_
 from ottla.cluster.database.sessions import Connection, DatabaseSession
 from ottla.cluster.errors import ClusterError, CorruptData
 from ottla.cluster.services import Services
-from ottla.cluster.store.object_store import PART_BYTES
+from ottla.cluster.store.interface import PART_BYTES
 from ottla.cluster.tools.catalog import SCAN_SECONDS, named_partitions
 from ottla.cluster.tools.check import Inspection
 from ottla.storage.remote import CorruptStoredLog, Salvaging, SealedSegment, TailSalvager, salvage_sealed

@@ -18,7 +18,7 @@ from ottla.cluster.database.schema import ACTIVE
 from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import ClusterError, CorruptData
 from ottla.cluster.services import Services, format_version, mark_store, open_store
-from ottla.cluster.store.object_store import PART_BYTES, Store
+from ottla.cluster.store.interface import PART_BYTES, Store
 from ottla.cluster.store_owner import Claimant, is_known, read_claim, verify_owner
 from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, SCAN_SECONDS
 from ottla.cluster.tools.check import inspect_cluster, raise_first
