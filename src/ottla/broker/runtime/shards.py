@@ -19,6 +19,7 @@ from weakref import WeakSet
 
 from ottla.broker.runtime.background import BackgroundWork
 from ottla.broker.runtime.deadlines import Deadline
+from ottla.broker.runtime.interruptions import Interruptions
 from ottla.broker.runtime.lease import Lease
 from ottla.broker.runtime.time_slices import Steps, TimeSlices
 from ottla.broker.runtime.waiting import Promise
@@ -79,6 +80,8 @@ class ShardLog:
         self._services = services
         self._on_failure = on_failure
         self._pending: Ticket | None = None  # the last append, until it is durable
+        self._pending_since = 0.0  # since then, an append has been pending and none has become durable
+        self._slow_appends = Interruptions()
         self._waiters: deque[tuple[Ticket, Done]] = deque()
         self._calls: dict[Promise[Any], None] = {}  # a dict as an ordered set
         self._deadlines: WeakSet[Deadline] = WeakSet()
@@ -131,6 +134,8 @@ class ShardLog:
         except (KafkaStorageError, NotLeaderOrFollower, UnknownTopicOrPartition) as error:
             raise NotCoordinator from error
         if not ticket.is_durable:
+            if self._pending is None:
+                self._pending_since = self._services.clock.monotonic()
             self._pending = ticket
             ticket.on_done(partial(self._on_settled, ticket))
         return ticket.base_offset
@@ -142,6 +147,9 @@ class ShardLog:
             _log.warning("unloading %s after a failed append: %s", self, ticket.error)
             self._on_failure()
             return
+        now = self._services.clock.monotonic()
+        self._slow_appends.add(self._pending_since, now)
+        self._pending_since = now
         if self._pending is ticket:
             self._pending = None
         while self._waiters and self._waiters[0][0].is_durable:
@@ -181,9 +189,31 @@ class ShardLog:
 
     def deadline(self, expire: Callable[[], None]) -> Deadline:
         """Return an unarmed deadline that never fires after the shard is unloaded."""
-        deadline = Deadline(self._services.timers, self._services.clock, lambda: expire() if self.is_open else None)
+        return self._new_deadline(expire, None)
+
+    def member_deadline(self, expire: Callable[[], None]) -> Deadline:
+        """Like `deadline`, for the time within which a member must send a request. It outlasts interruptions."""
+        return self._new_deadline(expire, self._seconds_since_interruption)
+
+    def _new_deadline(
+        self, expire: Callable[[], None], since_interruption: Callable[[float], float] | None
+    ) -> Deadline:
+        timers, clock = self._services.timers, self._services.clock
+        deadline = Deadline(timers, clock, lambda: expire() if self.is_open else None, since_interruption)
         self._deadlines.add(deadline)
         return deadline
+
+    def _seconds_since_interruption(self, min_seconds: float) -> float:
+        """Return how long ago this shard last failed to read requests for `min_seconds`; 0 if it still does.
+
+        Without a valid lease, the shard refuses all requests. And while an append is not durable, the response to a
+        member's commit waits for it, and the member's heartbeats wait behind that commit on the same connection.
+        """
+        now, lease = self._services.clock.monotonic(), self._services.lease
+        if self._pending is not None and now - self._pending_since >= min_seconds:
+            return 0.0
+        since_slow_append = now - self._slow_appends.last_end(min_seconds)
+        return since_slow_append if lease is None else min(since_slow_append, lease.seconds_since_lapse(min_seconds))
 
     def spawn(self, steps: Steps[None]) -> None:
         """Run background steps until they end or the shard is unloaded. Failures are logged."""

@@ -34,6 +34,7 @@ from ottla.broker.groups.classic.requests import (
 )
 from ottla.broker.groups.member_log import NEW_MEMBER, TIMEOUTS, log_join, log_leave, log_mismatch, replacing
 from ottla.broker.groups.shard import GroupShard
+from ottla.broker.runtime.deadlines import Deadline
 from ottla.clock import Clock
 from ottla.config.current_config import CurrentConfig
 from ottla.errors import (
@@ -176,7 +177,7 @@ class ClassicProtocol:
         if instance_id is not None and instance_id in group.static_members:
             self._replace_static_member(group, member_id, request, reply)
         elif instance_id is None and request.must_know_member_id:
-            group.pending_joins[member_id] = pending = self._shard.log.deadline(
+            group.pending_joins[member_id] = pending = self._shard.log.member_deadline(
                 partial(self._expire_pending_join, group, member_id)
             )
             pending.set(request.session_timeout_ms)
@@ -311,17 +312,19 @@ class ClassicProtocol:
             delay_ms = self._services.integer("group.initial.rebalance.delay.ms")
             group.remaining_delay_ms = max(group.rebalance_timeout_ms - delay_ms, 0)
             group.has_new_member = False
-            self._end_joining_in(group, delay_ms)
+            self._delay_first_join(group, delay_ms)
         elif group.have_all_joined():
             self._complete_join(group)
         else:
-            self._end_joining_in(group, group.rebalance_timeout_ms)
+            self._await_rejoins(group)
 
-    def _end_joining_in(self, group: ClassicGroup, milliseconds: int) -> None:
-        if group.join_deadline is None:
-            group.join_deadline = self._shard.log.deadline(partial(self._end_joining, group))
-        group.join_deadline.cancel()
-        group.join_deadline.set(milliseconds)
+    def _delay_first_join(self, group: ClassicGroup, milliseconds: int) -> None:
+        deadline = self._shard.log.deadline(partial(self._end_joining, group))
+        _replace_join_deadline(group, deadline, milliseconds)
+
+    def _await_rejoins(self, group: ClassicGroup) -> None:
+        deadline = self._shard.log.member_deadline(partial(self._end_joining, group))
+        _replace_join_deadline(group, deadline, group.rebalance_timeout_ms)
 
     def _end_joining(self, group: ClassicGroup) -> None:
         """End the join phase, or extend the initial delay while new members keep arriving."""
@@ -330,7 +333,7 @@ class ClassicProtocol:
             delay_ms = self._services.integer("group.initial.rebalance.delay.ms")
             next_delay_ms = min(delay_ms, group.remaining_delay_ms)
             group.remaining_delay_ms = max(group.remaining_delay_ms - delay_ms, 0)
-            self._end_joining_in(group, next_delay_ms)
+            self._delay_first_join(group, next_delay_ms)
         else:
             self._complete_join(group)
 
@@ -351,7 +354,7 @@ class ClassicProtocol:
             if not member.is_awaiting_join and member.group_instance_id is None:
                 _remove(group, member.member_id, TIMEOUTS["rejoin"])
         if not group.elect_leader() and group.members:
-            self._end_joining_in(group, group.rebalance_timeout_ms)  # wait for the static members' sessions
+            self._await_rejoins(group)  # wait for the static members' sessions
             return
         group.has_new_member = False
         group.begin_generation(self._now_ms())
@@ -364,7 +367,7 @@ class ClassicProtocol:
             self._start_session(group, member, member.session_timeout_ms)
             member.complete_join(self._generation(group, member, is_leader=group.is_leader(member.member_id)))
         if group.sync_deadline is None:
-            group.sync_deadline = self._shard.log.deadline(partial(self._expire_syncs, group))
+            group.sync_deadline = self._shard.log.member_deadline(partial(self._expire_syncs, group))
         group.sync_deadline.cancel()
         group.sync_deadline.set(group.rebalance_timeout_ms)
 
@@ -519,7 +522,7 @@ class ClassicProtocol:
 
     def _start_session(self, group: ClassicGroup, member: ClassicMember, milliseconds: int) -> None:
         if member.session is None:
-            member.session = self._shard.log.deadline(partial(self._expire_session, group, member))
+            member.session = self._shard.log.member_deadline(partial(self._expire_session, group, member))
         member.session.set(milliseconds)
 
     def _expire_session(self, group: ClassicGroup, member: ClassicMember) -> None:
@@ -537,6 +540,13 @@ class ClassicProtocol:
 
     def _now_ms(self) -> int:
         return self._services.clock.wall_ms()
+
+
+def _replace_join_deadline(group: ClassicGroup, deadline: Deadline, milliseconds: int) -> None:
+    if group.join_deadline is not None:
+        group.join_deadline.cancel()
+    group.join_deadline = deadline
+    deadline.set(milliseconds)
 
 
 def _describe_protocols(protocol_type: str | None, names: Iterable[str]) -> str:

@@ -127,7 +127,7 @@ class ModernProtocol(Generic[GroupT, MemberT]):
         deadline = deadlines.get(name)
         if deadline is None:
             expire = partial(self._expire, group_id, member_id, name)
-            deadline = deadlines[name] = self._shard.log.deadline(expire)
+            deadline = deadlines[name] = self._shard.log.member_deadline(expire)
         deadline.set(milliseconds)
 
     def _expire(self, group_id: str, member_id: str, name: str) -> None:
