@@ -11,6 +11,7 @@ from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
 from ottla.protocol.messages.api_versions import ApiVersionsResponse
 from ottla.protocol.messages.create_topics import CreateTopicsResponse
+from ottla.protocol.messages.describe_configs import DescribeConfigsResponse
 from ottla.protocol.messages.list_groups import ListGroupsRequest, ListGroupsResponse
 from tests.client.scripted import BOOTSTRAP, SERVED, ScriptedBroker, ScriptedCluster, hang_up, silence
 
@@ -78,3 +79,27 @@ def test_a_broker_that_never_responds_is_unreachable() -> None:
     cluster = Cluster()
     cluster.reply(ApiKey.API_VERSIONS, silence)
     assert code_of(exchange(cluster)) == 3
+
+
+class Hidden(Starting):
+    """Every broker but the first is behind a firewall."""
+
+    served = (*Starting.served, ApiKey.DESCRIBE_CONFIGS)
+
+    def receive(self, wire, frame):
+        if self.node_id == 1:
+            super().receive(wire, frame)
+
+    def _describe_configs(self, request):
+        return DescribeConfigsResponse(results=[])
+
+
+class PartlyHidden(ScriptedCluster):
+    broker_type = Hidden
+
+
+@pytest.mark.parametrize("bootstrap", [BOOTSTRAP, f"node-2:9092,{BOOTSTRAP}"])
+def test_the_silent_brokers_are_named_and_not_the_one_that_responds(bootstrap) -> None:
+    error = PartlyHidden(brokers=3).run(lambda: why_not_ready(bootstrap, 1.0))
+    assert code_of(error) == 3
+    assert str(error).startswith("node-2:9092, node-3:9092: no response from broker 2, broker 3 within")

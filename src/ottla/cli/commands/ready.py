@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import click
@@ -21,7 +21,9 @@ from ottla.cli.serve.supervisor import READY, read_health_socket
 from ottla.client.admin.admin import Admin, NewTopic
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ResourceType
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
+from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.network.connection import Connection
+from ottla.client.network.metadata import BrokerAddress
 from ottla.config.replication import OFFSETS_FACTOR, REPLICATION_FACTORS, replication_problems
 from ottla.errors import (
     BrokerNotAvailable,
@@ -46,6 +48,16 @@ SILENCE: Final = "a running broker may be recovering, or blocked by a disk that 
 PAUSE_SECONDS: Final = 0.05
 NO_GROUPS_STATE: Final = "Dead"
 """Listing groups in this state returns nothing, or the error of a coordinator that is still loading."""
+
+
+@dataclass(slots=True)
+class _Progress:
+    """How far a probe has got, which says whom to name if its time runs out."""
+
+    awaited: dict[int, BrokerAddress] = field(default_factory=dict)
+    """The brokers that have been asked and have not responded, by node id."""
+    step: str | None = None
+    """What the probe is doing, once every broker has proved to be reachable."""
 
 
 @click.command(epilog=examples("ottla ready --timeout 30", "ottla ready --quiet && ottla topics list"))
@@ -96,17 +108,30 @@ def ready(timeout_seconds: float, quiet: bool, socket: str | None, as_json: bool
 
 async def why_not_ready(bootstrap: str, timeout_seconds: float, socket: str | None = None) -> KafkaError | None:
     """Probe the cluster, or a health socket, once. Returns the first failure, or None if it is ready."""
-    steps: list[str] = []
+    progress = _Progress()
     try:
         async with timeout_after(timeout_seconds):
-            error = await (_reported_failure(socket) if socket else _first_failure(bootstrap, timeout_seconds, steps))
+            error = await (
+                _reported_failure(socket) if socket else _first_failure(bootstrap, timeout_seconds, progress)
+            )
     except TimeoutError:
-        if not steps:
-            return ClusterUnreachable({socket or bootstrap: f"no response within {timeout_seconds:.1f} s; {SILENCE}"})
-        return BrokerNotAvailable(f"the cluster responds, but is still {steps[-1]}")
-    if steps and isinstance(error, ConnectionLost):
-        return BrokerNotAvailable(f"the cluster responds, but failed while {steps[-1]}: {error}")
+        if progress.step is not None:
+            return BrokerNotAvailable(f"the cluster responds, but is still {progress.step}")
+        if progress.awaited:
+            return _silence_of(list(progress.awaited.values()), timeout_seconds)
+        return ClusterUnreachable({socket or bootstrap: f"no response within {timeout_seconds:.1f} s; {SILENCE}"})
+    if progress.step is not None and isinstance(error, ConnectionLost):
+        return BrokerNotAvailable(f"the cluster responds, but failed while {progress.step}: {error}")
     return error
+
+
+def _silence_of(brokers: list[BrokerAddress], seconds: float) -> ConnectionLost:
+    names = ", ".join(f"broker {broker.node_id}" for broker in brokers)
+    reason = (
+        f"no response from {names} within {seconds:.1f} s, although the bootstrap address responds; "
+        "check the firewall and advertised.listeners"
+    )
+    return ConnectionLost(", ".join(map(str, brokers)), reason, seconds)
 
 
 async def _reported_failure(socket: str) -> KafkaError | None:
@@ -117,21 +142,21 @@ async def _reported_failure(socket: str) -> KafkaError | None:
     return None if status == READY else BrokerNotAvailable(status)
 
 
-async def _first_failure(bootstrap: str, timeout_seconds: float, steps: list[str]) -> KafkaError | None:
-    """Add each step to `steps` as it begins, but only those after every broker has proved to be reachable."""
+async def _first_failure(bootstrap: str, timeout_seconds: float, progress: _Progress) -> KafkaError | None:
     settings = cluster_settings(patience_ms=int(timeout_seconds * 1000))
-    admin = Admin(bootstrap, cluster=replace(settings, api_timeout_ms=0))  # retries would hide the cause in a timeout
+    settings = replace(settings, api_timeout_ms=0)  # retries would hide the cause in a timeout
+    admin = Admin(await _responsive_first(bootstrap.split(","), settings), cluster=settings)
     try:
         await admin.start()
-        await _check_brokers(admin)
-        steps.append("checking that a topic can be created")
+        await _check_brokers(admin, progress)
+        progress.step = "checking that a topic can be created"
         probe = await admin.create_topics([NewTopic(PROBE_TOPIC, 1, 1)], validate_only=True)
         result = probe.get(PROBE_TOPIC)
         if isinstance(result, KafkaError) and result.retriable:
             return result
-        steps.append("allocating a producer id")
+        progress.step = "allocating a producer id"
         await admin.acquire_producer_id()
-        steps.append("loading its groups")
+        progress.step = "loading its groups"
         with suppress(UnsupportedVersion):  # brokers before 2.6 cannot filter, and listing all groups is expensive
             await admin.groups.list_groups(states=[NO_GROUPS_STATE])
     except (ConnectionLost, ClusterUnreachable) as error:
@@ -141,6 +166,35 @@ async def _first_failure(bootstrap: str, timeout_seconds: float, steps: list[str
     finally:
         await admin.close()
     return None
+
+
+async def _responsive_first(addresses: list[str], settings: ClusterSettings) -> list[str]:
+    """Move the bootstrap address that responds first to the front.
+
+    A client tries the addresses in turn, so a silent one at the front would use up the probe's whole time.
+    """
+
+    async def connect(address: str) -> str:
+        admin = Admin(address, cluster=settings)
+        try:
+            await admin.cluster.any_connection()
+        finally:
+            await admin.close()
+        return address
+
+    if len(addresses) == 1:
+        return addresses
+    attempts = [asyncio.create_task(connect(address)) for address in addresses]
+    try:
+        for attempt in asyncio.as_completed(attempts):
+            with suppress(KafkaError, ValueError):  # the probe itself reports a failure or an invalid address
+                first = await attempt
+                return sorted(addresses, key=lambda address: address != first)
+    finally:
+        for task in attempts:
+            task.cancel()
+        await asyncio.gather(*attempts, return_exceptions=True)
+    return addresses
 
 
 async def _explain_disconnect(admin: Admin) -> KafkaError | None:
@@ -162,10 +216,10 @@ async def _explain_disconnect(admin: Admin) -> KafkaError | None:
     return None
 
 
-async def _check_brokers(admin: Admin) -> None:
+async def _check_brokers(admin: Admin, progress: _Progress) -> None:
     """Raise if a partition has no leader, a topic that clients need cannot be created, or a broker has an outage."""
     topics = await admin.list_topics(include_internal=True)
-    live = {broker.node_id for broker in (await admin.describe_cluster()).brokers}
+    live = {broker.node_id: broker for broker in (await admin.describe_cluster()).brokers}
     if not live:
         raise BrokerNotAvailable("no broker is registered yet")
     for topic in topics:
@@ -175,7 +229,7 @@ async def _check_brokers(admin: Admin) -> None:
                     f"{topic.name}-{partition.partition} has no leader: it is assigned to {list(partition.replicas)} "
                     f"and the live brokers are {sorted(live)}"
                 )
-    described = [await _describe_broker(admin, node_id) for node_id in sorted(live)]
+    described = await _describe_brokers(admin, sorted(live.values()), progress)
     factors = _replication_factors(described[0])
     registered = await _registered_brokers(await admin.cluster.any_connection())
     if problems := replication_problems(factors, len(registered or live), {topic.name for topic in topics}):
@@ -192,6 +246,20 @@ async def _registered_brokers(connection: Connection) -> list[int]:
     request = DescribeClusterRequest(include_fenced_brokers=True)
     response = await connection.call(ApiKey.DESCRIBE_CLUSTER, request, DescribeClusterResponse)
     return [broker.broker_id for broker in response.brokers]
+
+
+async def _describe_brokers(
+    admin: Admin, brokers: list[BrokerAddress], progress: _Progress
+) -> list[dict[str, ConfigEntry]]:
+    """Ask all brokers at once, so that only the silent ones remain in `progress`."""
+
+    async def describe(broker: BrokerAddress) -> dict[str, ConfigEntry]:
+        entries = await _describe_broker(admin, broker.node_id)
+        del progress.awaited[broker.node_id]
+        return entries
+
+    progress.awaited = {broker.node_id: broker for broker in brokers}
+    return await asyncio.gather(*map(describe, brokers))
 
 
 async def _describe_broker(admin: Admin, node_id: int) -> dict[str, ConfigEntry]:
