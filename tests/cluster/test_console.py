@@ -1,15 +1,18 @@
 """A console shows the problems of all brokers of a cluster, and the brokers that say nothing."""
 
 import logging
+import re
+from dataclasses import replace
+from functools import partial
 
 import pytest
 
 from ottla.health.health import Problem, ProblemKind
 from tests.cluster.brokers import Cluster
 from tests.cluster.services import Postgres
-from tests.console.support import text_of, visiting
+from tests.console.support import PATIENT, text_of, visiting
 from tests.metrics.harness import monitored
-from tests.security.support import asynchronous
+from tests.security.support import PASSWORD, SASL, asynchronous
 from tests.support.polling import wait_until
 from tests.support.web import request, standalone_console
 
@@ -51,3 +54,26 @@ def test_a_console_that_starts_during_an_outage_of_the_database_names_the_outage
             postgres.stop()
             wait_until(lambda: "cannot exchange" in cluster.printed, "the broker notices")
             wait_until(lambda: "The database fails" in request(console, "/").text, "the console says so")
+
+
+@asynchronous
+async def test_a_console_with_logins_names_an_outage_of_the_database(
+    tmp_path, cluster_settings, database_store, monkeypatch
+):
+    async def log_in(client):
+        csrf = re.search(r'name="csrf" value="([^"]+)"', (await client.get("/login")).text)[1]
+        form = {"user": "alice", "password": PASSWORD, "mechanism": "PLAIN", "csrf": csrf}
+        return await client.post("/login", data=form, follow_redirects=True)
+
+    monkeypatch.setattr("tests.console.support.PATIENT", replace(PATIENT, api_timeout_ms=0))  # no retries
+    monkeypatch.setattr("ottla.console.queries.health.MAX_SECONDS", 60)
+    async with monitored(tmp_path, cluster_settings | SASL) as running:
+        console = partial(visiting, running.address, mechanisms=["PLAIN"])
+        async with console() as earlier, console() as later:
+            assert "no problems" in (await log_in(earlier)).text
+            running.control.on_renewed = lambda _: None
+            running.control.leadership.lease.expires_at = 0
+            running.control.leadership.has_lapsed = True
+            for page in (await earlier.get("/"), await log_in(later)):
+                assert "cannot renew the lease: postgresql://" in page.text
+                assert "advertised address" not in page.text

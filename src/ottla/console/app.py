@@ -139,7 +139,7 @@ class Console:
             if isinstance(error, SaslAuthenticationFailed) and session.user is not None:  # revoked or expired
                 await self._sessions.end(session)
                 return _to_login(visit)
-            problem = explain(error)
+            problem = explain(error, are_brokers_reachable=bool(visit.health.reports) and not visit.health.unanswered)
             return visit.render("problem.html", problem.status, problem=problem)
 
 

@@ -45,8 +45,8 @@ class PageProblem(NamedTuple):
     advice: str = ""
 
 
-def explain(error: Exception) -> PageProblem:
-    """Describe one of the `EXPECTED` errors."""
+def explain(error: Exception, *, are_brokers_reachable: bool = False) -> PageProblem:
+    """Describe one of the `EXPECTED` errors. `are_brokers_reachable` if all have just sent their health reports."""
     if isinstance(error, TimeoutError):
         return PageProblem(
             503, "The cluster is not responding", "The request timed out; a change may still take effect."
@@ -57,7 +57,10 @@ def explain(error: Exception) -> PageProblem:
         status = error.status if isinstance(error, Rejected) else 400
         return PageProblem(status, _TITLES.get(status, "Invalid request"), str(error))
     if isinstance(error, errors.NetworkException):
-        advice = "Check that a broker is running and that its advertised address is reachable."
+        if are_brokers_reachable:
+            advice = "The brokers respond, but cannot serve this request. In a cluster, check the database."
+        else:
+            advice = "Check that a broker is running and that its advertised address is reachable."
         return PageProblem(503, "Cannot reach the cluster", str(error), advice)
     detail = f"{error} [{error.name}]"
     if error.name.endswith("AUTHORIZATION_FAILED"):

@@ -66,7 +66,9 @@ class Sessions:
     async def log_in(self, mechanism: str, user: str, secret: str) -> VisitorSession:
         """Open a session if the cluster accepts the credentials. Raises `KafkaError`."""
         default = LoginListener(self._settings.bootstrap, self._settings.cluster, [mechanism])
-        bootstrap, admin = await log_in(self._settings.listeners or [default], mechanism, user, secret)
+        listeners = self._settings.listeners or [default]
+        # An operator must be able to log in during an outage, to read what is wrong.
+        bootstrap, admin = await log_in(listeners, mechanism, user, secret, loads_metadata=False)
         session = VisitorSession(bootstrap, admin, self._clock, "bearer token" if mechanism == "OAUTHBEARER" else user)
         self._by_id[session.id] = session
         if len(self._by_id) > MAX_SESSIONS:  # evict from the user with the most, so that nobody can displace others

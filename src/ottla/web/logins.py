@@ -23,10 +23,13 @@ class LoginListener(NamedTuple):
     mechanisms: Sequence[str]
 
 
-async def log_in(listeners: Iterable[LoginListener], mechanism: str, user: str, secret: str) -> tuple[str, Admin]:
-    """Return the address of the first listener that accepts a login, and a started client. Raises `KafkaError`.
+async def log_in(
+    listeners: Iterable[LoginListener], mechanism: str, user: str, secret: str, *, loads_metadata: bool = True
+) -> tuple[str, Admin]:
+    """Return the address of the first listener that accepts a login, and a connected client. Raises `KafkaError`.
 
-    Each listener may have its own PLAIN users or identity provider.
+    Each listener may have its own PLAIN users or identity provider. A broker that has lost its database still accepts
+    logins, but it closes the connection of a client that `loads_metadata`.
     """
     login: SaslOAuthBearer | SaslPlain | SaslScram
     if mechanism == "OAUTHBEARER":
@@ -40,7 +43,7 @@ async def log_in(listeners: Iterable[LoginListener], mechanism: str, user: str, 
         connection = replace(base.connection, authenticate=login)
         admin = Admin(bootstrap, cluster=replace(base, connection=connection, allow_auto_create_topics=False))
         try:
-            await admin.start()
+            await (admin.start() if loads_metadata else admin.cluster.any_connection())
         except BaseException as error:
             await admin.close()
             if not isinstance(error, KafkaError):
@@ -54,5 +57,8 @@ async def log_in(listeners: Iterable[LoginListener], mechanism: str, user: str, 
 async def log_in_again(bootstrap: str, admin: Admin) -> None:
     """Check a client's credentials, because open connections outlive a deleted user. Raises `KafkaError`."""
     live = [format_address(broker.host, broker.port) for broker in admin.cluster.brokers.values()]
-    async with Admin(",".join([*live, bootstrap]), cluster=admin.cluster.settings):
-        pass
+    probe = Admin(",".join([*live, bootstrap]), cluster=admin.cluster.settings)
+    try:
+        await probe.cluster.any_connection()  # unlike `start`, this also works during an outage of the database
+    finally:
+        await probe.close()
