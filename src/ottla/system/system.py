@@ -142,7 +142,8 @@ def try_lock(descriptor: int, *, is_shared: bool) -> bool:
     the `fcntl` lock that Kafka takes: open file description locks on Linux, and `flock` on macOS and the BSDs.
 
     Older gVisor lacks the first kind, and its `flock` does not exclude Kafka. There, Kafka's kind is taken as well.
-    That one alone would not do, because it belongs to the process. After a conflict, close the descriptor.
+    That one alone would not do, because it belongs to the process: closing any descriptor of the file releases it, even
+    one that was opened through a hard link, as `cp -al` makes. After a conflict, close the descriptor.
     """
     operation = (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB
     try:
