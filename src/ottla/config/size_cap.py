@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from ottla.config.broker_config import BrokerConfig
-from ottla.config.log_config import LogConfig
-from ottla.model import TopicPartition
+if TYPE_CHECKING:  # the client imports the names of the settings, and must not load the broker's tables for that
+    from ottla.config.broker_config import BrokerConfig
+    from ottla.config.log_config import LogConfig
+    from ottla.model import TopicPartition
 
+SINGLE_CAP: Final = "ottla.log.max.total.bytes"
+CLUSTER_CAP: Final = "ottla.cluster.max.total.bytes"
 POLICY_SETTING: Final = "ottla.size.cap.policy"
 MIN_SEGMENT_BYTES: Final = 256 * 1024
 """A tiny cap must not make every batch a segment."""

@@ -21,6 +21,7 @@ from ottla.cluster.errors import ClusterError
 from ottla.cluster.limits import Limits
 from ottla.cluster.services import Services, open_services
 from ottla.config.broker_config import SINGLE_CAP_IN_CLUSTER, BrokerConfig
+from ottla.config.size_cap import SINGLE_CAP
 from ottla.engine import Offload, RetentionGuard
 from ottla.engines.base import EngineParts, ObserverFactory, StartError
 from ottla.health.health import Health
@@ -50,7 +51,7 @@ class ClusterEngine:
         self._offload = offload
         self._is_read_only = is_read_only
         self._cleanup = AsyncExitStack()
-        self._ignored_cap = config.integer("ottla.log.max.total.bytes")
+        self._ignored_cap = config.integer(SINGLE_CAP)
         self.health = Health()
         self.limits = Limits.for_lease(config.integer("ottla.cluster.lease.ms"))
 
@@ -113,7 +114,7 @@ class ClusterEngine:
         self.log.start_maintenance()
 
     def _warn_of_ignored_cap(self, settings: BrokerConfig) -> None:
-        previous, self._ignored_cap = self._ignored_cap, settings.integer("ottla.log.max.total.bytes")
+        previous, self._ignored_cap = self._ignored_cap, settings.integer(SINGLE_CAP)
         if self._ignored_cap not in (previous, -1):
             _log.warning("%s", SINGLE_CAP_IN_CLUSTER)
 

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final
 
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
-from ottla.config.size_cap import CapSettings, may_keep
+from ottla.config.size_cap import SINGLE_CAP, CapSettings, may_keep
 from ottla.config.values import INT64_MAX
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.health.health import Problem, ProblemKind
@@ -56,7 +56,6 @@ SCRUB_RATE: Final = "ottla.log.scrub.bytes.per.second"
 SCRUB_INTERVAL_MS: Final = 7 * 24 * 60 * 60 * 1000
 CLEANER_TASK: Final = "compaction"
 CAP_TASK: Final = "size-cap"
-CAP_BYTES: Final = "ottla.log.max.total.bytes"
 CAP_INTERVAL_MS: Final = 10_000
 EMPTIED_RECHECK_MS: Final = 1000
 """How often to check whether an emptied directory is still needed; see `PartitionRegistry.find_needed`."""
@@ -162,7 +161,7 @@ class LogMaintenance:
             self._scheduler.change_interval(CAP_TASK, _cap_interval_ms(settings))
 
     def _configure_cap(self, settings: BrokerConfig, *, is_startup: bool = False) -> None:
-        cap = CapSettings.read(settings, CAP_BYTES)
+        cap = CapSettings.read(settings, SINGLE_CAP)
         if cap == self._context.cap:
             return
         self._context.cap = cap
@@ -369,6 +368,10 @@ class LogMaintenance:
         locations = self._registry.by_partition.items()
         return [one.directory.partition_path(partition) for partition, one in locations if not one.has_kafka_format]
 
+    def corrupt_directories(self) -> list[str]:
+        locations = self._registry.by_partition.items()
+        return [one.directory.partition_path(partition) for partition, one in locations if one.corruption is not None]
+
     def compacted_partitions(self) -> list[TopicPartition]:
         opened = self._logs.opened
         locations = [one for one in self._registry.by_partition.items() if _is_compacted(one[1])]
@@ -434,7 +437,7 @@ def _cleaning_interval_ms(settings: BrokerConfig) -> int | None:
 def _cap_interval_ms(settings: BrokerConfig) -> int | None:
     """Return the size cap's interval, or None without a cap."""
     interval_ms = min(CAP_INTERVAL_MS, settings.integer("log.retention.check.interval.ms"))
-    return None if settings.integer(CAP_BYTES) < 0 else interval_ms
+    return None if settings.integer(SINGLE_CAP) < 0 else interval_ms
 
 
 def _log_scan_error(error: BaseException | None) -> None:

@@ -1,6 +1,7 @@
 """Kept records at a single broker's size cap, with real groups. `tests/storage/cleanup/` has the cap's rules."""
 
 import asyncio
+import errno
 
 import pytest
 
@@ -187,6 +188,74 @@ async def test_a_restart_lifts_no_block_although_the_backlog_is_in_an_unopened_a
     scene.world.threads.slowest_seconds = 0.5
     await scene.world.machine.start()
     assert await scene.client.must(is_refused, scene)
+
+
+async def fill_the_first_partition(scene):
+    """Return the second partition, which is empty and refused."""
+    await scene.create("g", partitions=2, segments=0)
+    for _ in range(10):
+        await scene.client.append(scene.partition, 10)
+        await asyncio.sleep(5)
+    await set_cap(scene.client, sum(segment_sizes(scene.world)["t-0"]) // 2)
+    await asyncio.sleep(20)
+    assert await is_refused(scene, scene.topic.partitions[1])
+    return scene.topic.partitions[1]
+
+
+def make_unreadable(scene, suffix):
+    def fail(operation, path):
+        if "/t-0/" in path and path.endswith(suffix):
+            raise OSError(errno.EIO, "Input/output error", path)
+
+    scene.world.device.on_operation = fail
+
+
+@pytest.mark.parametrize("suffix", [".timeindex", ".log"])
+@on_scene(BLOCK)
+async def test_a_log_that_cannot_be_read_after_a_restart_lifts_no_block(scene, suffix):
+    second = await fill_the_first_partition(scene)
+    clicks = await other_topic(scene, 0)
+    await scene.world.machine.stop()
+    make_unreadable(scene, suffix)
+    await scene.world.machine.start()
+    await asyncio.sleep(MINUTE)
+    assert await scene.client.must(is_refused, scene, second)
+    assert not await is_refused(scene, clicks)
+    assert any("t-0" in one.message and "have to wait" in one.message for one in cap_problems(scene))
+
+    scene.world.device.on_operation = lambda operation, path: None
+    await scene.move("g", 100)
+    await asyncio.sleep(MINUTE)
+    assert not await is_refused(scene, second)
+    assert not cap_problems(scene)
+
+
+@on_scene(BLOCK)
+async def test_an_unreadable_log_refuses_nobody_while_all_files_fit_under_the_cap(scene):
+    second = await fill_the_first_partition(scene)
+    await set_cap(scene.client, MIB)
+    await scene.world.machine.stop()
+    make_unreadable(scene, ".timeindex")
+    await scene.world.machine.start()
+    await asyncio.sleep(MINUTE)
+    assert not await scene.client.must(is_refused, scene, second)
+
+
+@pytest.mark.parametrize("fault", ["read-only", "corrupt"])
+@on_scene(BLOCK)
+async def test_a_backlog_whose_partition_goes_offline_still_blocks_its_topic(scene, fault):
+    second = await fill_the_first_partition(scene)
+    partition = scene.broker.partition("t", 0)
+    logs, name = partition._log, partition.topic_partition
+    if fault == "read-only":
+        logs.log(name).fail(KafkaStorageError("an fsync failed"))
+    else:
+        logs._registry.by_partition[name].corruption = "a wrong checksum"
+    await asyncio.sleep(MINUTE)
+    assert await is_refused(scene, second)
+    await set_cap(scene.client, MIB)
+    await asyncio.sleep(20)
+    assert not await is_refused(scene, second)
 
 
 @on_broker(BLOCK | {CAP: str(4 * MIB)}, clock=lambda: ManualClock(1_700_000_000_000))

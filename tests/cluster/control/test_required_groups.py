@@ -7,7 +7,7 @@ import time
 import pytest
 
 from ottla.client.admin.configs import ConfigResource
-from ottla.cluster.data.usage import CAP_SETTING
+from ottla.config.size_cap import CLUSTER_CAP
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC
 from tests.cluster.control.harness import clustered
 from tests.support import share
@@ -119,7 +119,7 @@ async def test_the_cap_takes_an_expired_backlog_first_and_reports_it(nodes):
     await nodes.move("older", groups)
     for timestamp_ms in (1000, 2000):
         await groups.wire.append("older", os.urandom(10_000), timestamp_ms=timestamp_ms)
-    await (await nodes.admin(groups)).alter_configs({ConfigResource.broker(None): {CAP_SETTING: "55000"}})
+    await (await nodes.admin(groups)).alter_configs({ConfigResource.broker(None): {CLUSTER_CAP: "55000"}})
     await until(lambda: missed(leader))
-    assert missed(leader) == {("g", CAP_SETTING): (await leader.wire.bounds("t"))[0]}
+    assert missed(leader) == {("g", CLUSTER_CAP): (await leader.wire.bounds("t"))[0]}
     assert await groups.wire.bounds("older") == (0, 2)

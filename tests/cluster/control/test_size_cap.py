@@ -8,9 +8,8 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 from ottla.client.admin.admin import NewTopic
 from ottla.client.admin.configs import ConfigResource
-from ottla.cluster.data.usage import CAP_SETTING
 from ottla.cluster.tools.health import read_health
-from ottla.config.size_cap import POLICY_SETTING
+from ottla.config.size_cap import CLUSTER_CAP, POLICY_SETTING
 from ottla.errors import KafkaStorageError
 from ottla.server import StartError
 from tests.cluster.control.harness import clustered, until_reported
@@ -38,7 +37,7 @@ async def test_a_cap_of_a_few_bytes_stops_only_producers_and_spares_compacted_to
         open_transaction.produce("t", os.urandom(1000), "before", number)
     assert not await asyncio.to_thread(open_transaction.flush, 60)
 
-    await admin.alter_configs({ConfigResource.broker(None): {CAP_SETTING: "10"}})
+    await admin.alter_configs({ConfigResource.broker(None): {CLUSTER_CAP: "10"}})
     await until(lambda: all(node.control.leadership.log.backpressure() for node in nodes.running))
     for number in range(2):
         waiting.produce("t", b"", "during", number)
@@ -54,7 +53,7 @@ async def test_a_cap_of_a_few_bytes_stops_only_producers_and_spares_compacted_to
     assert [one.key() for one in await asyncio.to_thread(consumer.consume, 2, 60)] == [b"before"] * 2
     assert waiting.flush(0) == 2
 
-    await admin.alter_configs({ConfigResource.broker(None): {CAP_SETTING: None}})
+    await admin.alter_configs({ConfigResource.broker(None): {CLUSTER_CAP: None}})
     assert not await asyncio.to_thread(waiting.flush, 60)
     assert [one.key() for one in await asyncio.to_thread(consumer.consume, 2, 60)] == [b"during"] * 2
     await asyncio.to_thread(consumer.close)
@@ -75,7 +74,7 @@ async def test_a_block_survives_a_handover_and_leaves_room_for_outputs_until_the
         await nodes.move(topic, first)
     for _ in range(BACKLOG_RECORDS):
         await first.wire.append("orders", os.urandom(500_000))
-    cap = {CAP_SETTING: "1000000", "ottla.size.cap.policy": "block"}
+    cap = {CLUSTER_CAP: "1000000", "ottla.size.cap.policy": "block"}
     await admin.alter_configs({ConfigResource.broker(None): cap})
     await until_reported(nodes, "producers to orders wait, because the required group 'g'")
     await until(lambda: any(one.topic == "orders" for one in first.server.broker.health.problems()))
@@ -94,7 +93,7 @@ async def test_a_block_survives_a_handover_and_leaves_room_for_outputs_until_the
 
 @clustered
 async def test_a_broker_that_lacks_the_policy_of_its_peers_joins_only_once_it_is_set_for_the_cluster(nodes):
-    cap = {CAP_SETTING: "1000000"}
+    cap = {CLUSTER_CAP: "1000000"}
     first = await nodes.start(1, cap | {POLICY_SETTING: "block"})
     with pytest.raises(StartError, match=f"broker 1 has {POLICY_SETTING}=block, but this broker lacks that setting"):
         await nodes.start(2, cap)
@@ -105,7 +104,7 @@ async def test_a_broker_that_lacks_the_policy_of_its_peers_joins_only_once_it_is
 
 @clustered
 async def test_a_broker_joins_with_the_explicit_policy_delete_and_health_names_it(nodes):
-    await nodes.start(1, {CAP_SETTING: "1000000", POLICY_SETTING: "block"})
-    await nodes.start(2, {CAP_SETTING: "1000000", POLICY_SETTING: "delete"})
+    await nodes.start(1, {CLUSTER_CAP: "1000000", POLICY_SETTING: "block"})
+    await nodes.start(2, {CLUSTER_CAP: "1000000", POLICY_SETTING: "delete"})
     (warning,) = (await nodes.tool(read_health)).warnings
     assert "can delete protected records on broker 2;" in warning

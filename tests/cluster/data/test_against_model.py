@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from ottla.cluster.data.usage import CAP_SETTING
 from ottla.config.broker_config import BrokerConfig
+from ottla.config.size_cap import CLUSTER_CAP
 from tests.cluster.data.harness import completed, durable, on_loop, topic_id
 from tests.storage.cleanup.model import Model
 
@@ -44,7 +44,7 @@ async def test_retention_and_the_cap_agree_with_the_model(cluster, seed):
     # The brokers take turns. If the first deletes a large segment, the second may no longer have to delete a small one.
     for node in nodes * 2:
         model.apply_cap_to({partition for partition, leader in leaders.items() if leader is node})
-        node.log.apply_settings(BrokerConfig.from_properties(model.settings(CAP_SETTING)))
+        node.log.apply_settings(BrokerConfig.from_properties(model.settings(CLUSTER_CAP)))
         await node.jobs.cap.check()
         assert starts() == model.starts()
     assert [model.refused_by(node.log.space) for node in nodes] == [model.blocked_topics()] * 2

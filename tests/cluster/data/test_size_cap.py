@@ -8,6 +8,7 @@ import pytest
 from ottla.cluster.data import size_cap, usage
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
+from ottla.config.size_cap import CLUSTER_CAP
 from ottla.engine import ALL_FINISHED
 from ottla.storage.log.guard_without_broker import GuardWithoutBroker
 from tests.cluster.data.harness import OTHER, TP, completed, durable, on_loop, topic_id, transactional
@@ -29,7 +30,7 @@ def small_headroom(monkeypatch):
 
 
 def cap_of(values):
-    return {usage.CAP_SETTING: str(int(values * len(VALUE)))}
+    return {CLUSTER_CAP: str(int(values * len(VALUE)))}
 
 
 def set_cap(node, values):

@@ -72,11 +72,9 @@ PLANTED = {
         "broker/groups/offsets.py", "return min(one.offset for", "return max(one.offset for", 9
     ),
     "required_offsets_expire": Planted("broker/groups/offset_commits.py", "partition.topic not in kept", "True", 9),
-    "cap_does_not_spare_a_small_backlog": Planted(CAP, "kept_bytes <= cap.limit_bytes // 2", "False"),
-    "blocking_cap_deletes_a_large_backlog": Planted(CAP, "cap.blocks or is_patient or", "is_patient or", 11),
-    "blocking_cap_refuses_nobody": Planted(
-        CAP, "if cap.blocks and ordinary_bytes + spared_bytes > room_bytes", "if False", 11
-    ),
+    "cap_does_not_spare_a_small_backlog": Planted(CAP, "max_kept_bytes=cap.limit_bytes // 2", "max_kept_bytes=0"),
+    "blocking_cap_deletes_a_large_backlog": Planted(CAP, "cap.blocks or is_patient", "is_patient", 11),
+    "blocking_cap_refuses_nobody": Planted(CAP, "if cap.blocks else {}", "if False else {}", 11),
     "one_topic_takes_the_whole_reserve": Planted(
         "storage/disk_reserve.py", "self.taken_bytes[topic] + size_bytes <= left_bytes", "True", 13
     ),

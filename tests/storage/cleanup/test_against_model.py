@@ -6,8 +6,8 @@ from random import Random
 import pytest
 
 from ottla.config.broker_config import BrokerConfig
+from ottla.config.size_cap import SINGLE_CAP
 from ottla.model import TopicId
-from ottla.storage.cleanup.size_cap import SETTING
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.cleanup.model import Model
@@ -44,7 +44,7 @@ def compare(seed, *, applies_retention_first):
     model.apply_retention()
     if applies_retention_first:
         assert starts_after_checks() == model.starts(), seed
-    manager.configure_maintenance(BrokerConfig.from_properties(PROPERTIES | model.settings(SETTING)))
+    manager.configure_maintenance(BrokerConfig.from_properties(PROPERTIES | model.settings(SINGLE_CAP)))
     model.apply_cap()
     assert starts_after_checks() == model.starts(), seed
     assert model.refused_by(manager.directory_admin.space) == model.blocked_topics(), seed

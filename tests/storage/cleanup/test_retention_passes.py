@@ -6,7 +6,7 @@ import pytest
 
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
-from ottla.storage.cleanup.size_cap import SETTING
+from ottla.config.size_cap import SINGLE_CAP
 from ottla.testing.clock import START_WALL_MS
 from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch, trim
 
@@ -106,14 +106,14 @@ def test_segments_that_expire_during_a_compaction_go_before_the_next_one(logs, t
 
 def test_the_caps_usage_falls_by_what_it_deletes(logs, tmp_path):
     batch_bytes = len(make_batch())
-    harness = logs(HOURLY, *[START_WALL_MS] * 30, properties={SETTING: str(20 * batch_bytes)})
+    harness = logs(HOURLY, *[START_WALL_MS] * 30, properties={SINGLE_CAP: str(20 * batch_bytes)})
     harness.advance(PASS_SECONDS)
     assert bases(tmp_path) == list(range(10, 30))
     assert harness.manager.cap_usage.size_bytes == 20 * batch_bytes
 
 
 def test_the_cap_waits_for_a_backup_up_to_its_allowance(logs, tmp_path):
-    harness = logs(HOURLY, *[START_WALL_MS] * 21, properties={SETTING: str(20 * len(make_batch()))})
+    harness = logs(HOURLY, *[START_WALL_MS] * 21, properties={SINGLE_CAP: str(20 * len(make_batch()))})
     harness.manager.hold.begin()
     harness.advance(PASS_SECONDS)
     assert bases(tmp_path) == list(range(21))
@@ -158,14 +158,14 @@ def test_the_cap_takes_whole_segments_from_an_unopened_log_beside_one_without_fi
         first.offload.run_all()
     first.stop()
 
-    harness = logs(config, properties={SETTING: str(20 * len(make_batch(3)))})
+    harness = logs(config, properties={SINGLE_CAP: str(20 * len(make_batch(3)))})
     harness.manager.create(TP._replace(partition=1), TOPIC_ID, config)
     harness.advance(PASS_SECONDS)
     assert bases(tmp_path) == list(range(30, 90, 3))
 
 
 def test_a_cap_that_was_removed_deletes_nothing(logs, tmp_path):
-    harness = logs(HOURLY, *[START_WALL_MS] * 3, properties={SETTING: str(1 << 20)})
+    harness = logs(HOURLY, *[START_WALL_MS] * 3, properties={SINGLE_CAP: str(1 << 20)})
     harness.advance(PASS_SECONDS)
     cap = harness.manager._maintenance._size_cap
     harness.manager.configure_maintenance(BrokerConfig.from_properties({}))

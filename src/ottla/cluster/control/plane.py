@@ -39,7 +39,6 @@ from ottla.cluster.control.peer_network import PeerNetwork
 from ottla.cluster.control.peers import ClusterPeers
 from ottla.cluster.control.startup import check_search_path, rule_out_copy, rule_out_store_copy
 from ottla.cluster.data.tasks import Tasks
-from ottla.cluster.data.usage import CAP_SETTING
 from ottla.cluster.database.neighbours import describe_publications
 from ottla.cluster.database.stalled_sessions import ending_stalled_sessions
 from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, ServiceError, StoreError
@@ -47,7 +46,7 @@ from ottla.cluster.leased_log import LeasedLog
 from ottla.cluster.services import Services
 from ottla.cluster.store_owner import rule_out_stale_promotion
 from ottla.config.broker_config import BrokerConfig
-from ottla.config.size_cap import POLICY_SETTING
+from ottla.config.size_cap import CLUSTER_CAP, POLICY_SETTING
 from ottla.engine import Offload
 from ottla.errors import DuplicateBrokerRegistration
 from ottla.health.health import Health
@@ -118,7 +117,7 @@ class ControlPlane:
 
     @property
     def cap_bytes(self) -> int | None:
-        cap_bytes = self.metadata.settings.values.integer(CAP_SETTING)
+        cap_bytes = self.metadata.settings.values.integer(CLUSTER_CAP)
         return None if cap_bytes < 0 else cap_bytes
 
     @property

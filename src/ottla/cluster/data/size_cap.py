@@ -4,16 +4,28 @@ Every broker measures the whole cluster, chooses by the same rules, and carries 
 partitions. Brokers need no agreement, because each measurement shows what the other brokers have already deleted.
 Under `block`, every broker refuses the same topics, also those that it does not lead, so a handover lifts no block.
 
-Deleted records occupy the database until they are collected and vacuumed. Each check therefore also allots a share of
-the remaining room to this broker's producers, which wait once they have used it.
+A check has four phases, as on a single broker (`storage/cleanup/size_cap.py`):
+
+1. `_measure` reads the sizes of all logs in one snapshot of the database. Only if they exceed the cap does it also
+   load the oldest segments of each log.
+2. `_choose` looks up the required groups' positions, and lets `decide` choose the segments to delete and the topics to
+   refuse.
+3. `_admit` refuses the producers of those topics. It also limits all other producers, because deleted records occupy
+   the database until they are collected and vacuumed. This broker gets a *share* of the room that is left. Once its
+   producers have used the share, they wait for the next check, and get no error.
+4. `_delete` asks the groups once more, and deletes from the partitions that this broker leads.
+
+If the database fails, the check raises, and `maintenance.py` repeats it. The refusals and the share of the last
+successful measurement stay in force meanwhile, so a failed check lets no producer in. If the cap's settings change
+during a check, phase 4 deletes nothing more, and the next check begins at once.
 """
 
 from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Final
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
+from typing import Final, NamedTuple
 
 from ottla.cluster.data.collector import DELETE_DELAY, delete_delay_ms
 from ottla.cluster.data.committer import Committer
@@ -21,13 +33,13 @@ from ottla.cluster.data.pager import Pager
 from ottla.cluster.data.partition import LedPartition
 from ottla.cluster.data.resources import Resources
 from ottla.cluster.data.retention import advance_log_start, apply_retention, review_deletions
-from ottla.cluster.data.usage import CAP_SETTING, LogUsage, Usage, read_oldest, read_usage
+from ottla.cluster.data.usage import LogUsage, Usage, read_oldest, read_usage
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.data.writer import LeaseWriter
 from ottla.cluster.database.neighbours import HIDDEN_HOLDERS, SnapshotHolders
 from ottla.cluster.database.sessions import DatabaseSession
 from ottla.config.log_config import LogConfig
-from ottla.config.size_cap import CapSettings
+from ottla.config.size_cap import CLUSTER_CAP, CapSettings
 from ottla.engine import NO_DELETION, DeletionReview, FixedDeletion
 from ottla.health.health import Health, Problem, ProblemKind
 from ottla.model import NO_TIMESTAMP_MS, TopicPartition
@@ -56,6 +68,25 @@ REPORT_AFTER_SECONDS: Final = 15.0
 _log = logging.getLogger(__name__)
 
 
+class _Measurement(NamedTuple):
+    """What the first phase of a check passes on to the others."""
+
+    cap: CapSettings
+    usage: Usage
+    oldest: Mapping[PartitionKey, Sequence[SegmentInfo]]
+    """The first sealed segments of each log. Empty if the logs fit under the cap."""
+    keys: Mapping[TopicPartition, PartitionKey]
+    """The measured logs whose topics this broker knows."""
+    configs: Mapping[TopicPartition, LogConfig]
+    """The settings of those logs at the time of the measurement."""
+    to_roll: Set[TopicPartition]
+    """The logs whose active segment has grown too large for the cap."""
+    committed_bytes: int
+    """The part of `Committer.accepted_bytes` that `usage` includes."""
+    snapshot_holder: str | None
+    """The database session that may be the reason why producers have been waiting."""
+
+
 class ClusterCap:
     """Its coroutines raise `DatabaseError`, or as the commits of `LeaseWriter` do."""
 
@@ -81,7 +112,7 @@ class ClusterCap:
         self._pager = pager
         self._partitions = partitions
         self._health = Health()
-        self._blocked = BlockedTopics(resources.context.space, self._health, CAP_SETTING, _log)
+        self._blocked = BlockedTopics(resources.context.space, self._health, CLUSTER_CAP, _log)
         self._patience = Patience()
         self._checked_cap: CapSettings | None = None
         self._checked_at = self._paused_until = -math.inf
@@ -117,100 +148,139 @@ class ClusterCap:
 
     async def check(self) -> None:
         cap = self._resources.context.cap
-        limit_bytes = cap.limit_bytes
-        if not cap.blocks:
+        if not cap.blocks:  # this needs no measurement, so it also works while the database is failing
             self._blocked.update({})
-        if limit_bytes < 0:
-            self._checked_cap = cap
-            self._usage.limit_bytes, self._share = limit_bytes, range(0)
-            self.needs_space = self.is_exceeded = False
-            self._committer.accept_up_to(math.inf)
-            self._report(None)
+        if cap.limit_bytes < 0:
+            self._admit_everything(cap)
             return
+        measured = await self._measure(cap)
+        choice = await self._choose(measured)
+        was_exceeded = self.is_exceeded
+        self._admit(measured, choice)
+        await self._delete(measured, choice, rolls_compacted=self.is_exceeded and not was_exceeded)
+
+    # -- 1. measure
+
+    async def _measure(self, cap: CapSettings) -> _Measurement:
         started_at = self._clock.monotonic()
         committed_bytes = self._committer.accepted_bytes - self._committer.uncommitted_bytes
         seconds = self._session.database.limits.long_query_seconds
         async with self._session.transaction(seconds, is_snapshot=True) as connection:
             usage = await read_usage(connection, is_in_database=self._resources.services.store.is_in_database)
-            oldest = await read_oldest(connection, usage) if usage.size_bytes > limit_bytes else {}
-        holder = await self._find_snapshot_holder()
+            oldest = await read_oldest(connection, usage) if usage.size_bytes > cap.limit_bytes else {}
+        snapshot_holder = await self._find_snapshot_holder()
+
+        self._checked_cap = cap
         self._checked_at = self._clock.monotonic()
         self._paused_until = self._checked_at + (self._checked_at - started_at) * PAUSE_FACTOR
-        self._checked_cap, self._usage.limit_bytes = cap, limit_bytes
-        self._usage.size_bytes, self._usage.occupied_bytes = usage.size_bytes, usage.occupied_bytes
-        known, guard = dict(self._resources.known), self._resources.context.retention_guard()
-        keys = {name: key for name, one in known.items() if (key := (one.topic_id, name.partition)) in usage.logs}
-        to_roll = _choose_rolls(usage, keys, limit_bytes)
-        choice = NOTHING_TO_DO
-        if oldest:
-            required = {name: NO_DELETION for name in keys if known[name].config.ottla_required_groups}
-            review = await review_deletions(guard, required)
-            logs = [
-                describe_log(name, known[name].config, usage.logs[key], oldest[key], review)
-                for name, key in keys.items()
-            ]
-            is_patient = self._patience.is_waiting(self._clock.monotonic(), are_positions_known=review.is_complete())
-            choice = decide(logs, cap, self._clock.wall_ms(), to_roll=to_roll, is_patient=is_patient)
-        else:
+        self._usage.limit_bytes = cap.limit_bytes
+        self._usage.size_bytes = usage.size_bytes
+        self._usage.occupied_bytes = usage.occupied_bytes
+
+        keys, configs = {}, {}
+        for name, known in self._resources.known.items():
+            key = (known.topic_id, name.partition)
+            if key in usage.logs:
+                keys[name] = key
+                configs[name] = known.config
+        to_roll = _choose_rolls(usage, keys, cap.limit_bytes)
+        return _Measurement(cap, usage, oldest, keys, configs, to_roll, committed_bytes, snapshot_holder)
+
+    async def _find_snapshot_holder(self) -> str | None:
+        if self._full_since == math.inf:
+            return None
+        async with self._session.use() as connection:
+            return await self._holders.describe_oldest(connection, self._session.database.limits.stall_seconds)
+
+    # -- 2. choose
+
+    async def _choose(self, measured: _Measurement) -> Choice:
+        if measured.usage.size_bytes <= measured.cap.limit_bytes:
             self._patience.reset()
-        was_exceeded, self.is_exceeded = self.is_exceeded, choice.exempt_bytes > limit_bytes
-        if self.is_exceeded and not was_exceeded:  # compaction skips active segments
-            to_roll |= {name for name in keys if known[name].config.is_compacted}
+            return NOTHING_TO_DO
+        required = {name: NO_DELETION for name, config in measured.configs.items() if config.ottla_required_groups}
+        review = await review_deletions(self._resources.context.retention_guard(), required)
+        logs = [
+            describe_log(name, measured.configs[name], measured.usage.logs[key], measured.oldest[key], review)
+            for name, key in measured.keys.items()
+        ]
+        is_patient = self._patience.is_waiting(self._clock.monotonic(), are_positions_known=review.is_complete())
+        return decide(logs, measured.cap, self._clock.wall_ms(), to_roll=measured.to_roll, is_patient=is_patient)
+
+    # -- 3. admit
+
+    def _admit(self, measured: _Measurement, choice: Choice) -> None:
+        """Refuse the chosen topics, and give the producers of the other topics a new share."""
         self._blocked.update(choice.holders)
-        self._admit(usage, choice, committed_bytes, holder)
-        led = {one.log.partition: one for one in self._partitions if keys.get(one.log.partition) == one.key}
-        expired = [one for name, one in led.items() if name in choice.expired]
-        await apply_retention(self._writer, self._pager, guard, expired, self._clock)
+        usage, limit_bytes = measured.usage, measured.cap.limit_bytes
+        headroom_bytes = max(limit_bytes, MIN_HEADROOM_BYTES)
+        # Kept records above the cap take no headroom, or the worker that drains them could not write its outputs.
+        room_bytes = limit_bytes + choice.overshoot_bytes + headroom_bytes - usage.occupied_bytes
+        self.needs_space = 2 * room_bytes < headroom_bytes
+        self.is_exceeded = choice.exempt_bytes > limit_bytes
+        share_bytes = 0 if self.is_exceeded else max(room_bytes, 0) // (COPIES * max(usage.brokers, 1))
+        self._share = range(measured.committed_bytes, measured.committed_bytes + share_bytes)
+        self._committer.accept_up_to(self._share.stop)
+        self._full_since = math.inf if share_bytes else min(self._full_since, self._clock.monotonic())
+        self._report(self._explain_wait(measured, choice))
+
+    def _admit_everything(self, no_cap: CapSettings) -> None:
+        self._checked_cap = no_cap
+        self._usage.limit_bytes = no_cap.limit_bytes
+        self._share = range(0)
+        self.needs_space = self.is_exceeded = False
+        self._committer.accept_up_to(math.inf)
+        self._report(None)
+
+    def _explain_wait(self, measured: _Measurement, choice: Choice) -> str | None:
+        """Return why all producers wait, or None if they do not, or have waited only briefly."""
+        limit_bytes = measured.cap.limit_bytes
+        if self.is_exceeded:
+            return (
+                f"producers wait, because {choice.exempt_bytes} bytes cannot be deleted, which exceeds the cap of "
+                f"{limit_bytes}; raise it, or shrink compacted, internal or mirrored topics"
+            )
+        if self._clock.monotonic() - self._full_since < REPORT_AFTER_SECONDS:
+            return None
+        services, holder = self._resources.services, measured.snapshot_holder
+        delay_ms = delete_delay_ms(self._resources.settings, services, is_urgent=True)
+        is_delayed = services.store.is_in_database and delay_ms > services.database.limits.short_delete_delay_ms
+        remedy = f"unset {DELETE_DELAY}, " if is_delayed else ""
+        remedy += f"end {holder}, whose snapshot keeps them" if holder else f"look for {HIDDEN_HOLDERS}"
+        return (
+            f"producers wait, because deleted records are not freed yet: {measured.usage.occupied_bytes} bytes are "
+            f"occupied under a cap of {limit_bytes}; {remedy}, or raise the cap"
+        )
+
+    # -- 4. delete
+
+    async def _delete(self, measured: _Measurement, choice: Choice, *, rolls_compacted: bool) -> None:
+        """Carry out the choice on the partitions that this broker leads.
+
+        Pass `rolls_compacted` when undeletable data has just begun to exceed the cap. Only compaction can then make
+        room, and compaction skips active segments.
+        """
+        guard = self._resources.context.retention_guard()
+        led = {one.log.partition: one for one in self._partitions if measured.keys.get(one.log.partition) == one.key}
+        expired = [partition for name, partition in led.items() if name in choice.expired]
+        await apply_retention(self._writer, self._pager, guard, expired, self._clock)  # `decide` counted these as free
+
         chosen = {
-            name: _loaded_below(usage.logs[partition.key], oldest[partition.key], choice.ends[name])
+            name: _loaded_below(measured.usage.logs[partition.key], measured.oldest[partition.key], choice.ends[name])
             for name, partition in led.items()
             if name in choice.ends
         }
         deletions = {name: FixedDeletion(segments[-1].end_offset) for name, segments in chosen.items() if segments}
         review = await review_deletions(guard, deletions)
         for name, partition in led.items():
-            if self._resources.context.cap != cap:
+            if self._resources.context.cap != measured.cap:
                 break
-            end_offset = deletable_end(choice, name, known[name].config, partition.log.config, review)
+            config = measured.configs[name]
+            end_offset = deletable_end(choice, name, config, partition.log.config, review)
             doomed = [one for one in chosen.get(name, ()) if one.end_offset <= end_offset]
-            await self._shorten(partition, doomed, usage.logs[partition.key], review, name in to_roll)
+            must_roll = name in measured.to_roll or (rolls_compacted and config.is_compacted)
+            await self._shorten(partition, doomed, measured.usage.logs[partition.key], review, must_roll)
         guard.report()
-
-    async def _find_snapshot_holder(self) -> str | None:
-        """Name the session that may be the reason why producers have been waiting."""
-        if self._full_since == math.inf:
-            return None
-        async with self._session.use() as connection:
-            return await self._holders.describe_oldest(connection, self._session.database.limits.stall_seconds)
-
-    def _admit(self, usage: Usage, choice: Choice, committed_bytes: int, holder: str | None) -> None:
-        """Allot room to producers. `committed_bytes` is the part of their bytes that `usage` includes."""
-        limit_bytes, now = self._usage.limit_bytes, self._clock.monotonic()
-        headroom_bytes = max(limit_bytes, MIN_HEADROOM_BYTES)
-        # Kept records above the cap take no headroom, or the worker that drains them could not write its outputs.
-        room_bytes = limit_bytes + choice.overshoot_bytes + headroom_bytes - usage.occupied_bytes
-        self.needs_space = 2 * room_bytes < headroom_bytes
-        share_bytes = 0 if self.is_exceeded else max(room_bytes, 0) // (COPIES * max(usage.brokers, 1))
-        self._share = range(committed_bytes, committed_bytes + share_bytes)
-        self._committer.accept_up_to(self._share.stop)
-        self._full_since = math.inf if share_bytes else min(self._full_since, now)
-        if self.is_exceeded:
-            self._report(
-                f"producers wait, because {choice.exempt_bytes} bytes cannot be deleted, which exceeds the cap of "
-                f"{limit_bytes}; raise it, or shrink compacted, internal or mirrored topics"
-            )
-        elif now - self._full_since >= REPORT_AFTER_SECONDS:
-            services = self._resources.services
-            delay_ms = delete_delay_ms(self._resources.settings, services, is_urgent=True)
-            is_delayed = services.store.is_in_database and delay_ms > services.database.limits.short_delete_delay_ms
-            remedy = f"unset {DELETE_DELAY}, " if is_delayed else ""
-            remedy += f"end {holder}, whose snapshot keeps them" if holder else f"look for {HIDDEN_HOLDERS}"
-            self._report(
-                f"producers wait, because deleted records are not freed yet: {usage.occupied_bytes} bytes are occupied "
-                f"under a cap of {limit_bytes}; {remedy}, or raise the cap"
-            )
-        else:
-            self._report(None)
 
     async def _shorten(
         self,
@@ -233,14 +303,14 @@ class ClusterCap:
             await advance_log_start(self._writer, self._pager, partition, doomed[-1].end_offset)
             if log.log_start_offset > start_offset:
                 size_bytes = sum(one.size_bytes for one in doomed)
-                self._usage.note_deletion(log, start_offset, len(doomed), size_bytes, CAP_SETTING)
-                review.note_deleted(log.partition, range(start_offset, log.log_start_offset), CAP_SETTING)
+                self._usage.note_deletion(log, start_offset, len(doomed), size_bytes, CLUSTER_CAP)
+                review.note_deleted(log.partition, range(start_offset, log.log_start_offset), CLUSTER_CAP)
 
     def _report(self, message: str | None) -> None:
         if message is None:
             self._health.resolve(ProblemKind.SIZE_CAP, "size")
         else:
-            self._health.report(Problem(ProblemKind.SIZE_CAP, "size", f"{CAP_SETTING}: {message}"), _log)
+            self._health.report(Problem(ProblemKind.SIZE_CAP, "size", f"{CLUSTER_CAP}: {message}"), _log)
 
 
 def _choose_rolls(usage: Usage, keys: Mapping[TopicPartition, PartitionKey], limit_bytes: int) -> set[TopicPartition]:

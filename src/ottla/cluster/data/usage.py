@@ -13,7 +13,6 @@ from ottla.cluster.database.sessions import Connection
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.storage.remote import SegmentInfo
 
-CAP_SETTING: Final = "ottla.cluster.max.total.bytes"
 OLDEST_ROWS: Final = 5000
 """How many rows of `segment` are loaded at a time, for all partitions together."""
 

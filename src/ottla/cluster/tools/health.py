@@ -15,7 +15,7 @@ from ottla.cluster.control.halt import check_active
 from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.metadata_log import load_state
 from ottla.cluster.control.reports import read_reports, wait_for_new_reports
-from ottla.cluster.data.usage import CAP_SETTING, read_usage
+from ottla.cluster.data.usage import read_usage
 from ottla.cluster.database.connector import UNAVAILABLE_FUNCTION
 from ottla.cluster.database.failover import explain_silent_leases, find_missing_standby
 from ottla.cluster.database.neighbours import HIDDEN_HOLDERS, SnapshotHolders, describe_publications
@@ -27,6 +27,7 @@ from ottla.cluster.services import Services
 from ottla.cluster.store_owner import is_known, not_owner, read_claim
 from ottla.cluster.tools.catalog import SCAN_SECONDS
 from ottla.cluster.tools.missing_reports import Finding, watch_reports
+from ottla.config.size_cap import CLUSTER_CAP
 
 _TOTALS: Final = """select
     current_setting('synchronous_standby_names') <> '' as has_synchronous_standby,
@@ -104,7 +105,7 @@ async def read_health(services: Services) -> ClusterHealth:
         warnings += [f"broker {node_id}: {one}" for one in (report.clock_warning, *(report.warnings or ())) if one]
     caps = [report.cap_bytes for report in reports.values() if report.cap_bytes is not None]
     if len({report.cap_bytes for report in reports.values()}) > 1:
-        warnings.append(f"the brokers differ in {CAP_SETTING}, so they do not keep to it; give all the same value")
+        warnings.append(f"the brokers differ in {CLUSTER_CAP}, so they do not keep to it; give all the same value")
     if policy_difference := describe_policy_difference(reports):
         warnings.append(policy_difference)
     return ClusterHealth(

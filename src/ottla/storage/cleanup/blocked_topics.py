@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping, Set
 
 from ottla.config.log_config import LogConfig
 from ottla.config.size_cap import POLICY_SETTING, may_keep
@@ -24,36 +24,43 @@ class BlockedTopics:
         self._health = health
         self._setting = setting
         self._log = log
-        self._holders: Mapping[str, Holder] = {}
-        self._refused: Collection[str] = ()
+        self.refused: Set[str] = frozenset()
         space.add_guard(self._admit)
 
     def close(self) -> None:
         self._space.remove_guard(self._admit)
 
-    def block_until_checked(self, topics: Collection[str]) -> None:
+    def block_until_checked(self, topics: Set[str]) -> None:
         """Refuse the topics that may have been blocked before a restart, or each restart would let producers in."""
-        self._refused = topics
+        self.refused = topics
         self._space.ask_guards_again()
 
     def update(self, holders: Mapping[str, Holder]) -> None:
         """Refuse these topics from now on, and no others."""
-        for topic in self._holders.keys() - holders.keys():
-            self._health.resolve(ProblemKind.SIZE_CAP, _subject(topic))
+        self._lift(self.refused - holders.keys())
+        self.add(holders)
+
+    def add(self, holders: Mapping[str, Holder]) -> None:
+        """Refuse these topics from now on, besides those that are refused already."""
         for topic, holder in holders.items():
             self._health.report(self._describe(topic, holder), self._log)
-        self._holders = self._refused = holders
+        self.refused = self.refused | holders.keys()
         self._space.ask_guards_again()
 
     def forget(self, topic: str) -> None:
         """Note a deletion, so that a new topic of the same name is not refused."""
-        if topic in self._holders:
-            self.update({name: holder for name, holder in self._holders.items() if name != topic})
+        if topic in self.refused:
+            self._lift({topic})
+
+    def _lift(self, topics: Set[str]) -> None:
+        for topic in sorted(topics):
+            self._health.resolve(ProblemKind.SIZE_CAP, _subject(topic))
+        self.refused = self.refused - topics
 
     def _admit(self, partition: TopicPartition, config: LogConfig, size_bytes: int) -> int:
-        if partition.topic in self._refused and may_keep(partition, config):
+        if partition.topic in self.refused and may_keep(partition, config):
             raise OutOfSpace(f"{self._setting} leaves no room for more records that {partition.topic} must keep")
-        return 0 if self._refused else UNLIMITED_BYTES
+        return 0 if self.refused else UNLIMITED_BYTES
 
     def _describe(self, topic: str, holder: Holder) -> Problem:
         if len(holder.groups) > 1:

@@ -12,14 +12,29 @@ So `decide` divides the segments into four kinds:
 * *Kept* segments have at least one kept record. A position that cannot be found out counts as 0, so all is kept.
 * All other segments are *ordinary*.
 
-It then goes through the segments of all logs, oldest first, and deletes until the rest fits:
+If the logs exceed the cap, `decide` deletes segments of all logs, oldest first, until the rest fits. It takes three
+steps:
 
-1. Under the policy `delete`, kept segments are deleted like ordinary ones while kept records take more than half of the
-   cap. Those that have outlived their retention go first, or other topics would pay for one group's backlog.
-2. Otherwise kept segments are skipped. Kept records could then take the whole cap, and a worker's outputs would be
-   deleted as soon as they were written. So the last tenth of the cap is left to ordinary segments.
-3. Under the policy `block`, kept records have the remaining nine tenths. If they take more, that room is divided evenly
-   among the topics that want it, and the topics that exceed their part are refused. A small topic is never among them.
+1. `_choose_refusals`, only under the policy `block`. Kept records may take nine tenths of the cap, less what is exempt.
+   If they take more, that room is divided evenly among the topics that want it, and the topics that exceed their part
+   are refused. A small topic is never among them. A refused topic keeps what it has, so the logs can exceed the cap.
+2. `_delete_any`, only under the policy `delete`. While kept records take more than half of the cap, kept segments are
+   deleted like ordinary ones. Those that have outlived their retention go first, or other topics would pay for one
+   group's backlog.
+3. `_delete_ordinary`, under both policies. Only ordinary segments are deleted, and only while they take more than a
+   tenth of the cap, the *floor*. Without the floor, kept records could take the whole cap, and a worker's outputs would
+   be deleted as soon as they were written.
+
+For example, take a cap of 100 MB, segments of 5 MB, and nothing exempt. The logs take 130 MB:
+
+    orders     90 MB   kept, and older than all other records
+    letters    10 MB   kept
+    clicks     30 MB   ordinary
+
+* Under `delete`, the kept records take 100 MB, which is more than half of the cap. So step 2 deletes the oldest 30 MB,
+  which are all orders. The rest then fits, and step 3 has nothing to do.
+* Under `block`, step 1 offers each of the two topics 45 of the 90 MB. `letters` needs only 10 MB and leaves 80 MB to
+  `orders`, which has more and is refused. Step 3 deletes 20 MB of clicks and stops at the floor, so 110 MB remain.
 
 A segment can begin with finished records and end with kept ones. It is spared as a whole, but only its kept part counts
 toward the half and the nine tenths. Consider a group that has read everything and stands before a last transaction
@@ -110,6 +125,33 @@ class _Log(NamedTuple):
     segments: Sequence[_Segment]
 
 
+class _Rest:
+    """The sizes of the ordinary and kept segments that have not been chosen for deletion."""
+
+    __slots__ = ("kept_bytes", "ordinary_bytes", "room_bytes", "spared_bytes")
+
+    def __init__(self, logs: Sequence[_Log], room_bytes: int) -> None:
+        segments = [segment for log in logs for segment in log.segments]
+        self.room_bytes = room_bytes
+        """What the exempt segments leave of the cap. It is negative if they alone exceed the cap."""
+        self.ordinary_bytes = sum(segment.size_bytes for segment in segments if not segment.kept_bytes)
+        self.spared_bytes = sum(segment.size_bytes for segment in segments if segment.kept_bytes)
+        """The whole size of the kept segments."""
+        self.kept_bytes = sum(segment.kept_bytes for segment in segments)
+        """The part of `spared_bytes` that is kept records."""
+
+    def excess_bytes(self) -> int:
+        """Return how far the rest exceeds its room. The rest fits if this is 0 or less."""
+        return self.ordinary_bytes + self.spared_bytes - self.room_bytes
+
+    def remove(self, segment: _Segment) -> None:
+        if segment.kept_bytes:
+            self.spared_bytes -= segment.size_bytes
+            self.kept_bytes -= segment.kept_bytes
+        else:
+            self.ordinary_bytes -= segment.size_bytes
+
+
 class Patience:
     """Gives an unavailable coordinator a minute before the cap deletes kept records.
 
@@ -147,41 +189,68 @@ def decide(
         is_patient: Whether to spare all kept records, as `Patience` may demand.
     """
     divided = [_divide(log, cap, now_ms) for log in logs]
-    segments = [segment for log in divided for segment in log.segments]
     exempt_bytes = other_bytes + sum(log.exempt_bytes for log in divided)
-    ordinary_bytes = sum(segment.size_bytes for segment in segments if not segment.kept_bytes)
-    spared_bytes = sum(segment.size_bytes for segment in segments if segment.kept_bytes)
-    kept_bytes = sum(segment.kept_bytes for segment in segments)
-    room_bytes = cap.limit_bytes - exempt_bytes
+    rest = _Rest(divided, room_bytes=cap.limit_bytes - exempt_bytes)
     floor_bytes = cap.limit_bytes // _FLOOR_DIVISOR
 
-    holders: Mapping[str, Holder] = {}
-    if cap.blocks and ordinary_bytes + spared_bytes > room_bytes:
-        holders = _find_holders(divided, max(room_bytes - floor_bytes, floor_bytes))
+    holders = _choose_refusals(divided, rest, floor_bytes) if cap.blocks else {}
 
-    ends: dict[TopicPartition, int] = {}
-    unprotected: set[TopicPartition] = set()
-    for segment in heapq.merge(*(log.segments for log in divided)):  # keeps each log's own order
-        if ordinary_bytes + spared_bytes <= room_bytes:
-            break
-        if segment.is_active and room_bytes < 0 and segment.partition not in to_roll:
-            continue  # the cap cannot be met, so losing the newest records would not help
-        spares_kept = cap.blocks or is_patient or kept_bytes <= cap.limit_bytes // 2
-        if segment.kept_bytes:
-            if spares_kept:
-                continue
-            spared_bytes -= segment.size_bytes
-            kept_bytes -= segment.kept_bytes
-            unprotected.add(segment.partition)
-        elif spares_kept and ordinary_bytes <= min(floor_bytes, room_bytes):
-            break
-        else:
-            ordinary_bytes -= segment.size_bytes
-        ends[segment.partition] = segment.end_offset
+    candidates = _oldest_first(divided, rest.room_bytes, to_roll)  # step 3 goes on where step 2 has stopped
+    spares_kept = cap.blocks or is_patient
+    doomed = [] if spares_kept else _delete_any(candidates, rest, max_kept_bytes=cap.limit_bytes // 2)
+    doomed += _delete_ordinary(candidates, rest, floor_bytes)
 
-    expired = {log.facts.partition for log in divided if log.has_expired}
-    overshoot_bytes = min(max(ordinary_bytes + spared_bytes - room_bytes, 0), spared_bytes)
-    return Choice(ends, unprotected, expired, holders, exempt_bytes, spared_bytes, overshoot_bytes)
+    return Choice(
+        ends={segment.partition: segment.end_offset for segment in doomed},  # a log's last doomed segment counts
+        unprotected={segment.partition for segment in doomed if segment.kept_bytes},
+        expired={log.facts.partition for log in divided if log.has_expired},
+        holders=holders,
+        exempt_bytes=exempt_bytes,
+        spared_bytes=rest.spared_bytes,
+        overshoot_bytes=min(max(rest.excess_bytes(), 0), rest.spared_bytes),
+    )
+
+
+def _choose_refusals(logs: Sequence[_Log], rest: _Rest, floor_bytes: int) -> dict[str, Holder]:
+    """Return the topics to refuse. Kept records get at least a tenth of the cap, however much is exempt."""
+    if rest.excess_bytes() <= 0:
+        return {}
+    return _find_holders(logs, max(rest.room_bytes - floor_bytes, floor_bytes))
+
+
+def _oldest_first(logs: Sequence[_Log], room_bytes: int, to_roll: Collection[TopicPartition]) -> Iterator[_Segment]:
+    """Return the segments in the order of their deletion. Merging keeps each log's own order, unlike sorting."""
+    merged = heapq.merge(*(log.segments for log in logs))
+    if room_bytes >= 0:
+        return iter(merged)
+    # The exempt segments alone exceed the cap. So it cannot be met, and losing the newest records would not help.
+    return (segment for segment in merged if not segment.is_active or segment.partition in to_roll)
+
+
+def _delete_any(candidates: Iterator[_Segment], rest: _Rest, max_kept_bytes: int) -> list[_Segment]:
+    """Choose kept and ordinary segments alike, until the rest fits or its kept records are few enough."""
+    doomed = []
+    while rest.excess_bytes() > 0 and rest.kept_bytes > max_kept_bytes:
+        segment = next(candidates, None)
+        if segment is None:
+            break
+        rest.remove(segment)
+        doomed.append(segment)
+    return doomed
+
+
+def _delete_ordinary(candidates: Iterator[_Segment], rest: _Rest, floor_bytes: int) -> list[_Segment]:
+    """Choose ordinary segments, until the rest fits or they are down to the floor."""
+    ordinary = (segment for segment in candidates if not segment.kept_bytes)
+    min_ordinary_bytes = min(floor_bytes, rest.room_bytes)  # exempt segments may have left less than the floor
+    doomed = []
+    while rest.excess_bytes() > 0 and rest.ordinary_bytes > min_ordinary_bytes:
+        segment = next(ordinary, None)
+        if segment is None:
+            break
+        rest.remove(segment)
+        doomed.append(segment)
+    return doomed
 
 
 def deletable_end(

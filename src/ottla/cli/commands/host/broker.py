@@ -22,12 +22,11 @@ from ottla.cli.commands.host.machine import (
 from ottla.cli.common.output import Refused, say
 from ottla.client.network.metadata import format_address
 from ottla.config.properties import format_properties
-from ottla.config.size_cap import POLICY_SETTING
+from ottla.config.size_cap import POLICY_SETTING, SINGLE_CAP
 from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.security.tls.stores import TRUSTSTORE_LOCATION
 
 _PORT: Final = 9092
-_SIZE_CAP: Final = "ottla.log.max.total.bytes"
 _HOW_TO_CHANGE: Final = (
     "this broker is already set up, so edit its settings and run `systemctl restart ottla`. "
     f"Its name is in {SETTINGS} and {ADMIN_LOGIN}, and `ottla host certificate` replaces its certificate"
@@ -159,7 +158,7 @@ def _choose_password(machine: Machine) -> str:
 
 def _choose_size_cap(machine: Machine) -> int:
     """Take less than half of the free space, because a restore on such a disk needs room for two copies."""
-    if earlier := _read_earlier(machine, SETTINGS, _SIZE_CAP, "([0-9]+)"):
+    if earlier := _read_earlier(machine, SETTINGS, SINGLE_CAP, "([0-9]+)"):
         return int(earlier)
     directory = machine.path(STATE_DIRECTORY)
     return shutil.disk_usage(directory if directory.exists() else directory.parent).free * 40 // 100
@@ -168,7 +167,7 @@ def _choose_size_cap(machine: Machine) -> int:
 def _blocks(machine: Machine) -> bool:
     """A new installation gets the policy `block`. An existing one keeps its policy, on which its producers may rely."""
     earlier = machine.read_properties(SETTINGS)
-    return _SIZE_CAP not in earlier or POLICY_SETTING in earlier
+    return SINGLE_CAP not in earlier or POLICY_SETTING in earlier
 
 
 def _read_earlier(machine: Machine, file: str, setting: str, pattern: str) -> str | None:
