@@ -1,4 +1,46 @@
-"""Defines a valid batch, and finds the valid ones in a segment that may be corrupt anywhere."""
+"""Defines a valid batch, and finds the valid ones in a segment that may be corrupt anywhere.
+
+Recovery, the scrubber and the repair tools all use this module, so that they agree. It only reads and describes. Its
+callers decide what to do; for example, `crash.py` decides whether recovery may truncate.
+
+## Why a checksum is not enough
+
+A segment is a row of batches with nothing between them. Each batch begins with a *frame*:
+
+    base offset (8 bytes) | length (4) | leader epoch (4) | magic (1) | checksum (4) | attributes, records, ...
+    <-------------------------- the frame -------------------------->                  <---- checksummed ----->
+
+The checksum does not cover the frame. If a bit flips in a base offset, the batch still passes its checksum, and its
+records would be served under the wrong offsets. So `check` also compares the base offset with the neighbouring
+batches. A batch that passes all of `check` is *intact*.
+
+(A message of the old formats, with magic 0 or 1, has its offset, length and magic in the same places.)
+
+## Getting past invalid bytes
+
+Only a batch's length says where the next batch begins, and in an invalid batch that length may be wrong too. Kafka
+therefore drops everything after the first invalid batch, and fetches it again from a replica. A single broker has no
+replica, so it must find out whether intact batches follow. Suppose that a segment has the batches A, B and C, and that
+B is damaged:
+
+1. `intact_from` follows the lengths. It yields A, and stops at B.
+2. `search` tries every byte after the start of B, until an intact batch with a later offset begins there. That is C.
+3. `invalid_at` describes the bytes from B up to C as an `Invalid`, whose `Defect` says what they look like.
+4. `pieces`, which drives these steps, goes on from C.
+
+A record's value can itself be a batch, as in a topic that archives segments. The search may then find that value inside
+B, and take it for the next batch. `invalid_at` corrects this if B's length proves to be right. If B's frame is damaged
+too, nothing tells the value from a real batch, provided that its offsets fit.
+
+## A crash, or corruption?
+
+Recovery may truncate what a crash has left unfinished, since those records had not been synced. It must not truncate
+records that were synced and damaged later. Two facts from this module help it to tell which it has found:
+
+* `Invalid.is_complete_batch`. A killed process leaves the beginning of a batch, never a whole one with wrong bytes.
+* `has_hole`. After a power cut, a batch can have its full length although some sectors never reached the disk. But such
+  sectors read as zeros, so a whole batch that fails its checksum without having zeros was damaged in another way.
+"""
 
 from __future__ import annotations
 
@@ -18,20 +60,30 @@ from ottla.storage.log.index import MAX_RELATIVE_OFFSET, is_relative_offset
 from ottla.storage.log.segment import CURRENT_MAGIC, BatchSpan, format_offset, walk_batches
 
 NO_FOLLOWING: Final = 2**63 - 1
-"""The base offset after the last segment."""
+"""Stands for the base offset of the following segment, if there is none or it need not be checked."""
 
 _FRAME: Final = struct.Struct(">qi4xb")
 """Base offset, length and magic, which all formats share and the checksum of a batch does not cover."""
 _POSSIBLE_FRAME: Final = rb"(?s)\0(?=.{7}(?!\0{4})[\0-\x7f].{7}[\0-\x02])"
+"""Matches where a frame could begin: an offset below 2**56, a positive length, any 4 bytes, and a magic of 0 to 2.
+
+It consumes only the first byte, so that a false match does not hide a real frame that overlaps it.
+"""
 _SEARCH_BYTES: Final = 256 * 1024
 _MAX_UNFRAMED_BYTES: Final = 128 * 1024 * 1024
+"""The most invalid bytes that are read into memory to see whether they are one batch with a damaged frame."""
 _COUNTS: Final = struct.Struct(">21xHi30xi")
 """A batch's attributes, last offset delta and record count."""
 _LEGACY_KEY_AT: Final = (18, 26)
+"""Where the length of the key stands in a message with magic 0, and in one with magic 1."""
 _LENGTH_BYTES: Final = 4
 _SECTOR_BYTES: Final = 512
 _HOLE: Final = bytes(32)
-"""More zeros than any header has, and fewer than the smallest write."""
+"""This many zeros in a row count as a hole.
+
+No header has so many, or every corrupt batch would seem to have a hole. And the smallest write is longer, so even the
+loss of one small batch is noticed.
+"""
 
 
 class Intact(NamedTuple):
@@ -51,10 +103,15 @@ class Defect(Enum):
     """What invalid bytes look like."""
 
     INCOMPLETE = "incomplete batch"
+    """The file ends in the middle of a batch, as after an interrupted write."""
     CHECKSUM = "the batch fails its checksum"
+    """The frame is plausible and the batch has its full length, but its content is wrong."""
     FRAME = "the batch has an invalid offset, length or magic"
+    """The content passes its checksum, so only the frame is damaged."""
     NOISE = "invalid batch header"
+    """The bytes do not begin with a plausible frame. They may be zeros, for example."""
     MISSING = "records are missing"
+    """The segment ends too early, without any invalid byte. The scanner cannot see that; `tools/gaps.py` can."""
 
 
 class Invalid(NamedTuple):
@@ -94,13 +151,17 @@ def intact_prefix(filesystem: FileSystem, directory: str, base_offset: int, endi
 
 
 class SegmentScanner:
-    """Scans one open segment, whose offsets lie below `following`. All methods raise `OSError`."""
+    """Scans one open segment. `following` is the base offset of the next segment. All methods raise `OSError`.
+
+    Many methods take `next_offset`, which is the offset after the last intact batch so far. The next batch may begin
+    at a higher offset, because compaction leaves gaps, but never at a lower one.
+    """
 
     def __init__(self, file: File, base_offset: int, following: int) -> None:
         self._file = file
         self._base_offset = base_offset
         self._following = following
-        self._offset_limit = min(following, base_offset + MAX_RELATIVE_OFFSET + 1)
+        self._offset_limit = min(following, base_offset + MAX_RELATIVE_OFFSET + 1)  # no batch begins here or later
         self.size_bytes = file.size()
 
     # ---- what a valid batch is
@@ -134,7 +195,14 @@ class SegmentScanner:
             raise _wrong_base_offset(span, next_offset)
 
     def _is_displaced(self, span: BatchSpan, next_offset: int) -> bool:
-        """Tell a corrupt base offset from a gap that compaction left: the next batch continues the true one."""
+        """Return whether a gap before this batch is due to a corrupt base offset, and not to compaction.
+
+        Suppose that offset 10 is next, and a batch of five records claims to begin at 74. If compaction has removed
+        10 to 73, the batch after it begins at 79 or later. But if a bit has flipped, the batch after it begins at 15.
+        Without this check, the damaged batch would pass, and the sound ones from 15 to 78 would count as invalid.
+
+        The last batch of a segment has no batch after it, so its gap is accepted.
+        """
         true_end_offset = next_offset + (span.last_offset + 1 - span.base_offset)
         with suppress(KafkaError):
             after = next(walk_batches(self._file, span.position + span.size_bytes, self.size_bytes), None)
@@ -172,7 +240,7 @@ class SegmentScanner:
     def search(self, position: int, next_offset: int) -> int:
         """Return the position of the first intact batch from `position` on, or else the size of the file."""
         for start in range(position, self.size_bytes, _SEARCH_BYTES):
-            window = self._file.pread(_SEARCH_BYTES + _FRAME.size, start)
+            window = self._file.pread(_SEARCH_BYTES + _FRAME.size, start)  # with a frame that crosses its end
             if window.count(0) == len(window):  # Kafka preallocates segments with zeros
                 continue
             for match in re.finditer(_POSSIBLE_FRAME, window):
@@ -183,12 +251,17 @@ class SegmentScanner:
         return self.size_bytes
 
     def _is_consistent(self, position: int) -> bool:
-        """Check a header before reading the length that it claims. Binary values are full of apparent frames."""
+        """Return whether the header at a position agrees with itself, which takes only a few bytes to check.
+
+        Binary values are full of bytes that look like a frame, and each may claim a length of many megabytes. If the
+        search read that much to test each one's checksum, it would read the same bytes again and again.
+        """
         _, end, magic = self._frame_at(position)
         if magic == CURRENT_MAGIC:
             header = self._file.pread(HEADER_BYTES, position).ljust(HEADER_BYTES, b"\xff")
             attributes, last_offset_delta, count = _COUNTS.unpack(header)
             return bool(attributes <= KNOWN_ATTRIBUTE_BITS and 0 <= count <= last_offset_delta + 1)
+        # An old message consists of a key and a value, each after its length. Together they must fill the message.
         position += _LEGACY_KEY_AT[magic]
         for _ in range(2):  # the key and the value
             length = int.from_bytes(self._file.pread(_LENGTH_BYTES, position), "big", signed=True)
@@ -201,30 +274,44 @@ class SegmentScanner:
         """Measure and classify the invalid bytes that begin at a batch boundary."""
         if self.size_bytes - position < _FRAME.size:
             return Invalid(position, self.size_bytes, next_offset, Defect.INCOMPLETE)
+
+        # The frame cannot be trusted yet, so the invalid bytes are taken to end at the next intact batch.
         end = self.search(position + 1, next_offset)
         if self._has_valid_checksum(position, end):
             return Invalid(position, end, next_offset, Defect.FRAME)
+
         base_offset, frame_end, _ = self._frame_at(position)
         if not next_offset <= base_offset < self._offset_limit or frame_end < position + MIN_LENGTH:
             return Invalid(position, end, next_offset, Defect.NOISE)
         if frame_end > self.size_bytes:
+            # An interrupted write is the last thing in its file. If an intact batch follows, the length is wrong.
             return Invalid(position, end, next_offset, Defect.INCOMPLETE if end == self.size_bytes else Defect.NOISE)
         if end < frame_end and (frame_end == self.size_bytes or self.intact_at(frame_end, next_offset)):
-            end = frame_end  # the search found a record's value that is itself a batch
+            # The length leads exactly to the end of the file or to an intact batch, so it is right. What the search has
+            # found before that is a record's value which is itself a batch.
+            end = frame_end
         return Invalid(position, end, next_offset, Defect.CHECKSUM)
 
     def has_hole(self, invalid: Invalid) -> bool:
-        """True if part of the range may never have reached the disk. Such sectors are missing or read as zeros."""
+        """True if part of the range may never have reached the disk. Such sectors are missing or read as zeros.
+
+        A record may contain zeros of its own, so True means only that a power cut *can* explain the range.
+        """
         if invalid.defect is Defect.INCOMPLETE:
             return True
+        # The range may have only a few bytes in its first and its last sector. If such a sector is lost, there can be
+        # fewer zeros than `_HOLE`. So those two sectors are looked at by themselves.
         first = self._file.pread(_SECTOR_BYTES - invalid.position % _SECTOR_BYTES, invalid.position)
         last = self._file.pread(_SECTOR_BYTES, (invalid.end - 1) // _SECTOR_BYTES * _SECTOR_BYTES)
-        windows = (
+        # A batch begins with its base offset, whose leading bytes are zeros anyway. Those zeros are no sign of a loss.
+        should_be_zeros = invalid.first_offset.to_bytes(8, "big").startswith(first)
+        is_first_lost = not any(first) and not should_be_zeros
+        is_last_lost = not any(last)
+        windows = (  # they overlap, so that a hole across two of them is found
             self._file.pread(min(_SEARCH_BYTES, invalid.end - start) + len(_HOLE), start)
             for start in range(invalid.position, invalid.end, _SEARCH_BYTES)
         )
-        is_first_lost = not any(first) and not invalid.first_offset.to_bytes(8, "big").startswith(first)
-        return is_first_lost or not any(last) or any(_HOLE in window for window in windows)
+        return is_first_lost or is_last_lost or any(_HOLE in window for window in windows)
 
     def _frame_at(self, position: int) -> tuple[int, int, int]:
         """Return the base offset, end position and magic that a header claims."""
@@ -232,6 +319,7 @@ class SegmentScanner:
         return base_offset, position + LOG_OVERHEAD_BYTES + length, magic
 
     def _has_valid_checksum(self, position: int, end: int) -> bool:
+        """Return whether these bytes pass as the content of one batch, whatever their frame says."""
         if not HEADER_BYTES <= end - position <= _MAX_UNFRAMED_BYTES:
             return False
         return RecordBatch(self._file.pread(end - position, position)).is_crc_valid()
