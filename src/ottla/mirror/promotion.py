@@ -1,10 +1,44 @@
-"""`ottla mirror promote`: makes mirrors writable. Each step can be repeated, so the command can be killed.
+"""`ottla mirror promote`: turns mirrors into ordinary topics, to which clients can write.
 
-1. Check that the source is quiet and the copy complete. If schemas may be lost, have the registry skip ids.
-2. Mark the mirrors as promoting, which refuses further copies.
-3. Copy the final group offsets.
-4. Abort the open transactions.
-5. Remove the marks.
+A *mirror* is a topic of the target cluster that has a source topic's records at the same offsets. Its *mark* is the
+setting `ottla.mirror`, which makes the broker refuse all writes except those of the copier, `ottla mirror run`.
+
+A promotion cannot be undone. Once a client has written offset 100 on the target, the source's offset 100 can never be
+copied. So `Promotion.run` takes five steps, in this order:
+
+1. Check that the source is quiet and the copy complete, and copy the latest settings, ACLs and group offsets. If this
+   step finds a problem, the mirrors are still mirrors, and the copier can go on.
+2. Change the marks from `copying` to `promoting`, and wait until every leader refuses copies. Otherwise a copier that
+   still runs could append more of a transaction after step 4 has looked for open ones.
+3. Copy the final group offsets, so that consumers continue on the target where they stopped on the source. The check
+   may have taken long, and groups may have committed since step 1 read their offsets.
+4. Abort the transactions that are still open. No coordinator of the target knows them, so nothing else would end them,
+   and they would block `read_committed` consumers for good.
+5. Remove the marks, and wait until every leader accepts writes.
+
+## If the command is killed
+
+The operator runs it again, and it starts at step 1. The marks are removed last, so the second run still finds the
+unfinished mirrors, and each step is safe to repeat. After step 2, though, such a mirror can no longer be completed. So
+a second run does not refuse it for records that it lacks, but reports them.
+
+## What is refused, and what is only reported
+
+| What goes wrong | Without `--force` | With `--force` |
+| --- | --- | --- |
+| Step 1 finds the copy incomplete or the source busy | Refused with `Incomplete` | Reported |
+| The source fails in step 1 | Its error is raised | Reported. The source is not used again |
+| Step 3 cannot copy the offsets | `Incomplete`; the marks stay `promoting` | Reported |
+| The source gets records or topics during steps 2 and 3 | Reported | Reported |
+
+*Reported* means that the promotion is completed, and that the operator is told what may be lost. The last row cannot be
+prevented, because Ottla only reads the source, and so cannot stop its producers. What they write after step 3 is not
+even noticed. The function `_rules` decides everything that `--force` changes.
+
+## A partition that has diverged
+
+A partition has *diverged* if the clusters have different records at one offset, for example after the source was
+restored from a backup. The source's group offsets then point at other records, so they are never copied into it.
 """
 
 from __future__ import annotations
@@ -33,6 +67,7 @@ from ottla.protocol.mirror import MirrorPartitionState
 QUIET_SECONDS: Final = 2.0
 """How long the source must receive no record."""
 CHECK_ATTEMPTS: Final = 20
+"""The number of attempts to compare a partition, whose leader may be moving, and to change the marks."""
 _NOT_QUIET: Final = "producers still write to the source; stop them"
 _NO_OFFSETS: Final = "no group offsets are copied, because the source has other records than the copy"
 
@@ -61,6 +96,26 @@ class Incomplete(MirrorError):
         self.reasons = reasons
 
 
+class _Rules(NamedTuple):
+    """The ways in which a forced promotion differs from an ordinary one."""
+
+    accepts_loss: bool
+    """Whether a problem, or an error of the source, is only reported instead of ending the promotion."""
+    watches_source: bool
+    """Whether to look for writes to the source: before the comparison, after it, and at the end of step 3."""
+    comparison_attempts: int
+    may_lack_schemas: bool
+    """Whether the source's registry may have given out schema ids that the copy lacks."""
+
+
+def _rules(*, is_forced: bool) -> _Rules:
+    if is_forced:
+        # The source is failing, and clients wait for the target. Waiting or retrying would not change the outcome.
+        # The records that the copy lacks, however late they came, are reported by `possible_losses` in `losses.py`.
+        return _Rules(accepts_loss=True, watches_source=False, comparison_attempts=1, may_lack_schemas=True)
+    return _Rules(accepts_loss=False, watches_source=True, comparison_attempts=CHECK_ATTEMPTS, may_lack_schemas=False)
+
+
 class Promotion:
     """One promotion of the selected mirrors. `source` is None if it is lost, which needs `is_forced`."""
 
@@ -68,101 +123,95 @@ class Promotion:
         self, source: Side | None, target: Side, selection: Selection, messages: Messages, *, is_forced: bool
     ) -> None:
         self._source = source
+        """Also becomes None if the source fails in step 1 of a forced promotion."""
         self._target = target
         self._selection = selection
         self._messages = messages
-        self._is_forced = is_forced
+        self._rules = _rules(is_forced=is_forced)
         self._problems: list[str] = []
-        self._checked = Survey({})
+        """What is reported at the end."""
+
+        # What step 1 finds out for the later steps
+        self._is_from_backup = False  # the source serves a backup of the target
+        self._checked = Survey({})  # the topics as they were then
         self._same_history: dict[TopicPartition, TopicId] = {}
-        """The partitions whose offsets mean the same in both clusters."""
+        """The partitions whose offsets mean the same in both clusters. Only they get group offsets."""
         self._diverged: list[TopicPartition] = []
 
     async def run(self, mirrors: Mapping[str, Mirror], quiet_seconds: float = QUIET_SECONDS) -> Promoted:
         """Promote the mirrors. Raises `Incomplete` unless it is forced, `MirrorError` or `KafkaError`."""
-        source = self._source
-        if source is not None:
-            source = await self._check_or_abandon(source, quiet_seconds)
-        is_from_backup = source is not None and source.is_backup_of(self._target)
-        if SCHEMAS_TOPIC in mirrors and (self._is_forced or is_from_backup):
-            await self._target.skip_schema_ids()  # clients may have cached ids that the copy lacks
-        mirrors = await self._refuse_copies(set(mirrors))
-        partitions = {key: topic_id for mirror in mirrors.values() for key, topic_id in mirror.partitions.items()}
-        await self._wait_for_leaders(partitions, _is_settled)
-        ends = {} if source is None else await self._finish_with_source(source, mirrors)
-        status = await read_status(self._target, mirrors.values(), ends)
-        if (
-            source is not None
-            and not self._is_forced
-            and (late := [row for row in status if row.lag and row[:2] in ends])
-        ):
-            names = some(TopicPartition(row.topic, row.partition) for row in late)
-            self._problems.append(f"the source received records during the promotion, which were not copied: {names}")
-        aborted = await self._abort_transactions(list(partitions))
-        await self._wait_for_leaders(partitions, _is_settled)  # the markers of another promotion, too
-        await self._remove_marks(mirrors)
-        await self._wait_for_leaders(partitions, lambda one: not one.is_mirror)
-        if is_from_backup:
+        await self._prepare(mirrors, quiet_seconds)  # step 1
+        mirrors = await self._refuse_copies(set(mirrors))  # step 2
+        status = await self._finish_with_source(mirrors)  # step 3
+        aborted = await self._abort_transactions(mirrors)  # step 4
+        await self._remove_marks(mirrors)  # step 5
+
+        if self._is_from_backup:
             self._messages.inform(
                 "restart these topics' producers and consumers before they continue, because the offsets and sequence "
                 "numbers after the backup will be used again"
             )
-        return Promoted(list(mirrors), status, aborted, list(dict.fromkeys(self._problems)))
+        distinct_problems = list(dict.fromkeys(self._problems))
+        return Promoted(list(mirrors), status, aborted, distinct_problems)
 
-    def _require_none(self, problems: list[str]) -> None:
-        if problems and not self._is_forced:
+    def _refuse_for(self, problems: list[str]) -> None:
+        """Raise `Incomplete` if there are problems. A forced promotion only reports them."""
+        if problems and not self._rules.accepts_loss:
             raise Incomplete(problems)
+        self._report(problems)
+
+    def _report(self, problems: list[str]) -> None:
+        """Tell the operator of problems at the end, and go on."""
         self._problems += problems
 
-    # ---- 1. the check
+    # ---- 1. check the copy
 
-    async def _check_or_abandon(self, source: Side, quiet_seconds: float) -> Side | None:
-        try:
-            await self._check(source, quiet_seconds)
-        except (KafkaError, MirrorError) as error:
-            if not self._is_forced:
-                raise
-            self._problems.append(f"the copy was not compared with the source: {error}")
-            return None
-        return source
+    async def _prepare(self, mirrors: Mapping[str, Mirror], quiet_seconds: float) -> None:
+        if self._source is not None:
+            try:
+                await self._check(self._source, quiet_seconds)
+                self._is_from_backup = self._source.is_backup_of(self._target)
+            except (KafkaError, MirrorError) as error:
+                if not self._rules.accepts_loss:
+                    raise
+                self._report([f"the copy was not compared with the source: {error}"])
+                self._source = None
+        if SCHEMAS_TOPIC in mirrors and (self._rules.may_lack_schemas or self._is_from_backup):
+            # Suppose that the copy ends with schema 6, and a client has cached the lost schema 7. If the registry gave
+            # the id 7 to another schema, that client would decode records with the wrong one. So it leaves a gap.
+            await self._target.skip_schema_ids()
 
     async def _check(self, source: Side, quiet_seconds: float) -> None:
+        """The source counts as quiet if its end offsets stay at `ends` from the start until after the search."""
         survey = await take_survey(source, self._target, self._selection)
-        before = await source_ends(source, survey.copying)
-        if before and not self._is_forced:
+        ends = await source_ends(source, survey.copying)
+        if ends and self._rules.watches_source:
             await asyncio.sleep(quiet_seconds)
             survey = await take_survey(source, self._target, self._selection)
-        attempts = 1 if self._is_forced else CHECK_ATTEMPTS
-        found = await compare(source, self._target, survey, attempts=attempts)
-        begun = await compare_promoting(source, self._target, survey, attempts=attempts)
         self._checked = survey
-        self._note_history(survey, found.verdicts | begun)
-        problems = describe(found.blocked) + describe(found.pending) + describe(found.problems())
-        unfinished = await _unfinished(source, found, before, is_backup=source.is_backup_of(self._target))
-        self._require_none([*survey.unmatched.values(), *problems, *unfinished])
-        errors = {key: one for key, one in begun.items() if isinstance(one, KafkaError)}
-        self._require_none(describe({key: f"the copy cannot be checked: {one}" for key, one in errors.items()}))
-        self._problems += describe(found.too_late) + describe(dict.fromkeys(self._diverged, _NO_OFFSETS))
-        await self._check_whole_copy(source, survey, before)
-        if topics := [name for name in survey.copying if name in survey.originals]:
-            access = AccessCopier(source, self._target, self._selection)
-            groups = GroupCopier(source, self._target, self._selection, self._messages)
-            # A backup's settings cannot have changed since the copy. Copying them again would undo a retention that the
-            # operator has raised to keep expired records.
-            settings = {} if source.is_backup_of(self._target) else await copy_settings(source, self._target, topics)
-            self._require_none(failures_of(settings) + await access.copy() + await groups.copy(self._same_history))
-            if access.extra_acls:
-                principals = some(sorted({acl.principal for acl in access.extra_acls}))
-                self._messages.warn(f"the target has ACLs that the source lacks or has revoked, for {principals}")
-
-    async def _check_whole_copy(self, source: Side, survey: Survey, ends: Mapping[TopicPartition, int]) -> None:
-        """Search for lost records. That may take long, so the source must still have the same `ends` afterwards."""
-        losses = await find_losses(source, self._target, survey, self._selection, self._same_history.keys())
-        self._require_none(describe({key: text for key, text in losses.items() if key.topic in survey.copying}))
-        self._problems += describe({key: text for key, text in losses.items() if key.topic not in survey.copying})
-        if not self._is_forced:
+        await self._compare_ends(source, survey, ends)
+        await self._search_for_losses(source, survey)
+        if self._rules.watches_source:  # the search reads the whole copy, so a producer has had much time to start
             now = await source_ends(source, survey.copying)
-            self._require_none(describe({key: _NOT_QUIET for key, end in now.items() if end != ends.get(key)}))
+            self._refuse_for(describe({key: _NOT_QUIET for key, end in now.items() if end != ends.get(key)}))
+        await self._copy_metadata(source, survey)
+
+    async def _compare_ends(self, source: Side, survey: Survey, ends: Mapping[TopicPartition, int]) -> None:
+        """Check that each partition of the source has a copy, and that the copy ends with the source's last batch."""
+        attempts = self._rules.comparison_attempts
+        found = await compare(source, self._target, survey, attempts=attempts)
+        # `begun` has the partitions of mirrors that a killed promotion has left in the state `promoting`.
+        begun = await compare_promoting(source, self._target, survey, attempts=attempts)
+        self._note_history(survey, found.verdicts | begun)
+
+        problems = describe(found.blocked) + describe(found.pending) + describe(found.problems())
+        unfinished = await _unfinished(source, found, ends, is_backup=source.is_backup_of(self._target))
+        self._refuse_for([*survey.unmatched.values(), *problems, *unfinished])
+
+        # A partition that cannot be compared gets no group offsets. Another run may do better, so this is a refusal.
+        errors = {key: one for key, one in begun.items() if isinstance(one, KafkaError)}
+        self._refuse_for(describe({key: f"the copy cannot be checked: {one}" for key, one in errors.items()}))
+        self._report(describe(found.too_late) + describe(dict.fromkeys(self._diverged, _NO_OFFSETS)))
 
     def _note_history(self, survey: Survey, verdicts: Mapping[TopicPartition, Verdict]) -> None:
         for key, verdict in verdicts.items():
@@ -171,10 +220,40 @@ class Promotion:
             elif not isinstance(verdict, KafkaError):
                 self._same_history[key] = survey.mirrors[key.topic].topic.topic_id
 
-    # ---- 2. to 5.
+    async def _search_for_losses(self, source: Side, survey: Survey) -> None:
+        """Look for records that the copy has lost below its end, for example in a repair."""
+        losses = await find_losses(source, self._target, survey, self._selection, self._same_history.keys())
+        self._refuse_for(describe({key: text for key, text in losses.items() if key.topic in survey.copying}))
+        # The other mirrors are `promoting` already. A refusal would only leave them read-only.
+        self._report(describe({key: text for key, text in losses.items() if key.topic not in survey.copying}))
+
+    async def _copy_metadata(self, source: Side, survey: Survey) -> None:
+        """Copy the settings, ACLs, quotas and group offsets now, while a failure still leaves the mirrors intact."""
+        topics = [name for name in survey.copying if name in survey.originals]
+        if not topics:
+            return
+        access = AccessCopier(source, self._target, self._selection)
+        groups = GroupCopier(source, self._target, self._selection, self._messages)
+        # A backup's settings cannot have changed since the copy. Copying them again would undo a retention that the
+        # operator has raised to keep expired records.
+        settings = {} if source.is_backup_of(self._target) else await copy_settings(source, self._target, topics)
+        failures = failures_of(settings)
+        failures += await access.copy()
+        failures += await groups.copy(self._same_history)
+        self._refuse_for(failures)
+        if access.extra_acls:
+            principals = some(sorted({acl.principal for acl in access.extra_acls}))
+            self._messages.warn(f"the target has ACLs that the source lacks or has revoked, for {principals}")
+
+    # ---- 2. refuse further copies
 
     async def _refuse_copies(self, names: set[str]) -> dict[str, Mirror]:
-        """Return the mirrors with their new marks. A running copier may change a mark first."""
+        """Return the mirrors with their new marks, once all copies that were accepted before are durable."""
+        mirrors = await self._mark_as_promoting(names)
+        await self._wait_for_leaders(_partitions_of(mirrors), _is_settled)
+        return mirrors
+
+    async def _mark_as_promoting(self, names: set[str]) -> dict[str, Mirror]:
         conflicts = 0
         while True:
             current = await selected_mirrors(self._target, self._selection)
@@ -184,23 +263,105 @@ class Promotion:
                 return mirrors
             try:
                 await self._target.change_mirrors([one.change(self._promoting_mark(one)) for one in copying])
-            except InvalidUpdateVersion:
+            except InvalidUpdateVersion:  # a running copier has changed a mark since it was read
                 conflicts += 1
                 if conflicts == CHECK_ATTEMPTS:
                     raise
 
     def _promoting_mark(self, mirror: Mirror) -> MirrorMark:
-        """Store a divergence, whose evidence retention or compaction may remove before the command is repeated."""
+        """Return the new mark, which also lists the partitions that have diverged.
+
+        Suppose that the command is killed, and retention then deletes the source's records that differ. A second run
+        would see no divergence without this list, and would copy group offsets that point at the wrong records.
+        """
         diverged = [key.partition for key in self._diverged if key.topic == mirror.topic.name]
         return mirror.mark.with_diverged(diverged)._replace(state=PROMOTING)
 
+    # ---- 3. copy the final group offsets
+
+    async def _finish_with_source(self, mirrors: Mapping[str, Mirror]) -> list[PartitionStatus]:
+        """Copy the final offsets unless the source is lost, and return what each partition lacks.
+
+        The lag is measured here, because the abort markers of step 4 take up offsets and would make it look smaller.
+        """
+        ends = {} if self._source is None else await self._copy_final_offsets(self._source, mirrors)
+        status = await read_status(self._target, mirrors.values(), ends)
+        behind = [TopicPartition(row.topic, row.partition) for row in status if row.lag]
+        late = [key for key in behind if key in ends]  # any other lag is from the copier's last report
+        if late and self._rules.watches_source:
+            self._report([f"the source received records during the promotion, which were not copied: {some(late)}"])
+        return status
+
+    async def _copy_final_offsets(self, source: Side, mirrors: Mapping[str, Mirror]) -> dict[TopicPartition, int]:
+        """Returns the source's end offsets as they are afterwards."""
+        groups = GroupCopier(source, self._target, self._selection, self._messages)
+        try:
+            failures = await groups.copy(self._same_history, is_final=True)
+            ends = await source_ends(source, mirrors)
+            self._report(await self._late_changes(source, ends))
+        except (KafkaError, MirrorError) as error:
+            failures, ends = [f"the final group offsets were not copied: {error}"], {}
+        self._refuse_for(failures)
+        names = f" ({some(sorted(groups.copied))})" if groups.copied else ""
+        self._messages.inform(f"groups whose offsets were copied: {len(groups.copied):,}{names}")
+        if groups.active:
+            self._messages.warn(
+                f"these groups still have members on the source, and will repeat what they read there from now on: "
+                f"{some(groups.active)}; stop those members"
+            )
+        return ends
+
+    async def _late_changes(self, source: Side, ends: Mapping[TopicPartition, int]) -> list[str]:
+        """Describe what the source has created since step 1, and the partitions whose end it does not report."""
+        late = []
+        for name, topic in (await source.refresh()).items():
+            checked = self._checked.source_topics.get(name)
+            is_unchanged = (
+                checked is not None
+                and checked.topic_id == topic.topic_id
+                and len(checked.partitions) == len(topic.partitions)
+            )
+            if self._selection.has_topic(name) and not is_unchanged:
+                late.append(name)
+        problems = dict.fromkeys(late, "the source created or grew it during the promotion, which was not copied")
+        unknown = [key for key in self._same_history if key not in ends]
+        return describe(problems) + describe(dict.fromkeys(unknown, "its last records on the source were not checked"))
+
+    # ---- 4. abort the open transactions
+
+    async def _abort_transactions(self, mirrors: Mapping[str, Mirror]) -> list[ForcedAbort]:
+        partitions = _partitions_of(mirrors)
+        admin, aborted = self._target.admin, []
+        for chunk in chunks(list(partitions), PARTITIONS_PER_REQUEST):
+            for key, producers in all_or_raise(await admin.replicas.producers(chunk)).items():
+                for one in (producer for producer in producers if producer.txn_start_offset >= 0):
+                    try:
+                        await admin.transactions.abort(key, one.txn_start_offset)
+                    except InvalidTxnState:  # another promotion has aborted it
+                        continue
+                    aborted.append(ForcedAbort(*key, one.producer_id, one.txn_start_offset))
+                    self._messages.warn(
+                        f"aborted the open transaction of producer {one.producer_id} in {key} from offset "
+                        f"{one.txn_start_offset}"
+                    )
+        # An abort marker of another promotion may not be durable yet. If a crash lost it after step 5, its transaction
+        # would be open again, and no promotion would come back for it.
+        await self._wait_for_leaders(partitions, _is_settled)
+        return aborted
+
+    # ---- 5. remove the marks
+
     async def _remove_marks(self, mirrors: Mapping[str, Mirror]) -> None:
         await self._target.change_mirrors([mirror.change(None) for mirror in mirrors.values()])
+        await self._wait_for_leaders(_partitions_of(mirrors), lambda one: not one.is_mirror)
 
     async def _wait_for_leaders(
         self, partitions: Mapping[TopicPartition, TopicId], is_ready: Callable[[MirrorPartitionState], bool]
     ) -> None:
-        """In a cluster, each leader learns of a new mark in its own time."""
+        """Ask each partition's leader until its state `is_ready`. In a cluster, each learns of a mark in its own time.
+
+        Raises `RequestTimedOut` at the client's deadline, even if the promotion is forced.
+        """
         cluster, attempt = self._target.cluster, 0
         deadline = cluster.deadline()
         while True:
@@ -214,57 +375,13 @@ class Promotion:
             error = RequestTimedOut(f"the target does not confirm {some(partitions)}; run the command again")
             await cluster.pause(attempt, deadline, error, is_brief=True)
 
-    async def _finish_with_source(self, source: Side, mirrors: Mapping[str, Mirror]) -> dict[TopicPartition, int]:
-        """Copy the final offsets, and return the source's ends."""
-        groups = GroupCopier(source, self._target, self._selection, self._messages)
-        try:
-            failures = await groups.copy(self._same_history, is_final=True)
-            ends = await source_ends(source, mirrors)
-            self._problems += await self._late_changes(source, ends)
-        except (KafkaError, MirrorError) as error:
-            failures, ends = [f"the final group offsets were not copied: {error}"], {}
-        self._require_none(failures)
-        names = f" ({some(sorted(groups.copied))})" if groups.copied else ""
-        self._messages.inform(f"groups whose offsets were copied: {len(groups.copied):,}{names}")
-        if groups.active:
-            self._messages.warn(
-                f"these groups still have members on the source, and will repeat what they read there from now on: "
-                f"{some(groups.active)}; stop those members"
-            )
-        return ends
 
-    async def _late_changes(self, source: Side, ends: Mapping[TopicPartition, int]) -> list[str]:
-        """Describe what the source has created since the check, and the partitions whose end it does not report."""
-        checked, late = self._checked.source_topics, []
-        for name, topic in (await source.refresh()).items():
-            is_known = name in checked and checked[name].topic_id == topic.topic_id
-            if self._selection.has_topic(name) and not (
-                is_known and len(checked[name].partitions) == len(topic.partitions)
-            ):
-                late.append(name)
-        problems = dict.fromkeys(late, "the source created or grew it during the promotion, which was not copied")
-        unknown = [key for key in self._same_history if key not in ends]
-        return describe(problems) + describe(dict.fromkeys(unknown, "its last records on the source were not checked"))
-
-    async def _abort_transactions(self, partitions: list[TopicPartition]) -> list[ForcedAbort]:
-        """No coordinator of the target knows them, so they would block `read_committed` consumers for good."""
-        admin, aborted = self._target.admin, []
-        for chunk in chunks(partitions, PARTITIONS_PER_REQUEST):
-            for key, producers in all_or_raise(await admin.replicas.producers(chunk)).items():
-                for one in (producer for producer in producers if producer.txn_start_offset >= 0):
-                    try:
-                        await admin.transactions.abort(key, one.txn_start_offset)
-                    except InvalidTxnState:  # another promotion has aborted it
-                        continue
-                    aborted.append(ForcedAbort(*key, one.producer_id, one.txn_start_offset))
-                    self._messages.warn(
-                        f"aborted the open transaction of producer {one.producer_id} in {key} from offset "
-                        f"{one.txn_start_offset}"
-                    )
-        return aborted
+def _partitions_of(mirrors: Mapping[str, Mirror]) -> dict[TopicPartition, TopicId]:
+    return {key: topic_id for mirror in mirrors.values() for key, topic_id in mirror.partitions.items()}
 
 
 def _is_settled(state: MirrorPartitionState) -> bool:
+    """Whether a leader refuses copies, and all that it has appended is durable."""
     return not state.is_copying and state.high_watermark == state.log_end
 
 
@@ -285,7 +402,8 @@ async def _unfinished(
 
 
 def _why_incomplete(point: CopyPosition, end_before: int | None, stable: int, *, is_backup: bool) -> str:
-    if max(point.source_end, stable) != end_before:
+    """Compare the copy's end with the source's: at the start of step 1, now, and as its last stable offset."""
+    if max(point.source_end, stable) != end_before:  # `stable` was read last, so it may show an even later write
         return _NOT_QUIET
     if point.end < point.source_end:
         return "the copy lacks records; let `ottla mirror run` catch up"
