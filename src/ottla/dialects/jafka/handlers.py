@@ -1,7 +1,14 @@
 """Handlers for Jafka's seven requests.
 
 Jafka validates topic names only on reads, which allows writes outside its data directory. Ottla applies Kafka's naming
-rules to every request.
+rules to every request, and closes the connection if a name breaks them.
+
+Ottla also differs from Jafka on purpose in these cases:
+
+* A FETCH with a negative size gets error 4, where Jafka sends a malformed response.
+* OFFSETS for a time starts with the newest position that is not after that time. Jafka starts one segment too early.
+* OFFSETS takes a segment's age from its last flush, and not from the file's modification time.
+* DELETE forgets the topic's number of partitions, which Jafka keeps until it exits.
 """
 
 from __future__ import annotations

@@ -1,4 +1,11 @@
-"""Decides whether one JSON schema accepts what another allows, by comparing them keyword by keyword."""
+"""Decides whether one JSON schema accepts what another allows, by comparing them keyword by keyword.
+
+Three changes that can break a reader therefore pass:
+
+* A `format` changes.
+* A value comes to match two alternatives of a `oneOf`.
+* A property is removed from an object that combines `unevaluatedProperties` with alternatives, conditions or patterns.
+"""
 
 from __future__ import annotations
 

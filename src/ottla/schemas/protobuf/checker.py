@@ -1,4 +1,10 @@
-"""Decides whether one Protobuf schema can read what another wrote. Fields are matched by number."""
+"""Decides whether one Protobuf schema can read what another wrote. Fields are matched by number.
+
+As in Confluent's registry, two changes that can break a reader pass:
+
+* A field changes its type and, in the same version, moves into or out of a `oneof`.
+* A repeated number becomes a proto3 field without a label, or the reverse.
+"""
 
 from __future__ import annotations
 
