@@ -3,10 +3,11 @@
 import pytest
 
 from ottla.client.errors import DeliveryExpired
-from ottla.errors import NotEnoughReplicas, NotLeaderOrFollower, TopicAuthorizationFailed
+from ottla.errors import KafkaStorageError, NotEnoughReplicas, NotLeaderOrFollower, TopicAuthorizationFailed
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.metadata import MetadataRequest
-from tests.client.scripted import TOPIC, ScriptedCluster, refuse
+from ottla.protocol.messages.produce import PartitionProduceResponse
+from tests.client.scripted import TOPIC, ScriptedCluster, produced, refuse
 from tests.client.scripted_producer import a_producer
 
 
@@ -23,6 +24,26 @@ def test_only_an_error_about_the_leader_refreshes_the_metadata(error, refreshes)
 
     cluster.run(work)
     assert len(cluster.sent(MetadataRequest)) == refreshes
+
+
+@pytest.mark.parametrize(
+    ("error", "attempts", "count"),
+    [(KafkaStorageError, 30, 1), (KafkaStorageError, 3, 0), (NotLeaderOrFollower, 30, 0)],
+)
+def test_a_refusal_that_lasts_is_logged_once_with_the_brokers_reason(caplog, error, attempts, count):
+    cluster = ScriptedCluster(partitions=2)
+
+    def refuse_with_reason(broker, request):
+        return produced(request, PartitionProduceResponse(error_code=error.code, error_message="the cap is reached"))
+
+    async def work():
+        async with a_producer() as producer:
+            for partition in (0, 1):
+                cluster.reply(ApiKey.PRODUCE, *[refuse_with_reason] * attempts)
+                await producer.send_and_wait(TOPIC, b"a", partition=partition)
+
+    cluster.run(work)
+    assert ["the cap is reached" in message for message in caplog.messages] == [True] * count
 
 
 def test_an_expired_record_names_the_error_of_its_topic():

@@ -14,6 +14,7 @@ from ottla.client.network.retry import Reaction, reaction_to
 from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.idempotence import Sequencing
+from ottla.client.producer.refusals import Refusals
 from ottla.client.producer.verdict import Cause, FailureVerdict, cause_of
 from ottla.errors import InvalidRecord, KafkaError, OutOfOrderSequenceNumber
 from ottla.model import NO_OFFSET
@@ -38,6 +39,7 @@ class BatchCompletion:
         self._sequencing = sequencing
         self._refresh = refresh
         self._on_failure = on_failure
+        self._refusals = Refusals()
 
     # ---- batches that were in flight
 
@@ -78,6 +80,8 @@ class BatchCompletion:
                 queue.failed.append(batch)
                 delay = 0.0 if has_moved else self._cluster.retry_delay_seconds(batch.attempts)
                 queue.retry_at = max(queue.retry_at, now + delay)
+                age_seconds = self._accumulator.deadline_for(now) - batch.deadline
+                self._refusals.note_retry(batch, error, age_seconds, now)
             case FailureVerdict.FAIL | FailureVerdict.FAIL_AND_RENEW_EPOCH:
                 is_unknown = isinstance(error, OutOfOrderSequenceNumber) and batch.is_in_doubt
                 reported = _outcome_unknown(queue) if is_unknown else about_partition(queue.partition, error)
