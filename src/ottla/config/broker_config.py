@@ -73,6 +73,8 @@ SINGLE_CAP_IN_CLUSTER: Final = "ottla.log.max.total.bytes has no effect in a clu
 CLUSTER_CAP_ON_SINGLE: Final = (
     "ottla.cluster.max.total.bytes has no effect on a single broker; set ottla.log.max.total.bytes"
 )
+PLAUSIBLE_LIMIT_BYTES: Final = 2**20
+"""A lower limit on stored bytes is smaller than one large record, so it was probably meant in another unit."""
 
 
 class BrokerConfig:
@@ -327,6 +329,7 @@ class BrokerConfig:
         if any(listener.security_protocol == JAFKA for listener in self.listeners):
             self._check_resolved("ottla.jafka.password")
         self._check_cluster()
+        self._check_size_cap()
         self._check_topic_defaults()
         if topics := self.text("ottla.topics"):
             from ottla.config.declared_topics import parse_declared_topics
@@ -369,6 +372,11 @@ class BrokerConfig:
             raise ConfigError(
                 'ottla.cluster.database: needs asyncpg and obstore; install with pip install ".[cluster]"'
             )
+
+    def _check_size_cap(self) -> None:
+        name = "ottla.cluster.max.total.bytes" if self.is_clustered else "ottla.log.max.total.bytes"
+        if 0 <= (limit_bytes := self.integer(name)) < PLAUSIBLE_LIMIT_BYTES:
+            self.warnings.append(f"{name}={limit_bytes} keeps less than 1 MiB; give it in bytes, or -1 for no limit")
 
     def _check_custom_classes(self) -> None:
         """Refuse a custom class that a listener would use. Any other is only reported as having no effect."""

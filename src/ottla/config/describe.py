@@ -5,7 +5,8 @@
 * An empty key list selects all keys, and unknown keys are omitted.
 * Synonyms are ordered by source, then by the precedence of their names; see also `_from_name`. Only groups list their
   own defaults.
-* Internal settings appear only when set, and Ottla's only when requested by name. Passwords are never shown.
+* Internal settings appear only when set. Ottla's appear only when set dynamically or requested by name.
+* Passwords are never shown.
 """
 
 from __future__ import annotations
@@ -98,8 +99,12 @@ def describe_broker(layers: BrokerLayers, keys: Collection[str] | None = None) -
     for name, setting in BROKER_SETTINGS.items():
         if keys and name not in keys:
             continue
-        is_set = any(name in layer for layer in (layers.for_this_broker, layers.for_all_brokers, layers.broker.raw))
-        if (setting.internal and not is_set) or (name in OTTLA_SETTINGS and not keys):
+        is_dynamic = name in layers.for_this_broker or name in layers.for_all_brokers
+        is_set = is_dynamic or name in layers.broker.raw
+        if setting.internal and not is_set:
+            continue
+        # Kafka lists every key that was set dynamically, and its tools can show and delete only what is listed.
+        if name in OTTLA_SETTINGS and not keys and not is_dynamic:
             continue
         entries.append(_broker_entry(setting, layers))
     for name in _set_names(layers):

@@ -9,6 +9,7 @@ from ottla.config.broker_settings import (
     BROKER_SETTINGS,
     LISTENER_PREFIX,
     LISTENER_SETTINGS,
+    OTTLA_SETTINGS,
     broker_setting,
     is_security_setting,
 )
@@ -16,7 +17,7 @@ from ottla.config.java_classes import is_custom_class
 from ottla.config.listeners import JAFKA, Listener
 from ottla.config.redaction import STRAY_LINE, may_be_secret
 from ottla.config.setting import Scope
-from ottla.config.topic_settings import TOPIC_SETTINGS
+from ottla.config.topic_settings import OTTLA_TOPIC_SETTINGS, TOPIC_SETTINGS
 
 REFUSED: Final = {
     "client.quota.callback.class": "quota callbacks are Java classes, which cannot run here",
@@ -27,6 +28,7 @@ REFUSED: Final = {
 
 PLAINLY_EFFECTIVE: Final = frozenset({"listeners", "log.dirs", "ottla.flush.policy"})
 """Settings used without a configuration file. Listing them avoids importing all settings tables at startup."""
+OTTLA_PREFIX: Final = "ottla."
 _HTTPS: Final = "HTTPS"
 _FOR_CLIENT_CERTIFICATES: Final = ("ssl.client.auth", "ssl.principal.", "ssl.truststore.")
 _MECHANISMS: Final = "sasl.enabled.mechanisms"
@@ -55,11 +57,20 @@ def misplaced_setting(name: str) -> str | None:
     return f"{name} is a setting of topics and has no effect on a broker; set it on each topic"
 
 
+def is_meant_for_ottla(name: str) -> bool:
+    """Whether an unknown key has Ottla's prefix, or is one of Ottla's settings without that prefix."""
+    prefixed = OTTLA_PREFIX + name.lower()
+    return name.lower().startswith(OTTLA_PREFIX) or prefixed in OTTLA_SETTINGS or prefixed in OTTLA_TOPIC_SETTINGS
+
+
 def unknown_setting(name: str) -> str:
     """Return the warning for a key that is not a setting."""
     if misplaced := misplaced_setting(name):
         return misplaced
-    if similar := similar_setting(name):
+    prefixed = OTTLA_PREFIX + name.lower()
+    if prefixed in OTTLA_TOPIC_SETTINGS:
+        return f"{name} is not a setting and has no effect; did you mean {prefixed}, which is set on a topic?"
+    if similar := prefixed if prefixed in OTTLA_SETTINGS else similar_setting(name):
         return f"{name} is not a setting and has no effect; did you mean {similar}?"
     return STRAY_LINE if may_be_secret(name) else f"{name} is not a setting and has no effect"
 

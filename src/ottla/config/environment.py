@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from ottla.config.effects import is_known_setting, similar_setting
+from ottla.config.effects import OTTLA_PREFIX, is_known_setting, similar_setting
 
 APACHE_PREFIX: Final = "KAFKA_"
 BITNAMI_PREFIX: Final = "KAFKA_CFG_"
@@ -117,7 +117,8 @@ def _unused_variable(variable: str, *, is_container: bool) -> Iterator[str]:
         name = _dotted(variable).removeprefix("cfg.")
         # Outside the image, applications have such variables too: KAFKA_BROKER, KAFKA_BOOTSTRAP_SERVERS.
         is_for_broker = is_container or variable.startswith(BITNAMI_PREFIX) or re.search(_SECURITY_WORDS, variable)
-        if is_for_broker or ("." in name and similar_setting(name, _EVIDENT_SIMILARITY)):
+        is_for_ottla = name.startswith(OTTLA_PREFIX)
+        if is_for_broker or is_for_ottla or ("." in name and similar_setting(name, _EVIDENT_SIMILARITY)):
             similar = similar_setting(name, _NEAREST_SIMILARITY)
             yield f"{variable} names no setting and has no effect" + (f"; did you mean {similar}?" if similar else "")
 

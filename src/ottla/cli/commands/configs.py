@@ -18,17 +18,26 @@ from ottla.cli.common.output import (
     print_table,
     report_changes,
     run,
+    say,
     warn,
 )
 from ottla.cli.common.safety import force_option, unless_forced
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
 from ottla.client.admin.impact import impact_of_settings
+from ottla.client.admin.listed_settings import Override, find_overrides, ottla_broker_settings, ottla_topic_defaults
 from ottla.client.admin.retention import DELETION_WARNING, topics_losing_records
 from ottla.client.admin.rules import check_group_names, check_retention, check_topic_settings, collect_settings
 from ottla.client.admin.size_limits import CLUSTER_CAP, CLUSTER_STORE, SINGLE_CAP
 from ottla.clock import SystemClock
-from ottla.config.effects import is_known_setting, misplaced_setting, similar_setting
+from ottla.config.effects import (
+    is_known_setting,
+    is_meant_for_ottla,
+    misplaced_setting,
+    similar_setting,
+    unknown_setting,
+)
+from ottla.config.topic_settings import OTTLA_TOPIC_SETTINGS
 from ottla.errors import KafkaError
 from ottla.inputs.doubts import doubt
 
@@ -44,6 +53,7 @@ _DYNAMIC_SOURCES: Final = (
 )
 """Sources of dynamic values, which can be unset."""
 
+_DEFAULTS_OF_BROKERS: Final = ConfigResource.broker(None)
 _MAX_NAMED: Final = 5
 _REMEDY: Final = "to keep them, undo this change at once; --force confirms it"
 _KIND: Final = click.Choice(["topic", "broker", "group", "logger"])
@@ -75,7 +85,7 @@ def resource_of(kind: str, name: str) -> ConfigResource:
             raise click.BadParameter(f"invalid node id {name!r}; expected a number")
         return ConfigResource.logger(int(name))
     if name == ALL_BROKERS:
-        return ConfigResource.broker(None)
+        return _DEFAULTS_OF_BROKERS
     if not name.isdecimal():
         raise click.BadParameter(f"invalid node id {name!r}; expected a number or {ALL_BROKERS!r}")
     return ConfigResource.broker(int(name))
@@ -101,6 +111,11 @@ def get(kind: str, name: str, keys: tuple[str, ...], show_all: bool, as_json: bo
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             entries = await describe(admin, resource, keys or None)
+            if resource.type is ResourceType.TOPIC and (keys or show_all):
+                unlisted = set(keys or OTTLA_TOPIC_SETTINGS) - entries.keys()
+                entries = _merged(entries, await ottla_topic_defaults(admin, unlisted))
+            explains_overrides = resource == _DEFAULTS_OF_BROKERS and not as_json
+            overrides = await find_overrides(admin, list(entries)) if explains_overrides else []
         missing = [key for key in keys if key not in entries]
         shown = [entry for entry in entries.values() if show_all or keys or not entry.is_default]
         if as_json:
@@ -110,6 +125,8 @@ def get(kind: str, name: str, keys: tuple[str, ...], show_all: bool, as_json: bo
                 ["setting", "value", "from"],
                 [(entry.name, _value_text(entry), entry.source.name.lower()) for entry in shown],
             )
+        for override in overrides:
+            say(_describe_override(override))
         if missing:
             raise Refused(f"{kind} {name} has no setting {missing[0]!r}")
         return DONE
@@ -147,7 +164,8 @@ def _value_text(entry: ConfigEntry) -> str | None:
 def set_(kind: str, name: str, settings: tuple[str, ...], force: bool, as_json: bool, bootstrap: str) -> None:
     """Change the given settings and keep all others."""
     resource = resource_of(kind, name)
-    _alter(bootstrap, resource, collect_settings(map(parse_setting, settings)), force=force, as_json=as_json)
+    changes = collect_settings(map(parse_setting, settings), is_confirmed=force)
+    _alter(bootstrap, resource, changes, force=force, as_json=as_json)
 
 
 @configs.command(epilog=examples("ottla configs unset topic orders retention.ms"))
@@ -193,12 +211,8 @@ def _alter(
         with unless_forced(force):
             check_topic_settings(resource.name, changes)
     for name, value in changes.items() if resource.type is ResourceType.BROKER else ():
-        if value is None or is_known_setting(name):
-            continue
-        if misplaced := misplaced_setting(name):
-            doubt(misplaced)
-        elif meant := similar_setting(name):
-            doubt(f"{name} is no broker setting, so it would have no effect; did you mean {meant}?")
+        if value is not None and not is_known_setting(name):
+            _report_unknown(name)
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
@@ -208,9 +222,21 @@ def _alter(
             results = await admin.alter_configs({resource: changes})
             if resource.type is ResourceType.BROKER and not any(results.values()):
                 await _warn_of_ignored_cap(admin, changes)
+                if resource == _DEFAULTS_OF_BROKERS:
+                    await _report_overrides(admin, changes)
         return report_changes({_label(row): result for row, result in results.items()}, "altered", as_json=as_json)
 
     run(work())
+
+
+def _report_unknown(name: str) -> None:
+    """A broker stores a setting of any name, as Kafka does for its plugins. So only a likely slip is reported."""
+    if misplaced := misplaced_setting(name):
+        doubt(misplaced)
+    elif is_meant_for_ottla(name):
+        warn(unknown_setting(name))  # no doubt, because a strict script may set what only a later release knows
+    elif meant := similar_setting(name):
+        doubt(f"{name} is no broker setting, so it would have no effect; did you mean {meant}?")
 
 
 async def check_change(admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None]) -> None:
@@ -252,6 +278,27 @@ async def _warn_of_ignored_cap(admin: Admin, changes: Mapping[str, str | None]) 
                 warn(SINGLE_CAP_IN_CLUSTER if is_cluster else CLUSTER_CAP_ON_SINGLE)
 
 
+async def _report_overrides(admin: Admin, changes: Mapping[str, str | None]) -> None:
+    """Name the brokers that a change of the defaults does not reach. If it reaches none, that is a warning."""
+    overrides = [
+        one
+        for one in await find_overrides(admin, list(changes))
+        if one.entry.is_sensitive or one.entry.value != changes.get(one.entry.name)
+    ]
+    for override in overrides:
+        overriding_count = sum(one.entry.name == override.entry.name for one in overrides)
+        reaches_no_broker = overriding_count >= len(admin.cluster.brokers)
+        (warn if reaches_no_broker else say)(_describe_override(override))
+
+
+def _describe_override(override: Override) -> str:
+    node_id, entry = override
+    return (
+        f"broker {node_id} ignores the default, because it has its own {entry.name}={_value_text(entry)}; "
+        f"to apply the default, run: ottla configs unset broker {node_id} {entry.name}"
+    )
+
+
 async def describe(
     admin: Admin, resource: ConfigResource, keys: Sequence[str] | None = None
 ) -> Mapping[str, ConfigEntry]:
@@ -261,7 +308,13 @@ async def describe(
         raise Refused(f"the cluster returned no result for {_label(resource)}")
     if isinstance(result, KafkaError):
         raise Refused(f"{_label(resource)}: {describe_error(result)}")
+    if keys is None and resource.type is ResourceType.BROKER and resource != _DEFAULTS_OF_BROKERS:
+        return _merged(result, await ottla_broker_settings(admin, resource))
     return result
+
+
+def _merged(entries: Mapping[str, ConfigEntry], more: Mapping[str, ConfigEntry]) -> dict[str, ConfigEntry]:
+    return dict(sorted({**entries, **more}.items()))
 
 
 async def check_are_set(admin: Admin, resource: ConfigResource, keys: Sequence[str]) -> None:
@@ -272,6 +325,12 @@ async def check_are_set(admin: Admin, resource: ConfigResource, keys: Sequence[s
     for key in keys:
         if key not in entries or not any(synonym[2] in _DYNAMIC_SOURCES for synonym in _with_fallbacks(entries[key])):
             raise Refused(f"{_label(resource)} has no override for {key!r} to unset")
+        is_inherited = entries[key].source is ConfigSource.CLUSTER
+        if is_inherited and resource.type is ResourceType.BROKER and resource != _DEFAULTS_OF_BROKERS:
+            say(
+                f"{_label(resource)} has no {key} of its own, and keeps the default for all brokers; "
+                f"to remove that, run: ottla configs unset broker {ALL_BROKERS} {key}"
+            )
 
 
 def _with_fallbacks(entry: ConfigEntry) -> Sequence[tuple[str, str | None, ConfigSource]]:

@@ -53,6 +53,7 @@ from ottla.client.admin.unread import RequiredGroup, certainly_missed, measure_r
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.client.requests.positions import Anchor, Use
+from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import KafkaError, TopicAlreadyExists, UnsupportedVersion
 from ottla.inputs.doubts import doubt
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition, format_uuid
@@ -109,7 +110,7 @@ def create(
     bootstrap: str,
 ) -> None:
     """Create topics."""
-    settings = collect_settings(map(parse_setting, configs))
+    settings = collect_settings(map(parse_setting, configs), is_confirmed=force)
     with unless_forced(force):
         for name in names:
             check_new_topic(name, settings)
@@ -376,9 +377,9 @@ def alter(
     name: str, configs: tuple[str, ...], unset: tuple[str, ...], force: bool, as_json: bool, bootstrap: str
 ) -> None:
     """Change settings of a topic."""
-    settings = collect_settings(map(parse_setting, configs))
-    if both := sorted(settings.keys() & unset):
-        doubt(f"{both[0]} is both set and unset, so it gets its default")
+    settings = collect_settings(map(parse_setting, configs), is_confirmed=force)
+    if REQUIRED_GROUPS in settings and REQUIRED_GROUPS in unset and not force:
+        doubt(f"{REQUIRED_GROUPS} is both set and unset, so it gets its default")
     changes: dict[str, str | None] = {**settings, **dict.fromkeys(unset)}
     if not changes:
         raise click.UsageError("nothing to change; give -c KEY=VALUE or -u KEY")

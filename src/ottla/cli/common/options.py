@@ -163,7 +163,8 @@ def strict_option(command: F, kind: type[click.Option] = click.Option) -> F:
 
         # A program that supplies the input and captures the output often leaves standard error on its terminal.
         is_attended = sys.stderr.isatty() and (sys.stdout.isatty() or sys.stdin.isatty())
-        stops = is_attended and not arguments.get("force") if strict is None else strict
+        is_strict = is_attended if strict is None else strict
+        stops = is_strict and not arguments.get("force")  # --force confirms every doubt
         try:
             with Doubts(warn, way_on="--no-strict continues anyway" if stops else None, has_options=True).applied():
                 return command(**arguments)

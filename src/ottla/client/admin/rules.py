@@ -16,6 +16,7 @@ from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.controller import only
 from ottla.client.admin.topic_settings import required_groups, source_in, topic_settings
 from ottla.client.network.metadata import TopicInfo
+from ottla.config.broker_config import PLAUSIBLE_LIMIT_BYTES
 from ottla.config.required_groups import describe_misspelling, looks_misspelled, parse_groups, stored_form
 from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.errors import InvalidTopicException, InvalidTxnState, KafkaError, PolicyViolation
@@ -132,12 +133,15 @@ def check_topic_settings(topic: str, changes: Mapping[str, str | None]) -> None:
             check_not_internal(topic, f"without {name}={value},")
 
 
-def collect_settings(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
-    """Return the settings that a person has typed, and doubt a name with two different values. The last one counts."""
+def collect_settings(pairs: Iterable[tuple[str, str]], *, is_confirmed: bool = False) -> dict[str, str]:
+    """Return the settings that a person has typed. The last value of a name counts, so scripts can override defaults.
+
+    A second list of required groups is a doubt, because it was probably meant to add to the first.
+    """
     settings: dict[str, str] = {}
     for name, text in pairs:
         value = stored_form(name, text)  # a broker up to 0.11.0 would take the brackets as part of the names
-        if settings.get(name, value) != value:
+        if name == REQUIRED_GROUPS and settings.get(name, value) != value and not is_confirmed:
             doubt(f"{name} is given twice, and only the last value counts; write a list as one value, with commas")
         settings[name] = value
     return settings
@@ -173,7 +177,8 @@ def check_retention(settings: Mapping[str, str | None]) -> bool:
         is_round = number and number % (1000 if number < 60_000 else 60_000) == 0  # whole seconds or minutes
         if what == "retention.ms" and number < 3_600_000 and not is_round:
             problems.append(f"{name}={text} deletes records after {number / 1000:g} seconds")
-        if what in ("retention.bytes", "ottla.log.max.total.bytes", "ottla.cluster.max.total.bytes") and number < 2**20:
+        is_size = what in ("retention.bytes", "ottla.log.max.total.bytes", "ottla.cluster.max.total.bytes")
+        if is_size and number < PLAUSIBLE_LIMIT_BYTES:
             problems.append(f"{name}={text} keeps less than 1 MiB")
     for problem in problems:
         doubt(problem, option="if that is meant, add --force")

@@ -9,6 +9,7 @@ from starlette.responses import Response
 
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.controller import only
+from ottla.client.admin.listed_settings import ottla_broker_settings
 from ottla.client.admin.replicas import LogDirectory
 from ottla.console.problems import Rejected
 from ottla.console.queries.partitions import all_topics
@@ -37,10 +38,13 @@ async def show(visit: Visit) -> Response:
     broker = next((one for one in (await visit.admin.describe_cluster()).brokers if one.node_id == node_id), None)
     if broker is None:
         raise Rejected(f"The cluster has no live broker {node_id}.", 404)
+    resource = ConfigResource.broker(node_id)
     try:
-        entries = only(await visit.admin.describe_configs([ConfigResource.broker(node_id)])).values()
+        by_name = only(await visit.admin.describe_configs([resource]))
+        by_name |= await ottla_broker_settings(visit.admin, resource)
     except UnsupportedVersion as error:
         return visit.render("broker.html", broker=broker, unsupported=error)
+    entries = [by_name[name] for name in sorted(by_name)]
     return visit.render("broker.html", broker=broker, entries=search(visit, entries, lambda entry: entry.name))
 
 

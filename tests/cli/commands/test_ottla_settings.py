@@ -1,0 +1,144 @@
+"""Ottla's own settings can be seen and unset like Kafka's, and a setting without effect draws a warning."""
+
+import asyncio
+import json
+
+import pytest
+
+from ottla.client import sync
+from ottla.client.admin import ConfigResource
+from ottla.config.broker_config import BrokerConfig
+from ottla.config.broker_settings import OTTLA_SETTINGS
+from ottla.config.setting import READ_ONLY
+from ottla.config.topic_settings import OTTLA_TOPIC_SETTINGS
+from tests.cli.harness import Ottla
+from tests.console.support import text_of, visiting
+
+CAP, POLICY, REQUIRED = "ottla.log.max.total.bytes", "ottla.size.cap.policy", "ottla.required.groups"
+PREFIXED = {name for name in OTTLA_SETTINGS if name.startswith("ottla.")}
+DYNAMIC = sorted(name for name in PREFIXED if OTTLA_SETTINGS[name].update_mode is not READ_ONLY)
+
+
+@pytest.fixture
+def ottla(ottla_broker, capsys, monkeypatch):
+    """Run a strict command, which must succeed."""
+
+    def run(line):
+        result = Ottla(capsys, monkeypatch)(*line.split(), "--strict", "-b", ottla_broker.address)
+        assert result.code == 0, result.err
+        return result
+
+    return run
+
+
+def listed(ottla, resource):
+    return {
+        row["name"]: (row["value"], row["source"]) for row in json.loads(ottla(f"configs get {resource} --json").out)
+    }
+
+
+@pytest.mark.parametrize("name", DYNAMIC)
+@pytest.mark.parametrize(("entity", "source"), [("1", "broker"), ("default", "cluster")])
+def test_a_setting_is_listed_and_can_be_unset_where_it_was_set(ottla, ottla_broker, name, entity, source):
+    value = "block" if name == POLICY else "50000000000"
+    ottla(f"configs set broker {entity} {name}={value}")
+    assert listed(ottla, f"broker {entity}")[name] == listed(ottla, "broker 1")[name] == (value, source)
+    with sync.Admin(ottla_broker.address) as admin:  # as Kafka's tools ask
+        assert name in admin.describe_configs([ConfigResource.broker(1)])[ConfigResource.broker(1)]
+    assert ottla(f"configs unset broker {entity} {name}").err == ""
+    assert name not in listed(ottla, "broker 1")
+
+
+def test_a_brokers_list_has_the_settings_of_its_file_and_on_request_the_defaults(ottla):
+    assert listed(ottla, "broker 1")["ottla.flush.policy"] == ("os", "file")
+    assert listed(ottla, "broker 1 --all").keys() >= PREFIXED
+
+
+def test_a_topics_setting_shows_its_default_until_it_is_set(ottla):
+    ottla("topics create t")
+    assert REQUIRED not in listed(ottla, "topic t")
+    assert listed(ottla, f"topic t {REQUIRED}") == {REQUIRED: ("", "default")}
+    ottla(f"configs set topic t {REQUIRED}=g")
+    everything = listed(ottla, "topic t --all")
+    assert everything.keys() >= OTTLA_TOPIC_SETTINGS.keys()
+    assert everything[REQUIRED] == ("g", "topic")
+
+
+def test_a_default_that_a_brokers_own_value_overrides_is_explained(ottla, ottla_broker):
+    async def broker_page():
+        async with visiting(ottla_broker.address) as client:
+            return text_of((await client.get("/brokers/1")).text)
+
+    remedy = f"ottla configs unset broker 1 {CAP}"
+    ottla(f"configs set broker 1 {CAP}=2000000")
+    assert ottla(f"configs set broker default {CAP}=2000000").err == ""
+    warning = ottla(f"configs set broker default {CAP}=9000000").err
+    assert warning.startswith(f"ottla: warning: broker 1 ignores the default, because it has its own {CAP}=2000000")
+    assert remedy in warning
+    assert remedy in ottla("configs get broker default").err
+    page = asyncio.run(broker_page())
+    assert "Overrides the default for all brokers, 9000000" in page
+    assert POLICY in page
+    assert remedy in ottla(f"configs unset broker default {CAP}").err
+
+
+def test_unsetting_an_inherited_value_names_the_default(ottla):
+    assert ottla(f"configs set broker default {POLICY}=block").err == ""
+    assert f"ottla configs unset broker default {POLICY}" in ottla(f"configs unset broker 1 {POLICY}").err
+
+
+@pytest.mark.parametrize(
+    ("name", "meant"),
+    [
+        ("size.cap.policy", POLICY),
+        ("log.max.total.bytes", CAP),
+        ("required.groups", REQUIRED),
+        ("ottla.size.cap.polcy", POLICY),
+        ("ottla.size.cap", ""),
+    ],
+)
+def test_a_name_that_was_meant_for_ottla_draws_a_warning_and_stops_nothing(ottla, name, meant):
+    (warning,) = BrokerConfig.from_properties({name: "1"}).warnings
+    assert warning.startswith(f"{name} is not a setting")
+    assert meant in warning
+    assert ottla(f"configs set broker 1 {name}=1").err == f"ottla: warning: {warning}\n"
+    assert ottla(f"configs unset broker 1 {name}").err == ""
+
+
+def test_a_plugins_setting_draws_no_warning(ottla):
+    assert ottla("configs set broker 1 acme.audit.level=1").err == ""
+
+
+@pytest.mark.parametrize(("value", "count"), [("0", 1), ("50", 1), ("1048576", 0), ("-1", 0)])
+def test_a_tiny_cap_in_a_file_draws_a_warning(value, count):
+    assert [CAP in one for one in BrokerConfig.from_properties({CAP: value}).warnings] == [True] * count
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "topics create u -c retention.ms=604800000 -c retention.ms=-1",
+        "topics alter t -c retention.ms=604800000 -c retention.ms=-1",
+        "configs set topic t retention.ms=604800000 retention.ms=-1",
+    ],
+)
+def test_the_last_value_of_a_setting_wins(ottla, command):
+    ottla("topics create t")
+    assert ottla(command).err == ""
+    assert listed(ottla, f"topic {command.replace(' topic ', ' ').split()[2]}")["retention.ms"] == ("-1", "topic")
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        f"topics create u -c {REQUIRED}=a -c {REQUIRED}=b",
+        f"topics alter t -c {REQUIRED}=a -c {REQUIRED}=b",
+        f"topics alter t -c {REQUIRED}=a -u {REQUIRED}",
+        f"configs set topic t {REQUIRED}=a {REQUIRED}=b",
+        f"configs set broker default {REQUIRED}=a",
+        "configs set broker default log.retension.ms=86400000",
+    ],
+)
+def test_force_confirms_every_doubt(ottla, command):
+    ottla(f"topics create t -c {REQUIRED}=g")
+    assert "--no-strict" not in ottla(f"{command} --force").err
