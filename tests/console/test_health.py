@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from ottla.acls import Resource
+from ottla.broker.runtime.share_state import StateRun
 from ottla.client import Admin
 from ottla.console.formats import moment
 from ottla.console.queries.health import SILENCE_PAUSE_SECONDS, HealthWatch
@@ -117,6 +118,32 @@ async def test_a_problems_details_need_the_permission_to_describe_what_they_name
         for acls in needed.insufficient():
             replace_acls(services.broker, acls)
             assert "guarded" not in (await ann.get("/missing")).text, acls
+
+
+@asynchronous
+async def test_the_overview_shows_a_job_that_was_given_up_to_those_who_may_describe_its_queue():
+    async with secured() as services:
+        await services.admin.create_topic(TOPIC)
+        services.broker.shares.given_up.note_exhausted(GROUP, TopicPartition(TOPIC, 0), [StateRun(0, 0, 4, 5)])
+        ann = await services.visitor(await services.console(), "ann")
+        grant(services, "DESCRIBE_CONFIGS cluster")
+        page = (await ann.get("/")).text
+        assert ("A queue has given up jobs" in page, "guarded" in page, CALM in page) == (True, False, False)
+        grant(services, "DESCRIBE group")
+        assert "given up" not in (await ann.get("/")).text
+        grant(services, "DESCRIBE group, DESCRIBE topic")
+        assert f"has given up 1 job(s) of {TOPIC}" in (await ann.get("/")).text
+
+
+@asynchronous
+async def test_a_required_group_that_the_visitor_cannot_see_is_not_taken_for_one_that_never_ran():
+    async with secured() as services:
+        await services.admin.create_topic(TOPIC, configs={"ottla.required.groups": GROUP})
+        ann = await services.visitor(await services.console(), "ann")
+        grant(services, "DESCRIBE_CONFIGS topic, DESCRIBE topic")
+        assert GROUP not in (await ann.get("/groups")).text
+        grant(services, "DESCRIBE_CONFIGS topic, DESCRIBE topic, DESCRIBE cluster")
+        assert GROUP in (await ann.get("/groups")).text
 
 
 @asynchronous

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from ottla.health.health import ProblemKind
+from ottla.health.report import LossKind
 
 
 class Advice(NamedTuple):
@@ -108,6 +109,20 @@ ADVICE: Final[Mapping[str, Advice]] = {
     ProblemKind.MAINTENANCE: Advice("A background task fails", f"Check the database and the store. {_SEE_CLUSTER}"),
 }
 
+_SHOWN_FOR_A_DAY: Final = "This warning ends a day after the last such record, or when the broker restarts."
+LOSS_ADVICE: Final[Mapping[str, Advice]] = {
+    LossKind.JOBS_GIVEN_UP: Advice(
+        "A queue has given up jobs",
+        "Find out why the jobs failed. If a worker has stored dead letters, replay those. Otherwise send the jobs "
+        f"again; the broker's log has the offset at which they start. {_SHOWN_FOR_A_DAY}",
+    ),
+    LossKind.RECORDS_MISSED: Advice(
+        "A required group has missed records",
+        "The records were deleted before the group read them. Run the group's consumers, and raise the limit that was "
+        f"reached. If the group's id is mistyped, correct the topic's `ottla.required.groups`. {_SHOWN_FOR_A_DAY}",
+    ),
+}
+
 UNANSWERED: Final = Advice(
     "A broker does not answer",
     "Check that the broker is running and can be reached from the console. Its own problems are unknown.",
@@ -119,4 +134,4 @@ OFFLINE: Final = Advice(
 
 def advice_for(kind: str) -> Advice:
     """A broker of a later release may report a kind that this console does not know."""
-    return ADVICE.get(kind, Advice(f"A problem of the kind {kind!r}", _SEE_LOG))
+    return ADVICE.get(kind) or LOSS_ADVICE.get(kind) or Advice(f"A problem of the kind {kind!r}", _SEE_LOG)

@@ -11,19 +11,28 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
+from enum import StrEnum
 from typing import Final, NamedTuple
 
 REPORT_ENTRY: Final = "ottla-problems"
+_LOSS_ENTRY: Final = "ottla-losses"
 MAX_MESSAGE_LENGTH: Final = 1_500
 MAX_GROUP_LENGTH: Final = 1_000
 """JSON needs up to 12 bytes for a character, so these two limits keep an entry below the protocol's limit."""
+
+
+class LossKind(StrEnum):
+    """The kinds of `HealthReport.losses`."""
+
+    JOBS_GIVEN_UP = "jobs-given-up"
+    RECORDS_MISSED = "records-missed"
 
 
 class ReportedProblem(NamedTuple):
     """One problem of a broker. The message, the topic and the group are each None if the client may not see them."""
 
     kind: str
-    """A `ProblemKind`, or a kind of a later release."""
+    """A `ProblemKind` or `LossKind`, or a kind of a later release."""
     is_outage: bool
     since_ms: int
     message: str | None = None
@@ -43,14 +52,17 @@ class HealthReport(NamedTuple):
     """The brokers that belong to the cluster, but have stopped or lost their lease."""
     is_complete: bool
     """False if the client may see only the problems of its groups."""
+    losses: Sequence[ReportedProblem] = ()
+    """What groups have lost within the last day. Unlike a problem, a loss is over. Earlier releases report none."""
 
 
 def encode_report(report: HealthReport) -> dict[str, str]:
     """Return the values of the report's entries by name."""
-    summary = report._asdict() | {"problems": len(report.problems)}
+    summary = report._asdict() | {"problems": len(report.problems), "losses": len(report.losses)}
     entries = {REPORT_ENTRY: json.dumps(summary)}
-    for number, problem in enumerate(report.problems):
-        entries[f"{REPORT_ENTRY}.{number}"] = json.dumps(_shortened(problem)._asdict())
+    for prefix, problems in ((REPORT_ENTRY, report.problems), (_LOSS_ENTRY, report.losses)):
+        for number, problem in enumerate(problems):
+            entries[f"{prefix}.{number}"] = json.dumps(_shortened(problem)._asdict())
     return entries
 
 
@@ -67,8 +79,14 @@ def decode_report(entries: Mapping[str, str]) -> HealthReport | None:
     if REPORT_ENTRY not in entries:
         return None
     summary = json.loads(entries[REPORT_ENTRY])
+    summary["problems"] = _decode_problems(entries, REPORT_ENTRY, summary["problems"])
+    summary["losses"] = _decode_problems(entries, _LOSS_ENTRY, summary.get("losses", 0))
+    return HealthReport(*(summary[name] for name in HealthReport._fields))
+
+
+def _decode_problems(entries: Mapping[str, str], prefix: str, count: int) -> list[ReportedProblem]:
     problems = []
-    for number in range(summary["problems"]):
-        fields = json.loads(entries[f"{REPORT_ENTRY}.{number}"])
+    for number in range(count):
+        fields = json.loads(entries[f"{prefix}.{number}"])
         problems.append(ReportedProblem(*(fields[name] for name in ReportedProblem._fields)))
-    return HealthReport(*(summary[name] for name in HealthReport._fields))._replace(problems=problems)
+    return problems

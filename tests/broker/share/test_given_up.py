@@ -2,6 +2,7 @@
 
 import pytest
 
+from ottla.broker.recent_losses import recent_losses
 from ottla.broker.share.given_up import INTERVAL_SECONDS, KEPT_SECONDS
 from tests.support.polling import until
 from tests.support.share import ACCEPT, REJECT, RELEASE, Queue, on_manual_clock
@@ -54,6 +55,17 @@ async def test_each_way_to_the_delivery_limit_is_counted_and_logged(broker, capl
         "share group 'q' has given up 1 record(s) of q at the delivery limit, starting with q-0@0; 1 of them are "
         "discarded, because the group has no errors.deadletterqueue.topic.name"
     ]
+
+
+@on_manual_clock()
+async def test_a_job_that_was_given_up_is_a_loss_for_a_day_but_no_health_problem(broker):
+    await give_up(await Queue.create(broker, LIMITS))
+    (loss,) = recent_losses(broker.running.broker)
+    assert (loss.group, loss.topic, "given up 1 job(s)" in loss.message) == ("q", "q", True)
+    assert not broker.running.broker.health.problems()
+    broker.running.advance(INTERVAL_SECONDS)
+    broker.running.advance(KEPT_SECONDS)
+    assert not recent_losses(broker.running.broker)
 
 
 @pytest.mark.parametrize("decision", [ACCEPT, REJECT])

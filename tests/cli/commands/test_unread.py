@@ -75,8 +75,8 @@ def stuck_behind_first_job(broker):
 
 
 def listed(ottla):
-    """Return the only row of `groups list --lag` by column."""
-    columns, cells = (line.split("\t") for line in ottla("groups list --lag").out.splitlines())
+    """Return the first row of `groups list --lag` by column."""
+    columns, cells, *_ = (line.split("\t") for line in ottla("groups list --lag").out.splitlines())
     return dict(zip(columns, cells, strict=True))
 
 
@@ -143,7 +143,7 @@ def test_all_views_count_a_partition_that_was_added_to_a_required_groups_topic(o
         ottla_broker.produce("jobs", "v", partition=2)
     assert "required group g: 5 unread records\n" in ottla("topics describe jobs").out
     assert ottla("groups list --lag").out.splitlines()[1] == "g\tclassic\t-\tEmpty\t5\t1"
-    required, other = json.loads(ottla("groups list --lag --json").out)
+    required, other, _ = json.loads(ottla("groups list --lag --json").out)
     assert required == other | {"group": "g", "lag": 5}
     assert (other["lag"], other["partitions_without_commit"]) == (1, 1)
     (described,) = json.loads(ottla("groups describe g --json").out)
@@ -165,6 +165,29 @@ def test_a_required_groups_lag_includes_a_topic_in_which_it_has_no_offset(ottla_
     assert rows(page("/groups"))[0][-2:] == ["jobs, mail", "14"]
     assert "Total lag14" in text_of(page("/groups/offsets?id=g").text)
     assert rows(page("/topics/mail/consumers"))[-1][-2:] == ["mail", "2"]
+
+
+def test_the_backlog_of_a_required_group_that_never_ran_is_lag(ottla, page, admin):
+    admin.groups.commit("g", {JOBS: 9, TopicPartition("jobs", 1): 2})
+    result = ottla("groups list --lag")
+    assert (result.out.splitlines()[2], result.err) == ("<typo>\tunknown\t-\tNotStarted\t12\t2", "")
+    assert "<typo>" not in ottla("groups list").out + ottla("groups list --lag --state empty").out
+    assert rows(page("/groups"))[1] == ["<typo>", "NotStarted", "unknown", "jobs", "12"]
+    overview = page("/").text
+    assert "Consumer lag13 records" in text_of(overview)
+    assert 'topics/jobs/consumers">&lt;typo&gt;' in overview
+    assert "no problems" in overview
+
+
+def test_the_overview_shows_what_a_required_group_that_never_ran_has_missed(ottla, page, admin):
+    admin.groups.commit("g", {JOBS: 10, TopicPartition("jobs", 1): 2})
+    admin.delete_records({JOBS: 7})
+    loss = "the required group '<typo>' has missed 7 record(s) of jobs due to DeleteRecords"
+    wait_until(lambda: loss in text_of(page("/").text), "the overview shows the loss")
+    assert "no problems" not in page("/").text
+    assert loss not in text_of(page("/topics").text)
+    ottla("configs set topic jobs ottla.required.groups=g --force")
+    assert "no problems" in page("/").text
 
 
 def test_the_link_to_a_required_group_that_never_ran_leads_to_its_topic(ottla_broker, admin):

@@ -26,6 +26,8 @@ _log = logging.getLogger(__name__)
 class Tally:
     """The numbers of records of one group and topic."""
 
+    since_ms: int
+    """When the first record was counted."""
     exhausted: int = 0
     """Those that have reached the delivery limit."""
     discarded: int = 0
@@ -48,7 +50,7 @@ class GivenUp:
     def note_exhausted(self, group_id: str, partition: TopicPartition, runs: list[StateRun]) -> None:
         """Note records that have just reached the delivery limit. Those that are `ARCHIVING` await a dead letter."""
         key = (group_id, partition.topic)
-        tally = self.tallies.setdefault(key, Tally())
+        tally = self.tallies.setdefault(key, Tally(self._clock.wall_ms()))
         if not tally.unlogged:
             tally.first_unlogged = f"{partition}@{runs[0].first_offset}"
         for run in runs:
@@ -64,7 +66,7 @@ class GivenUp:
     def note_without_letters(self, group_id: str, topic: str, count: int) -> None:
         """Count records whose dead letters cannot be written. The caller logs the cause."""
         key = (group_id, topic)
-        tally = self.tallies.setdefault(key, Tally())
+        tally = self.tallies.setdefault(key, Tally(self._clock.wall_ms()))
         tally.discarded += count
         if tally.is_quiet:
             self._begin_interval(key)

@@ -42,8 +42,10 @@ class Loss(NamedTuple):
 
 @dataclass(slots=True)
 class LossTally:
-    """The count of one `Loss`. Its times are monotonic seconds."""
+    """The count of one `Loss`. Its deadlines are monotonic seconds."""
 
+    since_ms: int
+    """When the first record was counted."""
     records: int = 0
     unlogged_records: int = 0
     """The records that were added since the last warning."""
@@ -65,7 +67,7 @@ class Losses:
         count = inspection.count_records(missed)
         if count == 0:
             return
-        tally = self.tallies.setdefault(loss, LossTally())
+        tally = self.tallies.setdefault(loss, LossTally(self._clock.wall_ms()))
         tally.records += count
         tally.unlogged_records += count
         if not inspection.has_inspected(missed):

@@ -30,7 +30,14 @@ from ottla.client.admin.groups import SHARE, STATES, STREAMS, TYPES, GroupDescri
 from ottla.client.admin.impact import impact_of_deleting
 from ottla.client.admin.lag import GroupLag, count_uncommitted, total_lag
 from ottla.client.admin.topic_settings import required_in, topic_settings
-from ottla.client.admin.unread import GroupProgress, certainly_missed, may_be_markers, measure_progress
+from ottla.client.admin.unread import (
+    NOT_STARTED,
+    GroupProgress,
+    certainly_missed,
+    may_be_markers,
+    measure_all_groups,
+    measure_progress,
+)
 from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.health.lag import sum_lags
@@ -81,7 +88,8 @@ def list_groups(states: tuple[str, ...], types: tuple[str, ...], with_lag: bool,
     """List groups.
 
     The lag leaves out the partitions in which a group has no commit. But if a topic requires the group, all records of
-    such a partition count, because the group will read them from the start.
+    such a partition count, because the group will read them from the start. A required group that has never run
+    is listed only with --lag, in the state NotStarted.
 
     Two more columns appear where they apply. "blocked" marks a queue that has stopped behind one job. With --lag,
     "missed" counts the records that were deleted before the group read them.
@@ -103,7 +111,7 @@ def list_groups(states: tuple[str, ...], types: tuple[str, ...], with_lag: bool,
             errors: dict[str, KafkaError] = {}
             if with_lag:
                 columns |= {"lag": "lag", "without commit": "partitions_without_commit"}
-                errors = await _add_lags(admin, rows)
+                errors = await _add_lags(admin, rows, is_filtered=bool(states or types))
             health = await find_blockages(admin, is_needed=any(row["type"] == SHARE for row in rows.values()))
         for name, row in rows.items():
             if blockages := health.blockages(name):
@@ -129,21 +137,28 @@ def _list_cells(row: Mapping[str, object]) -> dict[str, object]:
     }
 
 
-async def _add_lags(admin: Admin, rows: Mapping[str, dict[str, object]]) -> dict[str, KafkaError]:
-    """Add the lag to the row of each group, and return the errors."""
+async def _add_lags(admin: Admin, rows: dict[str, dict[str, object]], *, is_filtered: bool) -> dict[str, KafkaError]:
+    """Add the lag to the row of each group, and a row for each required group that never ran. Return the errors."""
     for row in rows.values():
         row.update(lag=None, partitions_without_commit=None)
-    measured = [group for group in await admin.groups.list_lags() if group.group_id in rows]
-    progress = await measure_progress(admin, measured)
-    for group in measured:
-        row = rows[group.group_id]
-        row["lag"] = progress[group.group_id].unread
+    errors = {}
+    for group, progress in await measure_all_groups(admin):
+        name = group.group_id
+        if group.state == NOT_STARTED and not is_filtered:
+            rows[name] = {"group": name, "type": group.group_type, "protocol_type": "", "state": group.state}
+            rows[name].update(lag=None, partitions_without_commit=len(progress.awaited))
+        if name not in rows:
+            continue
+        row = rows[name]
+        row["lag"] = progress.unread
         if group.partitions:
             row["partitions_without_commit"] = count_uncommitted(admin.cluster, group.partitions)
-        if missed := certainly_missed(progress[group.group_id].missed):
+        if missed := certainly_missed(progress.missed):
             row["missed"] = missed
-        _warn_of_unavailable(group.group_id, [*group.partitions, *progress[group.group_id].awaited.values()])
-    return {group.group_id: group.error for group in measured if group.error is not None}
+        _warn_of_unavailable(name, [*group.partitions, *progress.awaited.values()])
+        if group.error is not None:
+            errors[name] = group.error
+    return errors
 
 
 def _warn_of_unavailable(name: str, partitions: Sequence[PartitionLag]) -> None:

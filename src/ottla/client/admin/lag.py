@@ -130,6 +130,11 @@ async def measure_group(cluster: Cluster, group_id: str, also: Sequence[TopicPar
     return (await _LogBounds.fetch(cluster, {*positions, *also})).measure(positions, also)
 
 
+async def measure_without_commits(cluster: Cluster, partitions: Sequence[TopicPartition]) -> list[PartitionLag]:
+    """Return the rows of a group that has no offsets. No coordinator is asked."""
+    return (await _LogBounds.fetch(cluster, set(partitions))).measure({}, partitions)
+
+
 async def measure_groups(cluster: Cluster, topic: str | None) -> list[GroupLag]:
     """Implement `Groups.list_lags`."""
     responses = await call_all_brokers(cluster, ApiKey.LIST_GROUPS, ListGroupsRequest(), ListGroupsResponse)

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from ottla.acls import Operation
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, GroupDescription
-from ottla.client.admin.lag import GroupLag, PartitionLag, count_uncommitted
+from ottla.client.admin.lag import GroupLag, PartitionLag, count_uncommitted, measure_without_commits
 from ottla.client.admin.share_groups import ShareOffset
 from ottla.client.admin.sizes import partitions_of
 from ottla.client.admin.topic_settings import required_in, topic_settings
@@ -24,8 +24,14 @@ from ottla.errors import KafkaError, UnsupportedVersion
 from ottla.health.lag import sum_lags
 from ottla.model import TopicPartition
 from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.describe_cluster import DescribeClusterRequest, DescribeClusterResponse
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 
+UNKNOWN_TYPE: Final = "unknown"
+NOT_STARTED: Final = "NotStarted"
+"""The type and the state that are shown for a required group that does not exist yet."""
+
+_MAY_DESCRIBE: Final = 1 << Operation.DESCRIBE
 _MAY_DESCRIBE_CONFIGS: Final = 1 << Operation.DESCRIBE_CONFIGS
 
 
@@ -81,7 +87,39 @@ async def measure_progress(
     A topic whose settings the user may not read is taken to require no group.
     """
     required_partitions = await _find_required_partitions(admin, topic) if groups else {}
+    return await _measure_progress(admin, groups, required_partitions)
 
+
+async def measure_all_groups(admin: Admin) -> list[tuple[GroupLag, GroupProgress]]:
+    """Return the progress of all groups. The required groups that have never run come last, as `NOT_STARTED`."""
+    groups = await admin.groups.list_lags(topic=None)
+    required_partitions = await _find_required_partitions(admin, None)
+    progress = await _measure_progress(admin, groups, required_partitions)
+    measured = [(group, progress[group.group_id]) for group in groups]
+
+    unlisted = sorted(required_partitions.keys() - progress.keys())
+    if unlisted and await _sees_all_groups(admin):
+        partitions = [partition for name in unlisted for partition in required_partitions[name]]
+        rows = await measure_without_commits(admin.cluster, partitions)
+        backlogs = {row.partition: row._replace(lag=_unread(row)) for row in rows}
+        for name in unlisted:
+            awaited = {partition: backlogs[partition] for partition in required_partitions[name]}
+            unread = sum_lags(row.lag for row in awaited.values())
+            group = GroupLag(name, UNKNOWN_TYPE, NOT_STARTED, partitions=())
+            measured.append((group, GroupProgress(unread, awaited, uncounted=0, missed={})))
+    return measured
+
+
+async def _sees_all_groups(admin: Admin) -> bool:
+    """Without Describe on the cluster, a group that is not listed may well exist and have read everything."""
+    request = DescribeClusterRequest(include_cluster_authorized_operations=True)
+    response = await admin.cluster.call(ApiKey.DESCRIBE_CLUSTER, request, DescribeClusterResponse)
+    return bool(response.cluster_authorized_operations & _MAY_DESCRIBE)
+
+
+async def _measure_progress(
+    admin: Admin, groups: Sequence[GroupLag], required_partitions: Mapping[str, Sequence[TopicPartition]]
+) -> dict[str, GroupProgress]:
     async def measure(group: GroupLag) -> GroupProgress:
         awaited: dict[TopicPartition, PartitionLag] = {}
         if group.error is None:

@@ -76,13 +76,16 @@ class Finding(NamedTuple):
     """What the console has to say about a broker that cannot speak for itself."""
 
 
-def findings_in(health: ClusterHealth) -> list[Finding]:
-    """Return what is wrong: outages first, and then the oldest, since it is the likely cause of the others."""
+def findings_in(health: ClusterHealth, *, with_losses: bool = False) -> list[Finding]:
+    """Return what is wrong: outages first, and then the oldest, since it is the likely cause of the others.
+
+    A loss stays for a day whatever the operator does, so only the overview asks for losses.
+    """
     by_kind: defaultdict[str, list[Case]] = defaultdict(list)
     omitted: Counter[str] = Counter()
     for report in health.reports:
         omitted.update(report.omitted)
-        for problem in report.problems:
+        for problem in (*report.problems, *report.losses) if with_losses else report.problems:
             by_kind[problem.kind].append(Case(report.node_id, problem))
 
     findings = []

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import PartitionLag
-from ottla.client.admin.unread import certainly_missed, measure_progress
+from ottla.client.admin.unread import certainly_missed, measure_all_groups, measure_progress
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.errors import KafkaError
 from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
@@ -34,21 +34,25 @@ class GroupRow(NamedTuple):
 
 
 async def list_groups(admin: Admin, topic: str | None = None) -> list[GroupRow]:
-    """Return the visible groups by name, or only those that read `topic`."""
-    groups = await admin.groups.list_lags(topic=topic)
-    progress = await measure_progress(admin, groups, topic)
+    """Return the visible groups and then the required ones that never ran, or only the groups that read `topic`."""
+    if topic is None:
+        measured = await measure_all_groups(admin)
+    else:  # a topic's page lists its required groups separately
+        groups = await admin.groups.list_lags(topic=topic)
+        by_name = await measure_progress(admin, groups, topic)
+        measured = [(group, by_name[group.group_id]) for group in groups]
     return [
         GroupRow(
             one.group_id,
             one.group_type,
             one.state,
-            sorted({*one.topics, *(partition.topic for partition in progress[one.group_id].awaited)}),
-            progress[one.group_id].unread,
+            sorted({*one.topics, *(partition.topic for partition in progress.awaited)}),
+            progress.unread,
             one.error,
-            progress[one.group_id].uncounted,
-            certainly_missed(progress[one.group_id].missed),
+            progress.uncounted,
+            certainly_missed(progress.missed),
         )
-        for one in groups
+        for one, progress in measured
     ]
 
 

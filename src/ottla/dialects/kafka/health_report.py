@@ -16,6 +16,7 @@ from collections import Counter
 from typing import Final
 
 from ottla.acls import CLUSTER_NAME, Operation, Resource
+from ottla.broker.recent_losses import recent_losses
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.health.health import Problem
 from ottla.health.report import HealthReport, ReportedProblem
@@ -47,7 +48,26 @@ def report_for(context: RequestContext) -> HealthReport:
             omitted[problem.kind] += 1
 
     fenced = broker.membership.brokers(context.listener_name, fenced=True) if is_complete else ()
-    return HealthReport(broker.node_id, problems, omitted, [one.node_id for one in fenced], is_complete)
+    offline_brokers = [one.node_id for one in fenced]
+    losses = _list_losses(context, omitted, is_complete)
+    return HealthReport(broker.node_id, problems, omitted, offline_brokers, is_complete, losses)
+
+
+def _list_losses(context: RequestContext, omitted: Counter[str], is_complete: bool) -> list[ReportedProblem]:
+    """Return the losses as the client may see them, and count those beyond `MAX_ALIKE` in `omitted`."""
+    losses = []
+    listed: Counter[str] = Counter()
+    for loss in recent_losses(context.broker):
+        named = ((Resource.TOPIC, loss.topic or ""), (Resource.GROUP, loss.group or ""))
+        may_know = all(context.allows(Operation.DESCRIBE, resource, name, log=False) for resource, name in named)
+        if not may_know and not is_complete:
+            continue
+        if listed[loss.kind] < MAX_ALIKE:
+            listed[loss.kind] += 1
+            losses.append(loss if may_know else ReportedProblem(loss.kind, loss.is_outage, loss.since_ms))
+        else:
+            omitted[loss.kind] += 1
+    return losses
 
 
 def _reported(context: RequestContext, problem: Problem, since_ms: int) -> ReportedProblem:
