@@ -836,6 +836,10 @@ OTTLA_SETTINGS: Final = table(
             doc="PEM file with the private key of `ssl.certificate.location`."),
     Setting("ottla.authentication.timeout.ms", INT, 10_000, at_least(1), LOW, READ_ONLY,
             doc="Milliseconds allowed for a TLS handshake, and again for a SASL exchange."),
+    Setting("ottla.auto.create.topics.at.once", BOOLEAN, False, None, LOW, READ_ONLY,
+            doc="Describe an auto-created topic in the Metadata response that creates it. By default that response "
+                "reports the topic as unknown, as in Kafka, and some clients then give up. Overrides "
+                "`ottla.auto.create.topics.delay.ms`."),
     Setting("ottla.auto.create.topics.delay.ms", INT, 0, at_least(0), LOW, READ_ONLY,
             doc="How long Metadata still reports an auto-created topic as unknown, as Kafka does for some "
                 "milliseconds. With 0, only the request that creates it gets that response."),

@@ -3,13 +3,14 @@
 A null topic list means all topics, and so does an empty list in v0. From v12, topics can be requested by id: if any
 entry has an id, names are ignored. v10 and v11 have the id field, but using it makes the request invalid.
 
-A missing topic is created if both the broker and the client allow it. This response still reports it as unknown, and
-the client retries.
+A missing topic is created if both the broker and the client allow it. As in Kafka, this response still reports it as
+unknown, and the client retries. With `ottla.auto.create.topics.at.once`, the topic is created before it is looked up.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
+from itertools import compress
 from typing import Final
 
 from ottla.acls import Operation, Resource
@@ -19,7 +20,7 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka import audit
 from ottla.dialects.kafka.authorized_operations import authorized_operations
 from ottla.dialects.kafka.handlers.metadata_cache import encode_topic, topic_cache
-from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext
+from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext, map_in_steps
 from ottla.errors import (
     InvalidRequest,
     InvalidTopicException,
@@ -63,17 +64,43 @@ def handle(request: MetadataRequest, context: RequestContext) -> Steps[MetadataR
     elif any(topic.topic_id != ZERO_TOPIC_ID for topic in topics):
         response.topics = yield from _encode(_by_id(topics, context), request, context)
     else:
-        missing: list[str] = []
         names = dict.fromkeys(topic.name or "" for topic in topics)
-        creates = request.allow_auto_topic_creation and broker.config.auto_create_topics_enable
-        response.topics = yield from _encode(_by_name(names, context, missing, creates=creates), request, context)
-        if missing and creates:
-            broker.hidden_topics.add(missing)
-            change = broker.metadata.auto_create_topics_in_steps(name for name in missing if name != METADATA_TOPIC)
-            yield from audit.audited(context, change, audit.created_topics)
+        response.topics = yield from _describe_or_create(names, request, context)
     if request.include_cluster_authorized_operations:
         response.cluster_authorized_operations = authorized_operations(context, Resource.CLUSTER)
     return response
+
+
+def _describe_or_create(
+    names: Collection[str], request: MetadataRequest, context: RequestContext
+) -> Steps[list[MetadataResponseTopic]]:
+    """Return the encoded `topics` array for these names, and create the missing topics if that is allowed."""
+    broker = context.broker
+    creates = request.allow_auto_topic_creation and broker.config.auto_create_topics_enable
+    creates_first = creates and broker.config.boolean("ottla.auto.create.topics.at.once")
+    if creates_first:
+        verdicts = yield from map_in_steps(names, lambda name: _is_creatable(name, context))
+        if any(verdicts):
+            yield from _create(compress(names, verdicts), context)
+    missing: list[str] = []
+    encoded = yield from _encode(_by_name(names, context, missing, creates=creates), request, context)
+    if missing and creates and not creates_first:
+        broker.hidden_topics.add(missing)
+        yield from _create(missing, context)
+    return encoded
+
+
+def _is_creatable(name: str, context: RequestContext) -> bool:
+    """Whether the topic is missing and this client may create it. A denial is logged by the look-up that follows."""
+    if context.broker.image.topic(name) is not None or not is_legal_topic_name(name):
+        return False
+    return context.allows(Operation.DESCRIBE, Resource.TOPIC, name, log=False) and _may_create(name, context, log=False)
+
+
+def _create(names: Iterable[str], context: RequestContext) -> Steps[None]:
+    """Create topics with the default settings. One that cannot be created stays unknown."""
+    change = context.broker.metadata.auto_create_topics_in_steps(name for name in names if name != METADATA_TOPIC)
+    yield from audit.audited(context, change, audit.created_topics)
 
 
 def _is_valid(topics: Iterable[MetadataRequestTopic], context: RequestContext) -> bool:
@@ -127,9 +154,9 @@ def _all_visible(context: RequestContext) -> Iterable[TopicImage]:
     return (topic for topic in topics if context.allows(Operation.DESCRIBE, Resource.TOPIC, topic.name, log=False))
 
 
-def _may_create(name: str, context: RequestContext) -> bool:
+def _may_create(name: str, context: RequestContext, *, log: bool = True) -> bool:
     may_create_any = context.allows(Operation.CREATE, Resource.CLUSTER, log=False)
-    return may_create_any or context.allows(Operation.CREATE, Resource.TOPIC, name)
+    return may_create_any or context.allows(Operation.CREATE, Resource.TOPIC, name, log=log)
 
 
 def _by_id(topics: Iterable[MetadataRequestTopic], context: RequestContext) -> Iterator[Found]:
