@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 from ottla.broker.leadership import Leadership
@@ -44,6 +46,26 @@ _log = logging.getLogger(__name__)
 
 COORDINATOR_TOPICS: Final = (TRANSACTION_TOPIC, OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC)
 """In the order of loading. Transactions come first, because an unfinished one blocks consumers."""
+
+GROUP_MODULES: Final = (
+    "ottla.broker.groups.offsets",
+    "ottla.broker.groups.classic.group",
+    "ottla.broker.groups.classic.rebalance",
+    "ottla.broker.groups.modern.ownership",
+    "ottla.broker.groups.group_topics",
+    "ottla.broker.groups.consumer.group",
+    "ottla.broker.groups.modern.service",
+    "ottla.broker.groups.consumer.service",
+    "ottla.broker.groups.share.group",
+    "ottla.broker.groups.share.service",
+    "ottla.broker.groups.streams.layout",
+    "ottla.broker.groups.streams.group",
+    "ottla.broker.groups.streams.service",
+    "ottla.broker.groups.coordinator",
+    "ottla.broker.unread.review",
+    "ottla.broker.unread.parts",
+)
+"""The group coordinator needs about 90 modules. In this order, each of these imports only a few of them."""
 
 
 class Coordinators:
@@ -83,6 +105,18 @@ class Coordinators:
                 is_read_only=self._metadata.is_read_only,
             )
         return self._groups
+
+    @property
+    def has_group_coordinator(self) -> bool:
+        return self._groups is not None
+
+    def import_groups(self) -> Steps[None]:
+        """Import the group coordinator bit by bit. In one piece, that would stall all clients of a slow machine."""
+        if self._groups is None:
+            with suppress(OSError, ImportError):  # the first use of `groups` tries again, and reports the failure
+                for module in GROUP_MODULES:
+                    import_module(module)
+                    yield
 
     @property
     def transactions(self) -> TransactionCoordinator:
@@ -154,6 +188,8 @@ class Coordinators:
 
     def create_topic(self, name: str) -> Steps[None]:
         """Create one of `COORDINATOR_TOPICS` unless it exists, and wait until that is durable."""
+        if name == OFFSETS_TOPIC:
+            yield from self.import_groups()
         if name not in self._topics.by_name:
             committed = yield from self._metadata.create_internal_topic(name)
             yield from self._leadership.wait_until_loaded(self._broker.partitions_of(name))  # saves the client a retry

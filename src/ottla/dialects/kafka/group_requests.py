@@ -27,12 +27,15 @@ def group_id_of(entry: Any) -> str:
 
 def handle_when_loaded(handler: Handler, request: Message, context: RequestContext) -> HandlerResult:
     # Other brokers name groups only in requests for share state, which has shards of its own.
-    if context.is_from_broker or not context.broker.groups.shards.is_replaying:
+    if context.is_from_broker:
+        return handler(request, context)
+    if context.broker.coordinators.has_group_coordinator and not context.broker.groups.shards.is_replaying:
         return handler(request, context)
     return _wait_and_handle(handler, request, context)
 
 
 def _wait_and_handle(handler: Handler, request: Message, context: RequestContext) -> Steps[Settled]:
+    yield from context.broker.coordinators.import_groups()
     for count, group_id in enumerate(_group_ids(request), 1):
         yield from context.broker.groups.shards.wait_for_key(group_id)
         if count % ITEMS_PER_STEP == 0:

@@ -10,6 +10,7 @@ from ottla.protocol.messages.list_groups import ListedGroup, ListGroupsRequest, 
 
 
 def handle(request: ListGroupsRequest, context: RequestContext) -> Steps[ListGroupsResponse]:
+    yield from context.broker.coordinators.import_groups()
     yield from context.broker.groups.shards.wait_for_all()
     if context.broker.groups.shards.is_loading:
         return ListGroupsResponse(error_code=CoordinatorLoadInProgress.code)
