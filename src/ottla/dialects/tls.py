@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import ssl
+from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import Final
@@ -35,6 +36,8 @@ class TlsDialect:
         self.workers = workers
         self.buffer = memoryview(bytearray(RECEIVE_BYTES))
         self.failures = 0
+        self.on_failure: Callable[[str], None] = lambda reason: None
+        """Gets the reason for each failed handshake. A test broker shows it in its report."""
 
     def connect(self, channel: Channel, peer: Peer) -> TlsSession:
         return TlsSession(self, channel, peer)
@@ -129,6 +132,7 @@ class TlsSession:
             "TLS handshake failed: %s", reason, extra={"listener": self._peer.listener_name, "peer": self._peer.host}
         )
         self._dialect.failures += 1
+        self._dialect.on_failure(reason)
         self._is_closed = True
         self._timer.cancel()
         broker = self._dialect.broker

@@ -20,6 +20,7 @@ from ottla.cli.common.options import examples
 from ottla.cli.common.output import say_error
 from ottla.cli.common.signals import SIGNAL_EXIT_BASE
 from ottla.config.declared_topics import with_declared_topics
+from ottla.config.listeners import MAX_PORT
 from ottla.config.properties import format_properties
 from ottla.errors import KafkaError
 from ottla.schemas.extra import MissingExtra
@@ -49,6 +50,12 @@ NOT_FOUND: Final = 127
 )
 @click.option("-o", "--override", "overrides", multiple=True, metavar="KEY=VALUE", help="Set a broker setting.")
 @click.option("-e", "--env", "variables", multiple=True, metavar="NAME", help="Export the address under this name too.")
+@click.option(
+    "--port",
+    type=click.IntRange(1, MAX_PORT),
+    metavar="PORT",
+    help="Listen on this port instead of a free one. Further nodes take the next ports.",
+)
 @click.option("--secure", is_flag=True, help="Require TLS and SASL, with generated credentials.")
 @click.option("--brokers", type=click.IntRange(1, MAX_BROKERS), default=1, metavar="COUNT", help="The number of nodes.")
 @click.option("--kafka-version", metavar="RELEASE", help="Offer only the API versions of this Kafka, such as 2.8.")
@@ -58,6 +65,7 @@ def run(
     topics: Sequence[str],
     overrides: Sequence[str],
     variables: Sequence[str],
+    port: int | None,
     secure: bool,
     brokers: int,
     kafka_version: str | None,
@@ -69,6 +77,7 @@ def run(
     The address is in OTTLA_BOOTSTRAP and KAFKA_BOOTSTRAP_SERVERS. OTTLA_JAVA_CONFIG and OTTLA_LIBRDKAFKA_CONFIG name
     files of client properties, which `ottla` commands apply by themselves. With --registry, its URL is in
     OTTLA_REGISTRY and SCHEMA_REGISTRY_URL.
+    If a port of --port is in use, COMMAND is not run, and the exit code is 1.
     Signals are passed on, and the broker runs until COMMAND has exited.
     """
     from ottla.config.broker_config import parse_overrides
@@ -83,6 +92,8 @@ def run(
         try:
             options = Options(os.urandom(16).hex() if secure else None, brokers, kafka_version)
             broker = stack.enter_context(closing(BrokerService(options, scratch_in=directory)))
+            if port is not None:
+                broker.use_port(port)
             location = broker.start(with_declared_topics(parse_overrides(overrides), topics))
             exported = _registry_variables(broker.registry_url(), location) if registry else {}
         except (ValueError, KafkaError, MissingExtra) as error:

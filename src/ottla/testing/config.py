@@ -1,14 +1,17 @@
-"""Parses the settings of a test broker, for which an unknown name is an error."""
+"""Parses and completes the settings of a test broker, for which an unknown name is an error."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from ottla.client.arguments.validation import nearest, unknown
 from ottla.config.broker_config import BrokerConfig, is_known_setting
 from ottla.config.broker_settings import BROKER_SETTINGS
+from ottla.config.listeners import MAX_PORT
 from ottla.config.values import ConfigError
+from ottla.testing.addresses import client_listener
+from ottla.testing.options import Login
 
 TYPO_SIMILARITY: Final = 0.8
 
@@ -23,6 +26,42 @@ def parse_config(properties: Mapping[str, str], *, allows_foreign: bool = False)
         if not is_known_setting(name) and (not allows_foreign or nearest(name, BROKER_SETTINGS, TYPO_SIMILARITY)):
             raise ConfigError(unknown("broker setting", name, BROKER_SETTINGS))
     return config
+
+
+def with_fixed_ports(config: BrokerConfig, ports: range) -> BrokerConfig:
+    """Move the clients' listener to the first port. Raises `ConfigError` if the settings give it another port."""
+    if ports[-1] > MAX_PORT:
+        raise ConfigError(f"{len(ports)} brokers need the ports {ports[0]} to {ports[-1]}; the highest is {MAX_PORT}")
+    chosen = client_listener(config)
+    advertised = config.advertised_listeners[config.listeners.index(chosen)]
+    for setting, listener in (("listeners", chosen), ("advertised.listeners", advertised)):
+        if listener.port not in (0, ports[0]):
+            raise ConfigError(f"{setting}: {listener} contradicts the fixed port {ports[0]}; remove one of the two")
+    listeners = [
+        listener._replace(port=ports[0]) if listener == chosen else listener
+        for listener in (*config.listeners, *config.controller_listeners)
+    ]
+    return parse_config({**config.raw, "listeners": ",".join(map(str, listeners))})
+
+
+def with_plain_login(properties: Mapping[str, str], overridden: Collection[str], login: Login) -> dict[str, str]:
+    """Let the super user of a secure broker log in with PLAIN too, unless the test's settings decide otherwise.
+
+    A test that has a JAAS configuration of its own keeps it, because ours would take precedence and hide its users.
+    """
+    from ottla.security.sasl.jaas import format_jaas_config
+
+    completed = dict(properties)
+    if any(name.endswith(("sasl.jaas.config", "ottla.jaas.file")) for name in properties):
+        return completed
+    if "sasl.enabled.mechanisms" not in overridden:
+        completed["sasl.enabled.mechanisms"] += ",PLAIN"
+    users = {f"user_{login.librdkafka['sasl.username']}": login.librdkafka["sasl.password"]}
+    for listener in parse_config(completed).listeners:
+        if listener.uses_sasl:
+            setting = f"listener.name.{listener.name.lower()}.plain.sasl.jaas.config"
+            completed[setting] = format_jaas_config("PLAIN", users)
+    return completed
 
 
 def check_secure(config: BrokerConfig) -> None:

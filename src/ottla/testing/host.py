@@ -15,15 +15,16 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.listeners import Listener
 from ottla.dialects.kafka.admission import Interceptor
 from ottla.model import TopicPartition
+from ottla.testing.addresses import IPV4_LOOPBACK, client_address, client_listener
 from ottla.testing.clock_skew import ClockSkew, ReadTime
-from ottla.testing.config import check_secure, parse_config
+from ottla.testing.config import check_secure, parse_config, with_fixed_ports
 from ottla.testing.error_log import ErrorLog
 from ottla.testing.faults.disk import ScratchDisk
 from ottla.testing.faults.fault import Fault
 from ottla.testing.loop_thread import BrokerThread
 from ottla.testing.nodes.topology import NodeTopology
 from ottla.testing.options import Options
-from ottla.testing.ports import ReservedPorts
+from ottla.testing.ports import ReservedPorts, check_free
 from ottla.testing.positions import Positions
 from ottla.testing.request_log import RequestLog
 from ottla.testing.server import ControlledServer
@@ -56,6 +57,8 @@ class BrokerHost:
         self.request_log = RequestLog(self.topology.node_of)
         self.positions = Positions()
         self.addresses: dict[int, str] = {}
+        self.fixed_ports = range(0)
+        """The port of each node, or nothing if the nodes take free ports."""
         self.directory = ""
         self._next_producer_id = 0
         self.clock_skew = ClockSkew(read_test_time or self.clock.wall_ms)
@@ -86,6 +89,9 @@ class BrokerHost:
         config = parse_config(properties)
         if self._is_secure:
             check_secure(config)
+        if self.fixed_ports and not self._listeners:
+            config = with_fixed_ports(config, self.fixed_ports)
+            check_free(self.fixed_ports)
         if self.clock.offset_seconds:
             self.intercept(self._timestamp_shift)
         with self.lock, ExitStack() as on_failure:
@@ -100,7 +106,13 @@ class BrokerHost:
     async def _start_server(self, config: BrokerConfig, disk: ScratchDisk) -> ControlledServer:
         self.warning_log.thread_id = threading.get_ident()
         self.topology.node_id = config.node_id
+        for_clients = client_listener(config)
+        for node_id, port in zip(self.topology.node_ids, self.fixed_ports, strict=False):
+            self.topology.ports[node_id, for_clients.name] = port
         server = ControlledServer(config, self.clock, disk, self.topology, self._cap, self._reserved_ports)
+        server.error_log = self.error_log
+        if self.fixed_ports and for_clients.host == IPV4_LOOPBACK:
+            server.localhost_listener = for_clients.name
         server.timers.stalls.is_logged = False
         server.admission.attach(self.error_log, first=True, fast_path=False)
         if self._serves_test:
@@ -122,9 +134,9 @@ class BrokerHost:
             listener._replace(port=ports.get(listener.name, listener.port))
             for listener in (*config.listeners, *config.controller_listeners)
         ]
-        host, first = server.address.rpartition(":")[0], server.listeners[0]
+        bound = server.listeners[config.listeners.index(for_clients)]
         self.addresses = {
-            node_id: f"{host}:{self.topology.ports.get((node_id, first.name), first.port)}"
+            node_id: client_address(bound.host, self.topology.ports.get((node_id, bound.name), bound.port))
             for node_id in self.topology.node_ids
         }
         self.directory = config.log_dirs[0]

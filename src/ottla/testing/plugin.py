@@ -1,4 +1,4 @@
-"""The pytest plugin. Every pytest run loads it, so it imports the broker only for a fixture or `ottla_env`.
+"""The pytest plugin. Every pytest run loads it, so it imports the broker only for a suite that asks for one.
 
 For the same reason it uses nothing that pytest 6 lacks, such as the stash.
 """
@@ -28,18 +28,28 @@ _MARKER = "ottla(settings, secure=False, brokers=1, kafka_version=None, max_vers
 _OPTIONS = ("settings", "secure", "brokers", "kafka_version", "max_versions")
 _BROKERS: WeakKeyDictionary[pytest.Item, list[EmbeddedBroker]] = WeakKeyDictionary()
 _PYFAKEFS_FIXTURES = ("fs", "fs_class", "fs_module", "fs_session")
-_INI_OPTIONS = ("ottla_settings", "ottla_secure", "ottla_brokers", "ottla_kafka_version", "ottla_topics", "ottla_env")
+_INI_OPTIONS = (
+    "ottla_settings",
+    "ottla_secure",
+    "ottla_brokers",
+    "ottla_kafka_version",
+    "ottla_topics",
+    "ottla_env",
+    "ottla_port",
+)
 _UNKNOWN_INI_OPTIONS: WeakKeyDictionary[pytest.Config, list[str]] = WeakKeyDictionary()
 
 
 class _Exported(NamedTuple):
-    """The session's broker, if `ottla_env` has started it, and the variables that describe it."""
+    """The session's broker, if `ottla_env` or `ottla_port` has started it, and the variables that describe it."""
 
     broker: EmbeddedBroker
     variables: dict[str, str]
 
 
 _EXPORTED: WeakKeyDictionary[pytest.Config, _Exported] = WeakKeyDictionary()
+_ENDED_ON_FIXED_PORTS: list[EmbeddedBroker] = []
+"""The brokers of earlier `pytest.main` calls. They run until the process exits, or until a later call needs a port."""
 
 
 class _UnknownIniOptions:
@@ -79,12 +89,13 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
         "A value may contain {address}, {host}, {port} and {registry_url}.",
         type="linelist",
     )
+    parser.addini("ottla_port", "Start ottla_session_broker on this port before collection.", type=number, default="")
 
 
 @pytest.hookimpl(tryfirst=True)  # pytest-django imports the settings in this hook
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     _export_broker(early_config)
-    if early_config not in _EXPORTED:
+    if early_config not in _EXPORTED or not _EXPORTED[early_config].variables:
         _suggest_ottla_env(early_config)
 
 
@@ -107,7 +118,8 @@ def _export_broker(config: pytest.Config) -> None:
         lines = config.getini("ottla_env")
     except TypeError as error:
         raise pytest.UsageError(str(error)) from None
-    if not lines or config in _EXPORTED:
+    port = _fixed_port(config)
+    if (not lines and port is None) or config in _EXPORTED:
         return
     from ottla.testing.environment import fill_templates, parse_templates
 
@@ -116,11 +128,12 @@ def _export_broker(config: pytest.Config) -> None:
     except ValueError as error:
         raise pytest.UsageError(f"ottla_env: {error}") from None
     try:
-        broker = _new_broker(config, []).start()
+        broker = _new_broker(config, []).start() if port is None else _start_on_port(config, port)
         atexit.register(broker.close)  # after the exit handlers that flush the suite's global clients
         variables = fill_templates(templates, broker)
     except (Exception, pytest.fail.Exception) as error:
-        raise pytest.UsageError(f"cannot start the broker for ottla_env: {error}") from None
+        option = "ottla_env" if port is None else "ottla_port"
+        raise pytest.UsageError(f"cannot start the broker for {option}: {error}") from None
     _EXPORTED[config] = _Exported(broker, variables)
     patch = pytest.MonkeyPatch()
     config.add_cleanup(patch.undo)
@@ -128,9 +141,50 @@ def _export_broker(config: pytest.Config) -> None:
         patch.setenv(name, value)
 
 
+def _fixed_port(config: pytest.Config) -> int | None:
+    """Return the value of `ottla_port`, or None if it is empty."""
+    expected = "expected a number from 1 to 65535, without quotes or a comment"
+    try:
+        text = str(config.getini("ottla_port"))
+    except (TypeError, ValueError, pytest.UsageError) as error:  # pytest 9 converts the value itself
+        if str(error).endswith(": ''"):  # as after `-o ottla_port=`
+            return None
+        raise pytest.UsageError(f"ottla_port: {error}; {expected}") from None
+    if not text:
+        return None
+    if not (text.isdecimal() and 1 <= int(text) <= 65535):
+        raise pytest.UsageError(f"ottla_port is {text!r}; {expected}")
+    return int(text)
+
+
+def _start_on_port(config: pytest.Config, port: int) -> EmbeddedBroker:
+    from ottla.testing.fixed_port import FixedPortBroker
+
+    while _ENDED_ON_FIXED_PORTS:
+        _ENDED_ON_FIXED_PORTS.pop().close()
+    settings, options = _read_ini(config)
+    broker = FixedPortBroker(port, settings, **options).start()
+    config.add_cleanup(lambda: _ENDED_ON_FIXED_PORTS.append(broker))
+    return broker
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_setupnodes(config: pytest.Config) -> None:
+    """xdist calls this before it starts its workers, each of which would try to start a broker on the fixed port."""
+    if (port := _fixed_port(config)) is not None:
+        raise pytest.UsageError(
+            "ottla_port does not work with pytest-xdist, because only one process can listen on a port; "
+            f"remove the option, and use `ottla run --port {port} -- pytest -n auto`"
+        )
+
+
 def pytest_report_header(config: pytest.Config) -> list[str]:
     exported = _EXPORTED.get(config)
-    return [] if exported is None else [f"ottla: test broker in {', '.join(exported.variables)}"]
+    if exported is None:
+        return []
+    if not exported.variables:
+        return [f"ottla: test broker at {exported.broker.address}"]
+    return [f"ottla: test broker in {', '.join(exported.variables)}"]
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
@@ -167,7 +221,7 @@ def ottla_session_broker(request: pytest.FixtureRequest) -> Iterator[EmbeddedBro
     """One broker for the session or xdist worker, configured by the ini file. It keeps its state until `reset()`.
 
     Yields:
-        The running broker, which is the one that `ottla_env` exports.
+        The running broker, which is the one that `ottla_env` or `ottla_port` has started.
     """
     if request.config in _EXPORTED:
         yield _EXPORTED[request.config].broker

@@ -13,6 +13,10 @@ from ottla.testing.host import BrokerHost
 from ottla.testing.topics import describe_topic, user_topics
 
 MAX_LINES: Final = 30
+AT_ONCE_HINT: Final = (
+    "Hint: a topic was created on first use and, as on Kafka, reported as unknown in that first response. "
+    "If your client does not ask again, set ottla.auto.create.topics.at.once=true."
+)
 
 
 def format_report(host: BrokerHost, faults: Iterable[Fault]) -> str:
@@ -32,6 +36,8 @@ def format_report(host: BrokerHost, faults: Iterable[Fault]) -> str:
         lines += [f"  {item}" for item in items[:MAX_LINES]]
         if len(items) > MAX_LINES:
             lines.append(f"  and {len(items) - MAX_LINES} more")
+    if host.error_log.has_hidden_new_topic:
+        lines.append(AT_ONCE_HINT)
     return "\n".join(lines)
 
 

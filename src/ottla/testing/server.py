@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from typing import TYPE_CHECKING, Final
 
 from ottla.broker.runtime.loop import run_steps
@@ -11,8 +12,10 @@ from ottla.config.values import ConfigError
 from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.kafka.router import Router
 from ottla.engines.local import LocalEngine
-from ottla.server import Server
+from ottla.server import Server, StartError
 from ottla.system.system import CAN_SHARE_BOUND_PORTS
+from ottla.testing.addresses import IPV6_LOOPBACK
+from ottla.testing.error_log import ErrorLog
 from ottla.testing.faults.disk import ScratchDisk
 from ottla.testing.nodes.topology import NodeTopology
 from ottla.testing.ports import ReservedPorts
@@ -46,6 +49,10 @@ class ControlledServer(Server):
         self._cap = cap
         self._ports = ports
         self.nodes: NodeSet | None = None
+        self.error_log: ErrorLog | None = None
+        """Is told about refused logins, which no interceptor sees. Set it before `start`."""
+        self.localhost_listener: str | None = None
+        """The name of a listener on 127.0.0.1 that clients know as `localhost`. Set it before `start`."""
 
     async def start(self) -> None:
         await super().start()
@@ -62,8 +69,31 @@ class ControlledServer(Server):
 
             self.nodes = NodeSet(self, self._topology)
             await self.nodes.open(self._find_router())
+        await self._bind_ipv6_loopback()
+        self._watch_logins()
         if self._ports is not None and CAN_SHARE_BOUND_PORTS:
             self._ports.reserve(self.listeners)  # before they listen
+
+    async def _bind_ipv6_loopback(self) -> None:
+        """Some clients try only the first address of `localhost`, which is ::1 on many machines."""
+        for listener in [one for one in self.listeners if one.name == self.localhost_listener]:
+            twin = listener.duplicate()
+            try:
+                await twin.bind(IPV6_LOOPBACK, listener.port)
+            except OSError as error:
+                if error.errno == errno.EADDRINUSE:
+                    raise StartError(f"port {listener.port} is in use at {IPV6_LOOPBACK}") from error
+                return  # this machine has no IPv6
+            self.listeners.append(twin)
+            if self.nodes is not None:
+                self.nodes.add_twin(listener, twin)
+
+    def _watch_logins(self) -> None:
+        if self.error_log is not None and self.secure_listeners is not None:
+            for sasl in self.secure_listeners.sasl.values():
+                sasl.on_failure = self.error_log.add_refused_login
+            for tls in self.secure_listeners.tls.values():
+                tls.on_failure = self.error_log.add_failed_handshake
 
     def _find_router(self) -> Router:
         """All Kafka listeners share one, below their layers of security."""

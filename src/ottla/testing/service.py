@@ -20,6 +20,7 @@ from ottla.testing import conditions, coordinators, topics
 from ottla.testing.api_names import find_selectable_api
 from ottla.testing.arguments import to_properties
 from ottla.testing.clock_skew import ReadTime
+from ottla.testing.config import with_plain_login
 from ottla.testing.faults.fault import Effect, Fault, RequestFilter
 from ottla.testing.faults.requests import RequestFaults, Rule
 from ottla.testing.faults.targets import Selector
@@ -65,6 +66,10 @@ class BrokerService:
     def is_running(self) -> bool:
         return self._host.is_running
 
+    def use_port(self, port: int) -> None:
+        """Make the nodes listen at consecutive ports from this one. Call it before `start`."""
+        self._host.fixed_ports = range(port, port + self._options.brokers)
+
     def start(self, settings: Mapping[str, str | None], surroundings: Surroundings | None = None) -> Location:
         with self._host.lock:
             if surroundings is not None:
@@ -96,6 +101,8 @@ class BrokerService:
         if not settings.get("log.dirs") and not settings.get("log.dir"):
             settings["log.dirs"] = scratch / "data"
         self._properties = to_properties(settings)
+        if self._login is not None:
+            self._properties = with_plain_login(self._properties, overrides, self._login)
         for name in self._properties.keys() & _DIRECTORY_SETTINGS:  # the working directory changes with each start
             paths = filter(None, map(str.strip, self._properties[name].split(",")))
             self._properties[name] = ",".join(str(Path(path).absolute()) for path in paths)

@@ -48,6 +48,8 @@ class SaslDialect:
         self.mechanisms = mechanisms
         self.workers = workers
         self.failures = 0
+        self.on_failure: Callable[[str], None] = lambda reason: None
+        """Gets the reason for each failure. A test broker shows it in its report."""
 
     def connect(self, channel: Channel, peer: Peer) -> KafkaSession:
         context, reader = self.kafka.new_context(peer), self.kafka.new_reader()
@@ -275,6 +277,7 @@ class SaslAuthenticator:
 
     def _report(self, reason: str) -> None:
         self._dialect.failures += 1
+        self._dialect.on_failure(reason)
         if self._context.stats is not None:
             self._context.stats.fail(ApiKey.SASL_AUTHENTICATE, SaslAuthenticationFailed(reason))
         peer = self._context.peer

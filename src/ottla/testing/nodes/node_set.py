@@ -51,6 +51,12 @@ class NodeSet:
             topology.ports[key], topology.endpoints[key] = listener.port, endpoint
             self._listeners[node_id].append(listener)
 
+    def add_twin(self, listener: ProtocolListener, twin: ProtocolListener) -> None:
+        """Make `twin` stop and start with the node that has `listener`."""
+        for listeners in self._listeners.values():
+            if listener in listeners:
+                listeners.append(twin)
+
     async def stop(self, node_id: int) -> None:
         topology = self._topology
         topology.check_known(node_id)

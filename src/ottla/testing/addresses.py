@@ -1,0 +1,36 @@
+"""The listener and the address that a test broker gives to its clients."""
+
+from __future__ import annotations
+
+import socket
+from typing import Final
+
+from ottla.config.broker_config import BrokerConfig
+from ottla.config.listeners import ANY_ADDRESS, Listener
+
+IPV4_LOOPBACK: Final = "127.0.0.1"
+IPV6_LOOPBACK: Final = "::1"
+_LOCAL_HOSTS: Final = ("localhost", IPV4_LOOPBACK, IPV6_LOOPBACK)
+
+
+def client_listener(config: BrokerConfig) -> Listener:
+    """Return the listener for the test's clients, which is normally the first.
+
+    A Compose file often begins with a listener for other containers, which binds all addresses and advertises a name
+    such as `kafka`. Clients on this machine cannot follow that name, so they get the listener that is meant for them.
+    """
+    first = config.listeners[0]
+    if first.binds_any_address and config.advertised_listeners[0].host:
+        for listener, advertised in zip(config.listeners, config.advertised_listeners, strict=True):
+            if listener.security_protocol == first.security_protocol and advertised.host in _LOCAL_HOSTS:
+                return listener
+    return first
+
+
+def client_address(bound_host: str, port: int) -> str:
+    """Return the `host:port` at which a client on this machine reaches a bound socket."""
+    host = bound_host
+    if bound_host in ANY_ADDRESS:
+        accepts_ipv4 = bound_host != "::" or socket.has_dualstack_ipv6()
+        host = IPV4_LOOPBACK if accepts_ipv4 else IPV6_LOOPBACK
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

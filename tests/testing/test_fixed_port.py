@@ -1,0 +1,117 @@
+"""`ottla run --port` and `ottla_port` serve suites that have the broker's port written into them."""
+
+import shlex
+import socket
+import sys
+
+import pytest
+
+from ottla.cli.registry import run_command
+from ottla.client.sync import Admin
+from ottla.testing.fixed_port import FixedPortBroker
+from tests.support.ports import find_free_port, is_open
+
+pytestmark = pytest.mark.slow
+
+needs_ipv6 = pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="needs IPv6")
+
+CONNECT_AT_IMPORT = """
+from ottla.client.sync import Admin
+with Admin("localhost:{port}") as admin:
+    admin.create_topic("early")
+"""
+
+
+@pytest.mark.parametrize("options", ["", "--secure", "-o listeners=PLAINTEXT://127.0.0.1:0"])
+def test_the_nodes_take_consecutive_ports(capfd, options):
+    port = find_free_port(3)
+    assert run_command(shlex.split(f"run --port {port} --brokers 3 {options} printenv OTTLA_BOOTSTRAP")) == 0
+    assert capfd.readouterr() == (f"127.0.0.1:{port},127.0.0.1:{port + 1},127.0.0.1:{port + 2}\n", "")
+
+
+def test_a_second_run_starts_although_connections_of_the_first_linger():
+    port = find_free_port()
+    with FixedPortBroker(port, {}):
+        connection = socket.create_connection(("127.0.0.1", port))
+    connection.close()  # the broker has closed first, so its end is the one in TIME_WAIT
+    assert run_command(["run", "--port", str(port), sys.executable, "-c", CONNECT_AT_IMPORT.format(port=port)]) == 0
+
+
+@pytest.mark.parametrize(
+    "host", ["127.0.0.1", "0.0.0.0", pytest.param("::1", marks=needs_ipv6), pytest.param("::", marks=needs_ipv6)]
+)
+@pytest.mark.parametrize("node", [0, 2])
+def test_the_command_does_not_run_if_a_port_is_taken(capfd, host, node):
+    port = find_free_port(3)
+    with socket.create_server((host, port + node), family=socket.AF_INET6 if ":" in host else socket.AF_INET):
+        assert run_command(shlex.split(f"run --port {port} --brokers 3 echo ran")) == 1
+    out, err = capfd.readouterr()
+    assert out == "" and f"port {port + node} is in use" in err
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("--port 0", "--port"),
+        ("--port 65536", "--port"),
+        ("--port 65535 --brokers 2", "the ports 65535 to 65536"),
+        ("--port 12001 -o listeners=PLAINTEXT://127.0.0.1:12002", "contradicts the fixed port 12001"),
+        ("--port 12001 -o advertised.listeners=PLAINTEXT://localhost:12002", "contradicts the fixed port 12001"),
+    ],
+)
+def test_an_impossible_port_is_a_usage_error(capfd, options, message):
+    assert run_command(shlex.split(f"run {options} echo ran")) == 2
+    out, err = capfd.readouterr()
+    assert out == "" and message in err
+
+
+@needs_ipv6
+def test_a_node_serves_both_addresses_of_localhost_while_it_runs():
+    port = find_free_port(2)
+    with FixedPortBroker(port, {}, brokers=2) as broker:
+        broker.stop_node(2)
+        broker.restart()
+        assert not is_open("127.0.0.1", port + 1)
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection(("::1", port + 1))
+        broker.start_node(2)
+        with Admin(f"[::1]:{port + 1}") as admin:
+            admin.create_topic("t")
+        assert broker.topics() == ["t"]
+
+
+def test_the_session_broker_is_on_the_port_before_any_import(run_pytest, tmp_path):
+    port = find_free_port()
+    (tmp_path / "conftest.py").write_text(CONNECT_AT_IMPORT.format(port=port))
+    source = f"""
+def test_it(ottla_session_broker, ottla_broker):
+    assert (ottla_session_broker.address, ottla_session_broker.topics()) == ("127.0.0.1:{port}", ["early"])
+    assert ottla_broker.address != ottla_session_broker.address and ottla_broker.topics() == []
+"""
+    output = run_pytest(source, "-v", "-pxdist", "-n0", ini=f"[pytest]\nottla_port = {port}")
+    assert "1 passed" in output and f"test broker at 127.0.0.1:{port}" in output, output
+
+
+def test_one_process_can_run_pytest_twice(run_pytest):
+    twice = "import pytest, sys; pytest.main(sys.argv[2:]); pytest.main(sys.argv[2:])"
+    output = run_pytest("def test_it(): ...", ini=f"[pytest]\nottla_port = {find_free_port()}", launcher=("-c", twice))
+    assert output.count("1 passed") == 2, output
+
+
+def test_no_test_runs_if_the_port_is_taken(run_pytest):
+    with socket.create_server(("127.0.0.1", port := find_free_port())):
+        output = run_pytest("def test_it(): ...", ini=f"[pytest]\nottla_port = {port}")
+        assert output.startswith(f"ERROR: cannot start the broker for ottla_port: port {port} is in use"), output
+        assert "1 passed" in run_pytest("def test_it(): ...", "-oottla_port=", ini=f"[pytest]\nottla_port = {port}")
+
+
+def test_under_xdist_the_run_stops_and_recommends_ottla_run(run_pytest):
+    port = find_free_port()
+    output = run_pytest("def test_it(): ...", "-pxdist", "-n2", ini=f"[pytest]\nottla_port = {port}")
+    assert f"ottla run --port {port}" in output and "passed" not in output and "INTERNALERROR" not in output, output
+
+
+@pytest.mark.parametrize("value", ["0", "65536", "localhost:9092"])
+def test_an_invalid_port_in_the_ini_file_is_a_usage_error(run_pytest, value):
+    output = run_pytest("def test_it(): ...", ini=f"[pytest]\nottla_port = {value}")
+    assert output.startswith("ERROR: ottla_port") and "from 1 to 65535" in output, output
