@@ -1,8 +1,10 @@
-"""Find the tests of a source tree that use only Ottla's public names and commands.
+"""Find out which names of Ottla's each test of a source tree needs, and whether a later tree has the same test.
 
-The unit is a top-level statement. It is internal if it names something of Ottla's that the release did not offer, or if
-it uses an internal statement: a helper, a constant or a fixture, also in another file. Test files mix both kinds, and
-internal names move between releases, so `Suite.rewrite` removes the internal statements before the tests are run.
+The unit is a top-level statement. It is *internal* if it names something of Ottla's that the release did not offer, or
+if it uses an internal statement: a helper, a constant or a fixture, also in another file. In the same way, a statement
+is *outdated* if it needs an import that the current code no longer has.
+
+One failing import would take all tests of its file with it. So `Suite.rewrite` removes statements before a run.
 """
 
 import ast
@@ -10,8 +12,9 @@ import builtins
 import hashlib
 import re
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cache, cached_property
 from pathlib import Path
+from pkgutil import resolve_name
 
 COMMAND = {"ottla.cli.main", "ottla.cli.main.main"}  # how tests run `ottla` without a new process
 DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
@@ -90,6 +93,10 @@ class Statement:
         return found
 
     @property
+    def imports_of_ottla(self):
+        return [name for name in self.imports if name.startswith("ottla.")]
+
+    @property
     def uses_ottla(self):
         return any(name.startswith("ottla") for name in self.imports + self.fixtures) or COMMAND & set(self.texts)
 
@@ -105,9 +112,12 @@ class Statement:
 class File:
     path: Path
     statements: list[Statement] = field(init=False)
+    written: list[Statement] = field(init=False)
+    """The statements that the file on disk has now."""
 
     def __post_init__(self):
         self.statements = [Statement(node, self) for node in _split(ast.parse(self.path.read_bytes()).body)]
+        self.written = self.statements
 
     @cached_property
     def by_name(self):
@@ -149,6 +159,15 @@ def _reachable(starts, neighbours):
     return found
 
 
+@cache
+def _exists(dotted_name):
+    try:
+        resolve_name(dotted_name)
+    except (ImportError, AttributeError, AssertionError):  # a module for Windows asserts its platform
+        return False
+    return True
+
+
 class Suite:
     """The tests and the manual of a source tree."""
 
@@ -172,28 +191,38 @@ class Suite:
     def internal(self, public_names):
         """Return the statements that need more of Ottla than its commands and the dotted `public_names`."""
         public = COMMAND | public_names
-        users = {}
-        for statement in self.statements:
-            for needed in self._needs(statement):
-                users.setdefault(needed, []).append(statement)
-        direct = [
+        return self._with_their_users(
             statement
             for statement in self.statements
-            if statement.uses_a_private_attribute
-            or any(name.startswith("ottla.") and name not in public for name in statement.imports)
-        ]
-        return set(_reachable(direct, lambda statement: users.get(statement, ())))
+            if statement.uses_a_private_attribute or not public.issuperset(statement.imports_of_ottla)
+        )
+
+    def outdated(self):
+        """Return the statements that need an import which the installed Ottla lacks."""
+        return self._with_their_users(one for one in self.statements if not all(map(_exists, one.imports_of_ottla)))
 
     def exercises_ottla(self, test):
         """Tell a test of the product from one of the repository, such as a check of the manual's links."""
         return any(statement.uses_ottla for statement in _reachable([test], self._needs))
 
     def rewrite(self, without):
-        """Remove the given statements from their files."""
+        """Make each file hold its original statements, except for the given ones."""
         for file in self.files.values():
-            kept = [statement.node for statement in file.statements if statement not in without]
-            if len(kept) < len(file.statements):
-                file.path.write_text(ast.unparse(ast.Module(kept, [])), encoding="utf-8")
+            kept = [statement for statement in file.statements if statement not in without]
+            if kept != file.written:
+                file.path.write_text(ast.unparse(ast.Module([one.node for one in kept], [])), encoding="utf-8")
+                file.written = kept
+
+    def _with_their_users(self, statements):
+        return set(_reachable(statements, lambda statement: self._users.get(statement, ())))
+
+    @cached_property
+    def _users(self):
+        users = {}
+        for statement in self.statements:
+            for needed in self._needs(statement):
+                users.setdefault(needed, []).append(statement)
+        return users
 
     def _fingerprint(self, test):
         """Return a digest of a test, the helpers in its file, and the pages or examples that they name.

@@ -7,7 +7,7 @@ from textwrap import dedent
 import pytest
 
 from tests.released import history
-from tests.released.__main__ import run, select
+from tests.released.__main__ import changed_tests, check, run, select
 from tests.released.history import LATEST, MissingHistory, extract
 from tests.released.selection import Suite
 
@@ -56,6 +56,29 @@ OUTCOMES = """
     @pytest.mark.parametrize("case", [0, 1])
     def test_fails(case): assert case
 """
+PRIVATE = """
+    import asyncio
+    from ottla.clock import Clock, gone
+    from ottla.model import TopicPartition
+
+    def test_public(): TopicPartition
+    def test_passes(): assert TopicPartition._fields
+    def test_import(): gone()
+    def test_attribute(): assert Clock._gone
+    def test_parameter(): assert TopicPartition._make(gone=1)
+    def test_task():
+        async def use(): Clock._gone
+        async def main():
+            async with asyncio.TaskGroup() as group: group.create_task(use())
+        asyncio.run(main())
+"""
+FAILS_AT_IMPORT = """
+    from ottla.clock import Clock
+
+    GONE = Clock._gone
+    def test_one(): GONE
+    def test_two(): GONE
+"""
 PAGE = "Text.\n```sh\nottla ping\n```\n"
 
 
@@ -70,8 +93,12 @@ def tree(root, files):
     return Suite(root)
 
 
+def select_public(release, later):
+    return select(release, changed_tests(release, later), release.internal(PUBLIC), later)
+
+
 def selected(release, *later):
-    select(release, PUBLIC, later)
+    select_public(release, later)
     return [test.node.name for test in Suite(release.root).tests]
 
 
@@ -80,6 +107,32 @@ def test_only_tests_of_public_names_remain_and_their_files_still_import(tmp_path
     release = tree(tmp_path, {"tests/test_it.py": MIXED, "tests/helpers.py": HELPERS, "tests/conftest.py": CONFTEST})
     assert selected(release) == ["test_public", "test_command"]
     assert run(tmp_path, ["-k", "test_public"], {})
+
+
+@pytest.mark.slow
+def test_private_tests_that_need_a_name_which_is_gone_are_skipped_and_counted(tmp_path, capfd):
+    release = tree(tmp_path, {"tests/test_it.py": PRIVATE, "tests/test_other.py": FAILS_AT_IMPORT})
+    assert check(release, PUBLIC, [], [], {}, with_private_tests=True)
+    assert "skipped 6 of 7 changed tests that use private names" in capfd.readouterr().out
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("statement", "is_listed"),
+    [
+        ("assert not TopicPartition._fields", False),
+        ("assert not TopicPartition._fields", True),
+        ("TopicPartition._field_defaults.get('topic').upper()", False),
+        ("TopicPartition.gone", False),
+    ],
+    ids=["assertion", "listed assertion", "result that has become None", "public test"],
+)
+def test_any_other_failure_of_a_changed_test_must_be_listed(tmp_path, statement, is_listed):
+    release = tree(
+        tmp_path, {"tests/test_it.py": f"from ottla.model import TopicPartition\ndef test_it(): {statement}"}
+    )
+    listed = {"a wrong result": ["tests/test_it.py::test_it"] * is_listed}
+    assert check(release, PUBLIC, [], [], listed, with_private_tests=True) is is_listed
 
 
 @pytest.mark.slow
@@ -107,7 +160,7 @@ def test_a_test_is_left_out_only_if_a_later_tree_has_it_unchanged(tmp_path, repl
 def test_a_test_is_run_if_a_later_release_has_it_only_with_an_internal_helper(tmp_path):
     files = {"tests/test_it.py": "from tests.helpers import public_helper\ndef test_it(): public_helper()"}
     later = tree(tmp_path / "new", files | {"tests/helpers.py": "from ottla.gone import public_helper"})
-    assert selected(later) == []
+    assert check(later, PUBLIC, [], [], {}, with_private_tests=False)
     assert selected(tree(tmp_path / "old", files | {"tests/helpers.py": HELPERS}), later) == ["test_it"]
 
 
@@ -117,7 +170,7 @@ def test_only_pages_whose_code_has_changed_are_followed(tmp_path):
     moved, changed, removed, ready = (PAGE.replace("ping", word) for word in ("moved", "changed", "removed", "ready"))
     release = tree(tmp_path / "old", files | {"moved.md": moved, "changed.md": changed, "removed.md": removed})
     later = tree(tmp_path / "new", files | {"docs/moved.md": moved, "changed.md": ready})
-    assert select(release, PUBLIC, [later]) == [
+    assert select_public(release, [later]) == [
         "tests/test_docs.py",
         "--deselect=tests/test_docs.py::test_what_a_page_shows_works[moved.md]",
         "--deselect=tests/test_docs.py::test_what_a_page_shows_works[same.md]",
