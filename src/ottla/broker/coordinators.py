@@ -38,9 +38,9 @@ if TYPE_CHECKING:
     from ottla.broker.groups.coordinator import GroupCoordinator
     from ottla.broker.runtime.shards import ShardServices, ShardSet
     from ottla.broker.share.coordinator import ShareCoordinator
-    from ottla.broker.share.host import ShareHost
     from ottla.broker.transactions.coordinator import TransactionCoordinator
     from ottla.broker.unread.parts import UnreadRecords
+    from ottla.broker.view import BrokerView
 
 _log = logging.getLogger(__name__)
 
@@ -71,7 +71,7 @@ GROUP_MODULES: Final = (
 class Coordinators:
     """The coordinators and the internal topics that store their state."""
 
-    def __init__(self, broker: ShareHost, store: CoordinatorStore, leadership: Leadership, peers: Peers) -> None:
+    def __init__(self, broker: BrokerView, store: CoordinatorStore, leadership: Leadership, peers: Peers) -> None:
         self._broker = broker
         self._metadata = broker.metadata
         self._topics = broker.topics

@@ -11,8 +11,8 @@ from typing import Final
 
 from ottla.broker.runtime.deadlines import Deadline
 from ottla.broker.runtime.share_state import ACQUIRED, ARCHIVING
-from ottla.broker.share.host import ShareHost
 from ottla.broker.share.window import OffsetSpan, Window
+from ottla.broker.view import BrokerView
 from ottla.health.health import Problem, ProblemKind
 from ottla.model import NO_OFFSET, TopicPartition
 
@@ -24,7 +24,7 @@ _log = logging.getLogger(__name__)
 class Blockage:
     """Begins when a full window keeps a fetch from waiting records, and ends when either end of the window moves."""
 
-    def __init__(self, broker: ShareHost, group_id: str, partition: TopicPartition) -> None:
+    def __init__(self, broker: BrokerView, group_id: str, partition: TopicPartition) -> None:
         self._health = broker.health
         self._group_id = group_id
         self._partition = partition

@@ -8,8 +8,8 @@ from ottla.broker.runtime.shards import ShardServices, ShardSet
 from ottla.broker.runtime.share_state import UNSET, ShareKey, ShareState, StateCall, StateOperation
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import when_available
-from ottla.broker.share.host import ShareHost
 from ottla.broker.share.shard import ShareServices, ShareShard
+from ottla.broker.view import BrokerView
 from ottla.engine import Shard
 from ottla.errors import FencedLeaderEpoch, FencedStateEpoch, InvalidRequest, KafkaError, UnknownTopicOrPartition
 from ottla.model import SHARE_GROUP_STATE_TOPIC
@@ -19,7 +19,7 @@ class ShareCoordinator:
     """Serves the share partitions whose keys hash to this broker's partitions of `__share_group_state`."""
 
     def __init__(
-        self, broker: ShareHost, runtime: ShardServices, create_topic: Callable[[], Steps[None]], *, is_read_only: bool
+        self, broker: BrokerView, runtime: ShardServices, create_topic: Callable[[], Steps[None]], *, is_read_only: bool
     ) -> None:
         self._broker = broker
         self._create_topic = create_topic

@@ -20,11 +20,11 @@ from ottla.broker.runtime.share_state import ARCHIVING
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably, wait_for, when_available
 from ottla.broker.share.given_up import GivenUp
-from ottla.broker.share.host import ShareHost
 from ottla.broker.share.log_reader import MAX_CHUNK_BYTES, LogReader
 from ottla.broker.share.settings import Rules
 from ottla.broker.share.state_writer import Outcome
 from ottla.broker.share.window import Window
+from ottla.broker.view import BrokerView
 from ottla.errors import CorruptMessage, InvalidConfig, KafkaError, NotLeaderOrFollower, OffsetOutOfRange
 from ottla.health.health import Problem, ProblemKind
 from ottla.model import IsolationLevel
@@ -46,7 +46,7 @@ Letter = tuple[int, int]
 
 class DeadLetters:
     def __init__(
-        self, broker: ShareHost, group_id: str, source: Partition, calls: PeerCalls, given_up: GivenUp
+        self, broker: BrokerView, group_id: str, source: Partition, calls: PeerCalls, given_up: GivenUp
     ) -> None:
         self._broker = broker
         self._group_id = group_id

@@ -16,11 +16,11 @@ from ottla.broker.partition import Partition
 from ottla.broker.runtime.purgatory import Purgatory
 from ottla.broker.runtime.share_state import ShareKey
 from ottla.broker.share.given_up import GivenUp
-from ottla.broker.share.host import ShareHost
 from ottla.broker.share.settings import GroupRules, Rules
 from ottla.broker.share.share_partition import SharePartition
 from ottla.broker.share.state_writer import Outcome
 from ottla.broker.share.window import Acknowledgement
+from ottla.broker.view import BrokerView
 from ottla.errors import (
     InvalidShareSessionEpoch,
     KafkaError,
@@ -66,7 +66,7 @@ class ShareSession:
 
 
 class ShareManager:
-    def __init__(self, broker: ShareHost) -> None:
+    def __init__(self, broker: BrokerView) -> None:
         self.purgatory: Purgatory[SharePartition] = Purgatory(broker.timers)
         self.session_count = 0
         self.broker = broker

@@ -19,8 +19,7 @@ other brokers. So a deletion takes four steps:
 A deletion cannot be undone, so a required group whose position is unknown has finished nothing. This package stores
 nothing, and adds no work to Produce, Fetch or a commit. `docs/design/unread.md` has the limits and the size caps.
 
-The parts get the broker as a `ShareHost`. That is only a narrow view of `Broker`, named after the share groups for
-which it was written. The parts use it for every kind of group.
+Each part gets the broker as a `BrokerView`, which lists the few members of `Broker` that it may use.
 
     parts.py            creates the parts below, for one broker
     guard.py            starts a review when an engine asks for one

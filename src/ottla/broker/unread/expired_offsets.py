@@ -21,9 +21,9 @@ from typing import NamedTuple
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.background import paced
 from ottla.broker.runtime.time_slices import Steps
-from ottla.broker.share.host import ShareHost
 from ottla.broker.unread.losses import OFFSET_EXPIRY, Loss, Losses
 from ottla.broker.unread.searches import Searches
+from ottla.broker.view import BrokerView
 from ottla.model import TopicPartition
 
 
@@ -33,7 +33,7 @@ class ExpiredGroup(NamedTuple):
 
 
 class ExpiredOffsets:
-    def __init__(self, broker: ShareHost, searches: Searches, losses: Losses, on_counted: Callable[[], None]) -> None:
+    def __init__(self, broker: BrokerView, searches: Searches, losses: Losses, on_counted: Callable[[], None]) -> None:
         """`on_counted` is called whenever the search ends, so that the losses can be logged."""
         self._broker = broker
         self._searches = searches

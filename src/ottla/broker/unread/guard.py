@@ -10,12 +10,12 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from ottla.broker.runtime.peer_calls import PeerCalls
-from ottla.broker.share.host import ShareHost
 from ottla.broker.unread.backlogs import Backlogs
 from ottla.broker.unread.losses import Losses
 from ottla.broker.unread.positions import LocalPositions
 from ottla.broker.unread.review import GroupReview
 from ottla.broker.unread.searches import Searches
+from ottla.broker.view import BrokerView
 from ottla.engine import DeletionReview, PlannedDeletion
 from ottla.model import TopicPartition
 
@@ -25,7 +25,7 @@ REVIEW_SECONDS: Final = 10.0
 
 class GroupGuard:
     def __init__(
-        self, broker: ShareHost, searches: Searches, positions: LocalPositions, backlogs: Backlogs, losses: Losses
+        self, broker: BrokerView, searches: Searches, positions: LocalPositions, backlogs: Backlogs, losses: Losses
     ) -> None:
         self._broker = broker
         self._searches = searches

@@ -8,14 +8,14 @@ from ottla.broker.runtime.empty_offsets import EmptyOffsets, find_empty_offsets
 from ottla.broker.runtime.peers import PartitionRef
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import when_available
-from ottla.broker.share.host import ShareHost
 from ottla.broker.share.log_reader import LogReader, ShareChunk
+from ottla.broker.view import BrokerView
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import IsolationLevel
 
 
 class LogInspector:
-    def __init__(self, broker: ShareHost, is_closed: Callable[[], bool]) -> None:
+    def __init__(self, broker: BrokerView, is_closed: Callable[[], bool]) -> None:
         self._broker = broker
         self._is_closed = is_closed
 

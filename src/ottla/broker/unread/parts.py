@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from ottla.broker.runtime.peers import Peers
-from ottla.broker.share.host import ShareHost
 from ottla.broker.unread.backlogs import Backlogs
 from ottla.broker.unread.expired_offsets import ExpiredOffsets
 from ottla.broker.unread.guard import GroupGuard
@@ -12,10 +11,11 @@ from ottla.broker.unread.losses import Losses
 from ottla.broker.unread.positions import LocalPositions, StartedCoordinators
 from ottla.broker.unread.searches import Searches
 from ottla.broker.unread.starts import RequiredStarts
+from ottla.broker.view import BrokerView
 
 
 class UnreadRecords:
-    def __init__(self, broker: ShareHost, peers: Peers, coordinators: StartedCoordinators) -> None:
+    def __init__(self, broker: BrokerView, peers: Peers, coordinators: StartedCoordinators) -> None:
         self._searches = Searches(broker, peers)
         backlogs = Backlogs(broker.topics, broker.health)
         self.losses = Losses(broker.clock)

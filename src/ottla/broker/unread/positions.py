@@ -19,8 +19,8 @@ from ottla.broker.runtime.peers import PartitionRef, Positions
 from ottla.broker.runtime.shards import ShardSet
 from ottla.broker.runtime.share_state import ShareKey
 from ottla.broker.runtime.time_slices import Steps
-from ottla.broker.share.host import ShareHost
 from ottla.broker.unread.expired_offsets import ExpiredOffsets
+from ottla.broker.view import BrokerView
 from ottla.errors import KafkaError
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC
 
@@ -32,7 +32,7 @@ StartedCoordinators: TypeAlias = Callable[[], Mapping[str, ShardSet[Any]]]
 
 
 class LocalPositions:
-    def __init__(self, broker: ShareHost, coordinators: StartedCoordinators, expired: ExpiredOffsets) -> None:
+    def __init__(self, broker: BrokerView, coordinators: StartedCoordinators, expired: ExpiredOffsets) -> None:
         self._broker = broker
         self._coordinators = coordinators
         self._expired = expired

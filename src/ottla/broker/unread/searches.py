@@ -15,7 +15,7 @@ from ottla.broker.partition import Partition
 from ottla.broker.runtime.peer_calls import PeerCalls
 from ottla.broker.runtime.peers import Peers
 from ottla.broker.runtime.time_slices import Steps
-from ottla.broker.share.host import ShareHost
+from ottla.broker.view import BrokerView
 from ottla.errors import UnknownTopicOrPartition
 from ottla.model import TopicPartition
 
@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 
 class Searches:
-    def __init__(self, broker: ShareHost, peers: Peers) -> None:
+    def __init__(self, broker: BrokerView, peers: Peers) -> None:
         self._broker = broker
         self.is_closed = False
         self.calls = PeerCalls(peers, broker.timers, broker.clock, CALL_TIMEOUT_MS, lambda: not self.is_closed)

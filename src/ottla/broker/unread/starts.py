@@ -15,7 +15,7 @@ from typing import Final
 
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import Promise
-from ottla.broker.share.host import ShareHost
+from ottla.broker.view import BrokerView
 from ottla.config.required_groups import parse_groups
 from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import KafkaError
@@ -27,7 +27,7 @@ PARTITIONS_PER_READ: Final = 200
 
 
 class RequiredStarts:
-    def __init__(self, broker: ShareHost) -> None:
+    def __init__(self, broker: BrokerView) -> None:
         self._broker = broker
         self._topics_by_group: dict[str, list[str]] | None = None
         """A cache, because a tool asks for the offsets of thousands of groups in a row. None if it is outdated."""

@@ -1,4 +1,7 @@
-"""What share delivery needs from `Broker`, which documents the members."""
+"""The part of `Broker` that share delivery and the reviews of unread records use. `Broker` documents the members.
+
+`Broker` creates those parts, so they depend on this protocol instead of importing the class that imports them.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ from ottla.health.health import Health
 from ottla.model import TopicPartition
 
 
-class ShareHost(Protocol):
+class BrokerView(Protocol):
     clock: Clock
     timers: Timers
     time_slices: TimeSlices
