@@ -5,10 +5,13 @@ import socket
 import sys
 
 import pytest
+import yaml
 
 from ottla.cli.registry import run_command
 from ottla.client.sync import Admin
+from ottla.config.environment import apache_properties
 from ottla.testing.fixed_port import FixedPortBroker
+from tests.support.pages import OTTLA, ROOT, left_to
 from tests.support.ports import find_free_port, is_open
 
 pytestmark = pytest.mark.slow
@@ -27,6 +30,22 @@ def test_the_nodes_take_consecutive_ports(capfd, options):
     port = find_free_port(3)
     assert run_command(shlex.split(f"run --port {port} --brokers 3 {options} printenv OTTLA_BOOTSTRAP")) == 0
     assert capfd.readouterr() == (f"127.0.0.1:{port},127.0.0.1:{port + 1},127.0.0.1:{port + 2}\n", "")
+
+
+def test_the_recipe_carries_over_the_settings_of_its_compose_file(capfd):
+    test = "tests/testing/test_fixed_port.py::test_the_recipe_carries_over_the_settings_of_its_compose_file"
+    compose, command = left_to(ROOT / "docs/testing/README.md", test)
+    variables = yaml.safe_load(compose.text)["services"]["kafka"]["environment"]
+    port = find_free_port()
+    _, *words, _ = shlex.split(command.text.replace("\\\n", "").replace("9092", str(port)))
+    overrides = {word.partition("=")[0]: word.partition("=")[2] for word in words if "=" in word}
+    assert overrides.items() <= apache_properties({name: str(value) for name, value in variables.items()}).items()
+    assert variables["KAFKA_CREATE_TOPICS"] in words
+
+    topics = f"{shlex.join(OTTLA)} topics"
+    script = f"{topics} create new -b localhost:{port} && {topics} list -b localhost:{port}"
+    assert run_command([*words, "sh", "-c", script]) == 0
+    assert capfd.readouterr().out.endswith("new\t3\t1\norders\t6\t1\nprices\t1\t1\n")
 
 
 def test_a_second_run_starts_although_connections_of_the_first_linger():
