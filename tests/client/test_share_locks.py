@@ -142,6 +142,15 @@ def test_only_the_acquired_records_of_a_batch_are_delivered():
     assert ([one.offset for one in acquired.records], acquired.gaps) == ([1, 3], [])
 
 
+def test_scattered_jobs_of_a_large_batch_are_all_delivered():
+    """The client decodes only an excerpt. A job that the excerpt lacked would be acknowledged as a gap, and lost."""
+    data, excerpts = memoryview(batch(*[b"v"] * 100)), Excerpts()
+    for offsets in ([1, 3], [0, 4, 5], [2, 20], [90, 99]):
+        spans = [AcquiredRecords(first_offset=one, last_offset=one, delivery_count=1) for one in offsets]
+        acquired = read_acquired("t", PartitionData(records=data, acquired_records=spans), excerpts)
+        assert ([one.offset for one in acquired.records], acquired.gaps) == (offsets, [])
+
+
 def test_a_batch_that_arrives_again_for_its_next_job_is_not_decoded_again():
     data, excerpts = batch(*[b"job %d" % number for number in range(5)]), Excerpts()
     undecodable = data.replace(b"job", b"JOB")

@@ -6,7 +6,7 @@ import pytest
 
 from ottla.records.compression import Codec
 from tests.support.polling import until
-from tests.support.share import RELEASE, Queue, on_manual_clock
+from tests.support.share import ACCEPT, RELEASE, Queue, on_manual_clock
 from tests.support.wire import batches_of
 
 JOBS = [Random(number).randbytes(2000) for number in range(20)]
@@ -28,6 +28,26 @@ async def test_only_a_strict_limit_gets_an_excerpt(broker, codec):
     await worker.ack((1, 1, RELEASE))
     assert await sent(worker, 1) == {1: JOBS[1]}
     assert await sent(worker, 1, strict=False) == dict(enumerate(JOBS))
+
+
+@pytest.mark.parametrize("codec", [Codec.NONE, Codec.ZSTD])
+@pytest.mark.parametrize("batch_count", [1, 2])
+@on_manual_clock({"group.share.delivery.count.limit": 10})
+async def test_a_fetch_sends_every_job_that_it_acquires_however_the_jobs_are_scattered(broker, codec, batch_count):
+    """Released jobs lie apart, and have other delivery counts than new ones. So one fetch acquires several runs."""
+    random, queue = Random(batch_count), await Queue.create(broker)
+    jobs = [random.randbytes(1000) for _ in range(120)]
+    size = len(jobs) // batch_count
+    for start in range(0, len(jobs), size):
+        await broker.append("q", *jobs[start : start + size], codec=codec)
+    worker, excerpts_of_several_runs = await queue.worker(), 0
+    while runs := await worker.fetch(random.randint(1, 6), strict=True):
+        acquired = [offset for first, last, _ in runs for offset in range(first, last + 1)]
+        values = {record.offset: record.value for one in batches_of(worker.rows[0]) for record in one.records()}
+        assert [offset for offset in acquired if values.get(offset) != jobs[offset]] == []
+        excerpts_of_several_runs += len(runs) > 1 and len(values) < size
+        await worker.ack(*((offset, offset, random.choice((ACCEPT, ACCEPT, RELEASE))) for offset in acquired))
+    assert excerpts_of_several_runs > 10
 
 
 @on_manual_clock()
