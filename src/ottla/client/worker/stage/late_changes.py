@@ -1,7 +1,8 @@
 """Warns of a generator that changes an output after it has yielded it for the last time.
 
-Such a change is not written, but 0.9.0 wrote it. No rule tells a generator that fills in its output late from one that
-empties a buffer for reuse, so both get the warning.
+An output is serialized when it is yielded, so a later change is not written. That is wrong for a generator that fills
+in its output late, and right for one that empties a buffer for reuse. No rule tells them apart, so both get the
+warning.
 
 Objects are compared by their `repr`, so a change that the `repr` does not show goes unnoticed. Attributes are not
 compared, because they may lead to large data that is never written. A serializer cannot be called again, because it may
