@@ -1,10 +1,12 @@
 """With `DeadLetters`, a queue's job either finishes or is found by a replay, however its last delivery ends."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
 
+from ottla.acls import Acl, Operation, Resource
 from ottla.client import Admin, Batched, ClusterSettings, DeadLetters, Retry, sync
 from ottla.client.admin import ConfigResource, ResourceType
 from ottla.client.errors import LockLost
@@ -27,6 +29,7 @@ from tests.client.worker.queues import (
 )
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import Script, staged
+from tests.support.polling import wait_until
 
 GROUP = ConfigResource(ResourceType.GROUP, "g")
 
@@ -132,6 +135,24 @@ async def test_only_the_last_delivery_that_the_group_allows_is_stored(script, li
         async with working(Jobs(default=FOREVER), on_error=POLICY, drain_timeout_ms=0) as consumer:
             assert await kinds_of_letters() == expected
         assert (consumer.status().dead_letters, await lag()) == (len(expected), 1 - len(expected))
+
+
+@pytest.mark.parametrize("ending", ["crash", "stop", "success"])
+@pytest.mark.parametrize(("limit", "count"), [(2, 3), (2, 7), (5, 6)])
+@staged
+async def test_a_delivery_beyond_a_limit_that_has_been_lowered_is_the_last(script, limit, count, ending):
+    await prepare(script, 1)
+    await set_limit(10)
+    await use_up(count - 1)
+    await set_limit(limit)
+    if ending == "crash":
+        await run_until_killed(script, lambda _: "kill")
+    else:
+        async with working(Jobs(default=FOREVER if ending == "stop" else 0), on_error=POLICY, drain_timeout_ms=0):
+            pass
+    later = {"crash": [], "stop": ["letter"], "success": ["receipt"]}[ending]
+    assert await kinds_of_letters() == ["provisional", *later]
+    assert await replayed() == ([] if ending == "success" else [0])
 
 
 @pytest.mark.parametrize("cause", ["handler", "deserializer"])
@@ -318,7 +339,7 @@ async def test_a_job_is_unfinished_if_its_handler_returns_because_of_lock_lost(s
 
 @pytest.mark.parametrize("state", ["running", "undecoded", "cancelled", "exiting"])
 @staged
-async def test_any_stop_accepts_and_counts_an_unfinished_job(script, state):
+async def test_any_stop_stores_accepts_and_counts_an_unfinished_job(script, state):
     class Exit(BaseException):
         pass
 
@@ -331,6 +352,7 @@ async def test_any_stop_accepts_and_counts_an_unfinished_job(script, state):
         if state == "cancelled":
             task.cancel()
     await asyncio.gather(task, return_exceptions=True)
+    assert await kinds_of_letters() == ["provisional", "letter"]
     assert (consumer.status().dead_letters, await lag(), await replayed()) == (1, 0, [0])
     assert not script.world.machine.process.server.broker.shares.given_up.tallies
 
@@ -346,6 +368,20 @@ async def test_a_stop_stores_the_error_of_a_last_delivery_and_releases_a_first_o
     _, letter = await dead_letters()
     assert letter.headers[-1] == (ERROR, b"ConnectionError: gone; the worker stopped during the job's last delivery")
     assert (consumer.status().dead_letters, await lag(), await replayed()) == (1, 1, [0])
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+@staged
+async def test_a_stop_warns_if_a_job_keeps_only_its_provisional_letter(script, is_silent):
+    await prepare_last_delivery(script)
+    async with working(Jobs(default=FOREVER), on_error=POLICY, drain_timeout_ms=0):
+        if is_silent:
+            silence(script, ApiKey.PRODUCE)
+        else:
+            await refuse_letters()
+    script.stage.network.heal()
+    assert any(one.startswith("job t-0@0 has only a provisional dead letter") for one in script.warnings)
+    assert (await kinds_of_letters(), await lag()) == (["provisional"], 0)
 
 
 @staged
@@ -415,6 +451,40 @@ async def test_an_early_delivery_under_an_unknown_limit_does_not_wait_for_room(s
 
 
 # ---- the topic refuses the letter
+
+
+@staged
+async def test_jobs_go_on_within_seconds_if_the_topic_is_missing(script):
+    await prepare_last_delivery(script)
+    await script.append("t", 1)
+    handler, consumer = Jobs(default=0), worker(cluster=ClusterSettings(allow_auto_create_topics=False))
+    async with working(handler, consumer, on_error=DeadLetters("missing")):
+        await asyncio.sleep(5.2)
+        assert handler.finished == [0, 1]
+    assert "a crash may now lose the job" in script.warnings[-1]
+
+
+@pytest.mark.slow
+@pytest.mark.ottla(
+    {
+        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "allow.everyone.if.no.acl.found": True,
+    }
+)
+def test_a_job_runs_at_once_if_the_topic_is_forbidden(ottla_broker, caplog):
+    ottla_broker.create_topic("dead")
+    ottla_broker.produce("t", b"job")
+    with sync.Admin(ottla_broker.address) as admin:
+        admin.alter_configs({GROUP: {"share.auto.offset.reset": "earliest", "share.delivery.count.limit": "2"}})
+        admin.acls.create([Acl("User:operator", Operation.ALL, Resource.TOPIC, "dead")])
+    seen, cluster = [], ClusterSettings(api_timeout_ms=3_600_000)
+    with sync.ShareConsumer(ottla_broker.address, group="g", cluster=cluster) as consumer:
+        consumer.subscribe("t")
+        consumer.release(consumer.next_record())
+        with ThreadPoolExecutor() as pool, consumer:
+            pool.submit(consumer.process, seen.append, on_error=POLICY)
+            wait_until(lambda: seen)
+    assert "a crash may now lose the job" in caplog.text
 
 
 @staged
