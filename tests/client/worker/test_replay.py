@@ -7,9 +7,10 @@ import pytest
 
 from ottla.client import Admin, Consumer, DeadLetters, Producer, ProducerSettings
 from ottla.client.admin.configs import ConfigResource
+from ottla.client.worker.letters.letter_format import REPLAYED, letter_id
 from ottla.errors import MessageTooLarge, RequestTimedOut
 from ottla.protocol.apis import ApiKey
-from tests.client.worker.processing import T0, Handler, committed, distinct, fill, process, processing
+from tests.client.worker.processing import T0, Handler, committed, dead_letters, distinct, fill, process, processing
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.process import Bug
 from tests.simulation.applications.scripted import staged
@@ -293,8 +294,51 @@ async def test_closing_the_consumer_finishes_the_running_letter_and_no_other(scr
 
     await reject(script, 3)
     consumer, closing = member(), []
-    assert await consumer.replay(handle, POLICY) == (1, 0)
+    assert await consumer.replay(handle, POLICY) == (1, 2)
     assert (script.sockets, await replayed()) == ([], [1, 2])
+
+
+@pytest.mark.parametrize("is_transactional", [False, True])
+@staged
+async def test_a_stop_counts_the_letters_that_the_replay_has_not_read_yet(script, is_transactional):
+    await script.fill("dead", 0, partitions=3)
+    async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
+        for offset in range(30):
+            await producer.send("dead", b"tea", partition=offset % 3, headers=letter_headers(offset))
+
+    async def handle(_):
+        await consumer.close()
+
+    async with transactional(script, "replay") as producer:
+        options = {"producer": producer if is_transactional else None, "max_pending_records": 2}
+        for left in (29, 28):
+            consumer = member()
+            assert await consumer.replay(handle, POLICY, **options) == (1, left)
+
+
+@staged
+async def test_a_letter_behind_an_open_transaction_is_unfinished_and_an_aborted_one_is_not(script):
+    await script.fill("dead", 0)
+    async with transactional(script, "stage") as stage:
+        await stage.begin_transaction()
+        await stage.send_and_wait("dead", b"", headers=letter_headers(1))
+        await store_letter(script, 2, 0)
+        assert await replay(Handler()) == (0, 2)
+        await stage.abort_transaction()
+    await asyncio.sleep(1)
+    assert [await replay(Handler()), await replay(Handler())] == [(1, 0), (0, 0)]
+
+
+@staged
+async def test_an_aborted_receipt_finishes_no_letter_for_a_replay_without_a_producer(script):
+    await reject(script, 1)
+    (letter,) = await dead_letters()
+    async with transactional(script, "killed") as killed:
+        await killed.begin_transaction()
+        await killed.send_and_wait("dead", b"", headers={REPLAYED: letter_id(letter)})
+        await killed.abort_transaction()
+    await asyncio.sleep(1)
+    assert await replayed() == [0]
 
 
 @pytest.mark.slow
@@ -322,7 +366,7 @@ async def test_a_stop_in_an_outage_waits_for_a_receipt_only_until_the_drain_time
     await asyncio.sleep(3)
     async with asyncio.timeout(6):
         await consumer.close()
-    assert (await task, script.sockets) == ((0, 1), [])
+    assert (await task, script.sockets) == ((0, 2), [])
     assert "abandoned 1 handlers" in script.warnings[0]
 
 

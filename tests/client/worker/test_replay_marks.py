@@ -9,6 +9,7 @@ import pytest
 
 from ottla.client import Batched, Consumer, DeadLetters, Producer, ProducerSettings
 from ottla.client.worker import replay as replay_module
+from ottla.client.worker.letters.letter_format import letter_id
 from ottla.protocol.apis import ApiKey
 from tests.client.worker.processing import dead_letters
 from tests.simulation.applications.network import PLAIN_ADDRESS
@@ -25,27 +26,39 @@ def letter_headers(offset, group="g"):
     return {f"ottla.dead.{name}": text for name, text in facts.items()}
 
 
-async def store_letters(script, count, *, key=b"same", group="g"):
+async def store_letters(script, count, *, key=b"same", group="g", first=0):
+    """`key` may be a function of the letter's number."""
     async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
-        for offset in range(count):
-            await producer.send("dead", b"%d" % offset, key=key, headers=letter_headers(offset, group))
+        for offset in range(first, first + count):
+            own_key = key(offset) if callable(key) else key
+            await producer.send("dead", b"%d" % offset, key=own_key, headers=letter_headers(offset, group))
+
+
+def own_key(offset):
+    return b"%d" % offset
 
 
 class Program:
     """Replays as a scheduled job does. A replay that reaches one of `killers` ends without a further request."""
 
     def __init__(self, killers=(), *, group="g", is_batched=False, is_stage=False, **options):
-        self.killers, self.errors = set(killers), {}
+        self.killers, self.hangs, self.errors = set(killers), set(), {}
         self.finished, self.calls = [], []
+        self.running = self.most_at_once = 0
         self._group, self._is_stage, self._options = group, is_stage, options
         self._handler = Batched(self._handle, max_records=4) if is_batched else lambda one: self._handle([one], False)
 
     async def _handle(self, records, is_batch=True):
         offsets = [record.offset for record in records]
         self.calls.append(offsets)
+        self.running += len(offsets)
+        self.most_at_once = max(self.most_at_once, self.running)
         await asyncio.sleep(0.2)
+        self.running -= len(offsets)
         if self.killers.intersection(offsets):
             self.is_stuck.set()
+            await asyncio.Future()
+        if self.hangs.intersection(offsets):
             await asyncio.Future()
         for offset in self.errors.keys() & offsets:
             raise self.errors[offset]
@@ -55,6 +68,7 @@ class Program:
     async def run(self, *, is_stopped=False, seconds=100):
         """Return the replay's result, or None if it was killed."""
         self.is_stuck, loop = asyncio.Event(), asyncio.get_running_loop()
+        self.running = self.most_at_once = 0
         async with AsyncExitStack() as stack:
             options = dict(self._options)
             if self._is_stage:
@@ -78,25 +92,112 @@ def suspects_in(script):
     return {one.split("dead letter ")[1].split()[0] for one in script.warnings if "earlier replay died" in one}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [{}, {"concurrency": 4, "order": "none"}, {"is_batched": True}, {"is_stage": True, "is_batched": True}],
     ids=str,
 )
 @staged
-async def test_each_further_replay_gets_past_one_more_killing_letter(script, options):
-    await store_letters(script, 8)
+async def test_further_replays_get_past_each_killing_letter(script, options):
+    await store_letters(script, 8, key=own_key)
     program = Program({0, 3, 4}, **options)
-    assert [await program.run() for _ in range(6)] == [None] * 6
+    assert [await program.run() for _ in range(7)] == [None] * 7
     assert set(program.finished) == {1, 2, 5, 6, 7}
     assert suspects_in(script) == {"dead-0@0", "dead-0@3", "dead-0@4"}
     program.killers.clear()
     assert [await program.run(), await program.run()] == [(3, 0), (0, 0)]
 
 
+@pytest.mark.parametrize("partitions", [1, 3])
+@pytest.mark.parametrize(
+    "options", [{"concurrency": 4}, {"is_batched": True}, {"concurrency": 4, "is_stage": True}], ids=str
+)
+@staged
+async def test_a_replay_that_is_killed_while_it_finishes_letters_keeps_its_concurrency(script, options, partitions):
+    await script.fill("dead", 0, partitions=partitions)
+    await store_letters(script, 120, key=own_key)
+    program = Program(**options)
+    program.errors[0] = BadOrder()
+    for _ in range(3):
+        program.finished.clear()
+        assert (await program.run(seconds=1.5), program.most_at_once, bool(program.finished)) == (None, 4, True)
+
+
+@staged
+async def test_a_search_that_is_killed_while_it_finishes_letters_is_not_continued(script):
+    await store_letters(script, 40, key=own_key)
+    program, most = Program(range(40), concurrency=4), []
+    await program.run()
+    program.killers.clear()
+    for _ in range(3):
+        await program.run(seconds=0.7)
+        most.append(program.most_at_once)
+    assert (most, script.warnings) == ([1, 4, 4], [])
+
+
+@staged
+async def test_a_letter_that_hangs_is_found_although_each_replay_finishes_a_new_letter(script):
+    await store_letters(script, 1)
+    program = Program(concurrency=4)
+    program.hangs = {0}
+    for number in range(1, 6):
+        await store_letters(script, 1, key=own_key, first=number)
+        await program.run(seconds=3)
+    assert (program.finished, suspects_in(script)) == ([1, 2, 3, 4, 5], {"dead-0@0"})
+
+
+@pytest.mark.parametrize(
+    ("options", "overtaking"),
+    [
+        ({"concurrency": 4}, [1, 3, 5]),
+        ({"is_batched": True}, [1, 3, 5]),
+        ({"is_stage": True}, [1, 3, 5]),
+        ({"order": "partition"}, []),
+        ({"order": "none"}, [1, 2, 3, 4, 5]),
+    ],
+    ids=str,
+)
+@staged
+async def test_the_letters_that_must_follow_a_suspect_wait_for_it(script, options, overtaking):
+    await store_letters(script, 6, key=lambda offset: own_key(offset % 2))
+    program = Program(range(6), **options)
+    for _ in range(3):
+        await program.run()
+    program.killers = {0}
+    assert (await program.run(), program.finished, suspects_in(script)) == (None, overtaking, {"dead-0@0"})
+    program.killers.clear()
+    assert await program.run() == (6 - len(overtaking), 0)
+    assert program.finished == overtaking + [offset for offset in range(6) if offset not in overtaking]
+
+
+@staged
+async def test_the_letters_behind_a_suspect_run_at_once_and_before_the_next_suspect(script):
+    await store_letters(script, 6, key=lambda offset: b"other" if offset == 1 else b"same")
+    program = Program({0, 1}, is_batched=True)
+    for _ in range(4):
+        await program.run()
+    program.killers = {1}
+    assert (await program.run(), program.finished, program.calls[-1]) == (None, [0, 2, 3, 4, 5], [1])
+    assert program.most_at_once > 1
+
+
+@staged
+async def test_two_suspects_of_one_key_that_an_earlier_release_has_marked_run_in_order(script):
+    await store_letters(script, 4)
+    first, _, third, _ = map(letter_id, await dead_letters())
+    async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
+        for mark in (first, first, third, first):  # so it is the turn of the third
+            for text in (b"started", mark):
+                headers = {"ottla.dead.replayed": "none", "ottla.dead.mark": text, "ottla.dead.mark.group": "g"}
+                await producer.send("dead", b"", key=text, headers=headers)
+    program = Program(concurrency=4)
+    assert (await program.run(), program.finished) == ((4, 0), [0, 1, 2, 3])
+
+
 @staged
 async def test_a_letter_that_hangs_until_each_stop_is_postponed(script):
-    await store_letters(script, 3)
+    await store_letters(script, 3, key=None)
     program = Program({0})
     for _ in range(4):
         await program.run(is_stopped=True)
@@ -127,7 +228,7 @@ async def test_kills_while_a_letter_waits_for_its_retry_keep_the_order(script):
 
 @staged
 async def test_a_wrongly_suspected_letter_gets_its_turn_beside_one_that_always_kills(script):
-    await store_letters(script, 3)
+    await store_letters(script, 3, key=own_key)
     program = Program({0, 1})
     for _ in range(4):
         await program.run()

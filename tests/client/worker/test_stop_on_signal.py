@@ -117,7 +117,7 @@ def test_a_signal_stops_a_replay_after_its_running_handler(address, topic):
     with sync.Consumer(address, auto_offset_reset="earliest") as consumer:
         consumer.assign_topics(topic)
         consumer.process(lambda _: 1 / 0, on_error=policy, until_end=True)
-        assert consumer.replay(handle, policy, stop_on_signal=True) == (1, 0)
+        assert consumer.replay(handle, policy, stop_on_signal=True) == (1, 9)
     with sync.Consumer(address) as consumer:
         assert consumer.replay(lambda _: None, policy) == (9, 0)
 

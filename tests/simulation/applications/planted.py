@@ -10,7 +10,7 @@ SCHEDULE, ATTEMPTS = "client/worker/schedule.py", "client/worker/attempts.py"
 BATCHES, LEDGER = "client/worker/batch_schedule.py", "client/worker/ledger.py"
 REPLAY, POSITIONS = "client/worker/replay.py", "client/consumer/commit_positions.py"
 QUEUE, LETTERS = "client/worker/queue/", "client/worker/letters/writer.py"
-LAST = QUEUE + "last_deliveries.py"
+LAST, STATES = QUEUE + "last_deliveries.py", "client/worker/replay_letters.py"
 PLANTED_IN_CLIENT = {
     # Membership
     "no_heartbeats_in_a_rebalance": Planted(
@@ -113,38 +113,40 @@ PLANTED_IN_CLIENT = {
     # `replay`
     "replay_waits_for_any_partition": Planted(REPLAY, "if all(stable_ends[", "if any(stable_ends[", 79),
     "replay_waits_for_the_first_partition": Planted(
-        REPLAY, "transactions(partitions)", "transactions(partitions[:1])", 79
+        REPLAY, "for_transactions(partitions)", "for_transactions(partitions[:1])", 79
     ),
     "replay_waits_for_the_stable_ends": Planted(
-        REPLAY, " ends = await self._receipt_reader", " ends = await self._letter_reader", 25
+        REPLAY, " ends = await self._uncommitted_reader", " ends = await self._committed_reader", 25
     ),
     "replay_aborts_no_predecessor": Planted(REPLAY, "await options.producer.start()", "pass", 25),
     "aborted_receipt_counts": Planted(
-        REPLAY, "_read_receipts(self._letter_reader", "_read_receipts(self._receipt_reader", 79
+        REPLAY,
+        "_committed_reader = new_reader(IsolationLevel.READ_",
+        "_committed_reader = new_reader(IsolationLevel.READ_UN",
+        79,
     ),
     "open_transaction_hides_receipts": Planted(
         REPLAY, "IsolationLevel.READ_UNCOMMITTED", "IsolationLevel.READ_COMMITTED", 63
     ),
     "aborted_letter_is_replayed": Planted(
-        REPLAY, "IsolationLevel.READ_COMMITTED", "IsolationLevel.READ_UNCOMMITTED", 25
-    ),
-    "receipts_of_one_partition_are_read": Planted(
-        REPLAY, "await reader.consumer.assign(partitions)", "await reader.consumer.assign(partitions[:1])", 25
-    ),
-    "offsets_of_two_partitions_are_compared": Planted(REPLAY, "if letter.partition == self.partition:", "if True:", 49),
-    "receipt_finishes_a_later_letter": Planted(REPLAY, "return letter.offset < self.offset", "return True", 49),
-    "receipt_finishes_no_late_copy": Planted(
-        REPLAY, "return letter.timestamp_ms <= self.timestamp_ms", "return False", 63
-    ),
-    "letter_needs_all_its_receipts": Planted(
-        REPLAY, "is_finished = any(", "is_finished = letter_id in self._receipts and all(", 25
-    ),
-    "each_copy_is_replayed": Planted(
         REPLAY,
-        "self._claims.setdefault(letter_id, place) != place",
-        "not self._claims.setdefault(letter_id, place)",
+        "_letter_reader = new_reader(IsolationLevel.READ_",
+        "_letter_reader = new_reader(IsolationLevel.READ_UN",
         25,
     ),
+    "receipts_of_one_partition_are_read": Planted(
+        REPLAY, "self._letters.read(partition, record)", "partition or self._letters.read(partition, record)", 25
+    ),
+    "offsets_of_two_partitions_are_compared": Planted(STATES, "if other.partition == self.partition:", "if True:", 49),
+    "receipt_finishes_a_later_letter": Planted(STATES, "return other.offset < self.offset", "return True", 49),
+    "receipt_finishes_no_late_copy": Planted(
+        STATES, "return other.timestamp_ms <= self.timestamp_ms", "return False", 63
+    ),
+    "letter_needs_all_its_receipts": Planted(STATES, "if self.receipts and any(", "if self.receipts and all(", 25),
+    "each_copy_is_replayed": Planted(
+        STATES, "if letter.place is None and letter.is_due(copy):", "if letter.is_due(copy):", 25
+    ),
+    "unseen_letter_is_not_counted": Planted(STATES, "return any(map(self.is_due, self.copies))", "return False", 25),
     "batch_gets_one_receipt": Planted(
         REPLAY, "map(self._store_receipt, given)", "map(self._store_receipt, given[:1])", 49
     ),
@@ -211,7 +213,7 @@ PLANTED_IN_CLIENT = {
     "provisional_letter_is_not_sent": Planted(
         LETTERS, "partition = await self._sender.send(record, headers)", "partition = 0", 60
     ),
-    "job_starts_before_its_letter": Planted(LAST, "return not self._holds", "return True", 60),
+    "job_starts_before_its_letter": Planted(LAST, "return self._holds.is_empty", "return True", 60),
     "retry_starts_before_a_letter": Planted(
         "client/worker/assembly.py", "return last_deliveries.may_start_jobs()", "return True", 60
     ),

@@ -228,14 +228,24 @@ class Replayer(WorkerApplication):
         elif producer is None and not self.stage.was_disturbed(began):
             is_reported = self.cancellations or any("abandoned" in one for one in self.warnings[warnings:])
             require(result.finished == len(self._finished) or is_reported, "stop leaves no receipt", self, result)
+        if self._tried or not self.is_closing:  # a stop may cut the first read short
+            self._check_count(result, began)
         require(result.finished <= len(self._finished), "wrong result", self, result, "for", self._finished)
         for letter in self._finished if result.finished == len(self._finished) else ():
             letter.is_confirmed = True
 
+    def _check_count(self, result, began):
+        """A letter that was there at the start and that no handler has finished must keep its topic from a trim."""
+        own = [letter for letter in self.archive.letters if letter.group == self.archive.name]
+        left = [letter for letter in own if letter.stored_at < began and not letter.is_handled]
+        require(result.unfinished >= len(left), "letter is not counted", self, result, "for", left)
+
     def _check_end(self, result, began, reaches_all):
-        """Without a producer, a replay leaves the letters behind an open transaction to the next one."""
-        expected = len(self._finished), len(self._tried - self._finished)
-        require(result == expected, "wrong result", self, result, "for", expected)
+        """Without a producer, a replay counts the letters behind an open transaction, and leaves them to the next."""
+        still_bad = len(self._tried - self._finished)
+        is_any_hidden = not self.archive.has_producer and (not reaches_all or self.archive.hidden_until >= began)
+        is_right = result.unfinished >= still_bad if is_any_hidden else result.unfinished == still_bad
+        require(is_right and result.finished == len(self._finished), "wrong result", self, result, "for", self._tried)
         for letter in self.archive.letters if reaches_all else ():
             is_due = letter.group == self.archive.name and letter.stored_at < began and not letter.is_handled
             require(letter in self._tried or not is_due, "letter is left out", self, letter)

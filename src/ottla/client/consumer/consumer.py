@@ -109,7 +109,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         )
         # Add no attribute to this class; put new state in the core. Applications subclass `Consumer`, and a new name
         # such as `_core` could collide with one of theirs. Python mangles `__core`, so that name cannot collide. The
-        # five names below it were already in a release, so no working subclass uses them.
+        # five names below it are safe as long as they stay the same, because any subclass that works avoids them.
         self.__core = core
         # Despite its name, this always exists. It runs `process`, `transform` and `replay`, and closes the consumer.
         self._running_call = ConsumerCalls(core, self, self._letter_reader)
@@ -669,8 +669,9 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         is handled once, but one that fails again afterwards is a new letter. Letters of aborted transactions are left
         out. Those behind an open transaction wait for the next replay; with `producer`, this one waits for them.
 
-        A letter that kills or hangs the process blocks no other for good. After a replay has died, the next one begins
-        with one letter at a time. If two of those die in the same letter, later replays log it, and run it last.
+        If a replay dies without having finished a letter, the next one begins with one letter at a time. If two of
+        those die or hang in the same letter, later replays log it, and run it last. Only the letters that must follow
+        it under `order` wait for it.
 
         Args:
             handler: As for `process`. Its record has the topic, partition, offset and timestamp of the one that failed.
@@ -686,7 +687,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             stop_on_signal: As for `process`.
 
         Returns:
-            How many letters are finished now, and how many are still bad.
+            How many letters this call has finished, and how many are left.
 
         Raises:
             Exception: The handler has kept failing with an error that shows a bug.

@@ -10,10 +10,21 @@ dead-letter topic before it takes a risk, and the next replay reads which mark w
 | `started` | It was running letters, perhaps many at once | It *searches*: it runs letters alone, and marks each |
 | A letter's id | It was running only that letter | It searches again, unless the letter was a suspect already |
 
-A letter in which two replays have died is a *suspect*, and runs after all other letters. One death is not enough,
-because a replay may be killed for any reason, such as a scheduler's time limit, and later letters of the same key
-overtake a suspect. While there is a suspect, one death is enough for other letters, since such letters seldom come
-alone. A suspect gets no receipt until its handler has finished, so a wrong suspicion loses nothing.
+Most replays that die have met no such letter, but only a scheduler's time limit. A search would slow down each of their
+runs. So there is one exception to the table: no search follows a replay that has made *progress*, which means that it
+has stored a receipt. A letter that kills is still found, because the letters around it run out, and then a replay dies
+without progress. New letters could hide that for ever, so `needs_search` does not count their receipts.
+
+A letter in which two searches have died is a *suspect*. A replay logs a suspect, and runs it after all letters that
+need not wait for it. One death is not enough, because a search may meet a time limit too. While there is a suspect, one
+death is enough for other letters, since such letters seldom come alone.
+
+A harmless letter can become a suspect, for example if its handler hangs during a long outage. That only delays the
+letter: it gets no receipt until its handler has returned, and the later letters of its key wait for it.
+
+For example, letter 3 of a topic kills every replay. The first replay finishes letters 0 to 2 and dies. That was
+progress, so the second runs as usual, and dies without a receipt. The third and the fourth search, and die after the
+mark of letter 3. The fifth logs letter 3, finishes the letters of all other keys, and only then dies in letter 3.
 
 A usual replay stores two marks, however many letters it runs. Marking each letter would grow the topic without bound,
 because the letters that are still bad run in every replay.
@@ -36,6 +47,7 @@ from ottla.client.worker.batched import Batched
 from ottla.client.worker.jobs import Job
 from ottla.client.worker.letters import letter_format
 from ottla.client.worker.options import ProcessOptions
+from ottla.client.worker.replay_letters import ReplayLetters, Stored
 from ottla.client.worker.retries import raise_if_retry
 from ottla.errors import KafkaError
 from ottla.records.record import Record
@@ -60,10 +72,14 @@ class MarkHistory:
     """What the marks of one group say about its earlier replays. No I/O."""
 
     def __init__(self, group_id: str | None) -> None:
-        self.needs_search = False
-        """Whether the last replay has died, other than in a letter that was a suspect already."""
         self._group_id = group_id
         self._last_mark = IDLE
+        self._has_unexplained_death = False
+        """Whether the last replay has died, other than in a letter that was a suspect already."""
+        self._last_start: Stored | None = None
+        """The last mark `started`."""
+        self._start_before: Stored | None = None
+        """The mark directly before `_last_start`, if that was `started` too: two replays in a row have then died."""
         self._deaths: dict[bytes, int] = {}
         """For a letter's id, how many replays have died in it. The letter that was tried longest ago comes first."""
 
@@ -73,16 +89,33 @@ class MarkHistory:
         is_any_confirmed = any(count >= DEATHS_OF_SUSPECT for count in self._deaths.values())
         return list(self._deaths) if is_any_confirmed else []
 
+    def needs_search(self, letters: ReplayLetters) -> bool:
+        """Return whether the last replay has died without progress, and not in a letter that was a suspect already."""
+        if not self._has_unexplained_death:
+            return False
+        if self._last_start is None:  # retention has deleted that mark
+            return True
+        # Only a receipt for a letter that was there at the start is progress. A queue's workers store receipts too, for
+        # the provisional letters of their own jobs, and say nothing about the replay by that.
+        #
+        # After two deaths in a row, the letter must have been there at the earlier start. Suppose that one letter hangs
+        # every replay, and a new letter arrives between any two. Each replay would finish the new letter beside the one
+        # that hangs, and none would ever search. A replay that was merely short of time leaves old letters to the next.
+        old_letters_end = self._start_before or self._last_start
+        return not letters.has_receipt(after=self._last_start, for_letter_before=old_letters_end)
+
     def read(self, record: Record) -> None:
-        """Take the next record of the topic, which may be a mark."""
+        """Take the next record of `MARK_PARTITION`, which may be a mark."""
         mark = dict(record.headers).get(MARK)
         if mark is None or letter_format.header_text(record, MARK_GROUP) != self._group_id:
             return
-        # Each replay begins with `started`. Any other mark shows that the same replay has survived its previous letter.
-        if mark != STARTED:
+        if mark == STARTED:
+            self._start_before = self._last_start if self._last_mark == STARTED else None
+            self._last_start = Stored(MARK_PARTITION, record.offset, record.timestamp)
+        else:  # each replay begins with `started`, so this mark shows that a replay has survived its previous letter
             self._deaths.pop(self._last_mark, None)
         self._last_mark = mark
-        self.needs_search = mark != IDLE and mark not in self.suspects
+        self._has_unexplained_death = mark != IDLE and mark not in self.suspects
         if mark not in (STARTED, IDLE):  # this counts as a death, until the next mark shows otherwise
             self._deaths[mark] = self._deaths.pop(mark, 0) + 1
 
@@ -112,6 +145,11 @@ class MarkWriter:
             self._has_failed = True
             message = "the replay cannot mark its progress in %s, so a letter that kills it will not be found: %r"
             _log.info(message, self._topic, error)
+
+    async def start_again(self) -> None:
+        """Mark that the replay has survived the last letter that ran alone, and now runs many at once."""
+        await self.store(IDLE)  # `started` directly after a letter's mark would mean a death in that letter
+        await self.store(STARTED)
 
 
 class MarkedCalls:

@@ -32,6 +32,7 @@ class DeadLetters:
 
     A queue's worker also stores each job before its last delivery runs, so that a crash cannot lose the job. Such a
     letter has the header `ottla.dead.provisional`. If the job succeeds, a receipt follows, and `replay` leaves it out.
+    If the job is bad, or a stop leaves it unfinished, an ordinary letter follows.
 
     Any other failure is retried, for ever unless `max_attempts` is set. So is a failure to store the record. The delay
     doubles from 0.1 s to 30 s. With `until_end`, two errors are raised after `api_timeout_ms`: the topic's refusal of a
@@ -86,11 +87,12 @@ DeadLetters.__setstate__ = _set_state  # type: ignore[attr-defined]
 
 
 class ReplayResult(NamedTuple):
-    """What `Consumer.replay` has done. After a stop, the letters that it has not reached are not counted.
+    """What `Consumer.replay` has done, and what is left.
 
     Attributes:
         finished: How many letters it has handled.
-        unfinished: How many it has tried and left for the next replay, because they are still bad.
+        unfinished: How many of the group's letters it has left for the next replay, because they are still bad or it
+            has not reached them. A replay that is stopped before it has read the topic once counts too few.
     """
 
     finished: int
