@@ -961,7 +961,7 @@ OTTLA_SETTINGS: Final = table(
                 "`orders:3,prices:1:1:compact`. `--topic` and `KAFKA_CREATE_TOPICS` add to it. Write a list of "
                 "`ottla.required.groups` without spaces, and put a space before the next topic."),
 )  # fmt: skip
-"""Ottla's settings. DescribeConfigs returns them only when they are requested by name."""
+"""Ottla's settings. DescribeConfigs returns them only when they are set dynamically or requested by name."""
 
 BROKER_SETTINGS: Final[Mapping[str, Setting]] = {**KAFKA_BROKER_SETTINGS, **OTTLA_SETTINGS}
 """All static broker settings."""
