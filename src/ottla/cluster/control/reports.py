@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Final, NamedTuple
 
+from ottla.cluster.database.current_reports import CURRENT_EXPIRIES, IS_CURRENT
 from ottla.cluster.database.sessions import Connection, DatabaseSession
 
 _POLL_SECONDS: Final = 0.1
@@ -28,15 +30,18 @@ class Report(NamedTuple):
     """The other warnings that do not make it fail. None in the report of a release up to 0.10.0."""
     cap_policy: str | None = None
     """None in the report of a release up to 0.11.0, whose cap protects no records."""
+    version: str | None = None
+    """None in the report of a release up to 0.12.0."""
 
 
 async def publish_report(connection: Connection, node_id: int, report: Report, valid_seconds: float) -> float:
     """Return the database's time, in seconds since 1970."""
+    content = json.dumps({"valid_seconds": math.ceil(valid_seconds), **report._asdict()})
     now: float = await connection.fetchval(
         """insert into report values ($1, $2, now() + $3::interval)
            on conflict (node_id) do update set content = excluded.content, expires_at = excluded.expires_at
            returning extract(epoch from now())::float""",
-        *(node_id, json.dumps(report._asdict()), timedelta(seconds=valid_seconds)),
+        *(node_id, content, timedelta(seconds=valid_seconds)),
     )
     return now
 
@@ -50,7 +55,7 @@ async def wait_for_new_reports(session: DatabaseSession) -> None:
 
     async def read() -> set[object]:
         async with session.use() as connection:
-            return set(await connection.fetch("select node_id, expires_at from report where expires_at > now()"))
+            return set(await connection.fetch(CURRENT_EXPIRIES))
 
     unchanged = await read()
     while unchanged:
@@ -60,7 +65,7 @@ async def wait_for_new_reports(session: DatabaseSession) -> None:
 
 async def read_reports(connection: Connection, *, even_if_expired: Sequence[int] = ()) -> dict[int, Report]:
     """Return the reports of the running brokers by node id, without any fields that a later release has added."""
-    query = "select node_id, content from report where expires_at > now() or node_id = any($1::integer[]) order by 1"
+    query = f"select node_id, content from report where {IS_CURRENT} or node_id = any($1::integer[]) order by 1"
     rows = await connection.fetch(query, even_if_expired)
     return {node_id: Report._make(map(json.loads(content).get, Report._fields)) for node_id, content in rows}
 
@@ -68,6 +73,6 @@ async def read_reports(connection: Connection, *, even_if_expired: Sequence[int]
 async def can_another_lead(connection: Connection, node_id: int) -> bool:
     """Return whether another broker reports that it can lead. Unlike the reports, the result always fits a packet."""
     # This searches the text, because PostgreSQL refuses JSON in which a problem quotes a NUL character.
-    query = """select exists (
-        select from report where node_id <> $1 and expires_at > now() and strpos(content, '"can_lead": true') > 0)"""
+    query = f"""select exists (
+        select from report where node_id <> $1 and {IS_CURRENT} and strpos(content, '"can_lead": true') > 0)"""
     return bool(await connection.fetchval(query, node_id))

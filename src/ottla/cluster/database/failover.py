@@ -10,6 +10,7 @@ from typing import Final
 import asyncpg
 
 from ottla.cluster.database.connector import is_standby_missing
+from ottla.cluster.database.current_reports import CURRENT_EXPIRIES
 from ottla.cluster.database.sessions import Database, DatabaseSession
 from ottla.cluster.errors import ClusterError, DatabaseError
 
@@ -78,7 +79,7 @@ async def _has_running_brokers(session: DatabaseSession) -> bool:
     async def read() -> set[object]:
         async with session.use() as connection:
             try:
-                return set(await connection.fetch("select node_id, expires_at from report where expires_at > now()"))
+                return set(await connection.fetch(CURRENT_EXPIRIES))
             except asyncpg.UndefinedTableError:
                 return set()
 

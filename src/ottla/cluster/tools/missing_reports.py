@@ -17,12 +17,13 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 from uuid import UUID
 
+from ottla.cluster.database.current_reports import IS_CURRENT
 from ottla.cluster.database.sessions import DatabaseSession
 
 RENEWALS: Final = 5
 """A report takes one commit, and may wait for that of a claim. This many renewals take at least twice as long."""
 _POLL_SECONDS: Final = 0.1
-_LOOK: Final = """select id, beat, timeout_ms, expires_at, coalesce(expires_at > now(), false)
+_LOOK: Final = f"""select id, beat, timeout_ms, expires_at, coalesce({IS_CURRENT}, false)
     from lease left join report using (node_id) where id = any($1::uuid[]) and not fenced"""
 
 

@@ -1,0 +1,19 @@
+"""Decides which rows of the table `report` count, for all queries that read it. See `control/reports.py`.
+
+A report expires by the database's clock. If that clock is set back, as it can be by a failover, the last report of a
+dead broker would count for that much longer. So a report begins by stating for how long it is valid. One that expires
+later than that from now was written before the clock was set back, and does not count. A running broker soon writes
+another.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+# This searches the text, because PostgreSQL refuses JSON in which a problem quotes a NUL character.
+_VALID_SECONDS: Final = """coalesce(substring(content from '^."valid_seconds": ([0-9]+)')::integer, 30)"""
+"""Releases up to 0.12.0 do not state it. Their reports last for 10 s, or longer while the database is slow."""
+
+IS_CURRENT: Final = f"(expires_at > now() and expires_at <= clock_timestamp() + {_VALID_SECONDS} * interval '1 s')"
+CURRENT_EXPIRIES: Final = f"select node_id, expires_at from report where {IS_CURRENT}"
+"""Its result changes whenever a report is replaced or ceases to count."""
