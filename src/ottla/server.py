@@ -268,7 +268,7 @@ class Server:
             if configured.is_secured:
                 from ottla.dialects.secure import SecureListeners
 
-                self.secure_listeners = self.secure_listeners or SecureListeners(broker, self._offload)
+                self.secure_listeners = self.secure_listeners or SecureListeners(broker, self._offload, local_host_name)
                 dialect = await self.secure_listeners.secure(configured, dialect)
             listener = ProtocolListener(
                 configured.name,

@@ -1,14 +1,22 @@
 """A certificate that the broker refuses, or that its clients would, is a problem until it is corrected."""
 
+import asyncio
+import socket
+import ssl
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
+from ottla.client.errors import ConnectionLost
+from ottla.dialects.rejections import MEMORY_SECONDS, MIN_HANG_UPS, Rejections
+from ottla.health.health import ProblemKind
 from ottla.security.tls.certificates import LOCAL_HOSTS, KeyPair, create_authority, issue_certificate
+from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import running_broker
-from tests.security.support import BROKER, CA, TLS_LISTENER, asynchronous
+from tests.security.support import BROKER, CA, TLS_CLIENT, TLS_LISTENER, asynchronous, principal
 from tests.support.polling import until
 
 
@@ -84,3 +92,74 @@ async def test_the_name_does_not_matter_where_it_is_not_verified(store):
         await until(lambda: problems(running))
         store(OTHER_NAME)
         await until(lambda: not problems(running))
+
+
+def is_name_rejected(running):
+    return any(problem.kind is ProblemKind.CERTIFICATE_NAME for problem in running.broker.health.problems())
+
+
+def shake_hands(running, *, checks_name=True, trusted=CA):
+    """Connect as a client that reports a rejection in an alert."""
+    context = ssl.create_default_context(cadata=trusted.certificate)
+    context.check_hostname = checks_name
+    host, port = running.address.split(":")
+    with suppress(ssl.SSLError), socket.create_connection((host, int(port))) as plain:
+        context.wrap_socket(plain, server_hostname=host).close()
+
+
+async def reject_with_an_alert(running):
+    await asyncio.to_thread(shake_hands, running)
+
+
+async def reject_by_hanging_up(running):
+    for _ in range(MIN_HANG_UPS):
+        with pytest.raises(ConnectionLost):
+            await principal(running, TLS_CLIENT)
+
+
+@pytest.mark.parametrize("reject", [reject_with_an_alert, reject_by_hanging_up])
+@asynchronous
+async def test_a_missing_name_that_clients_reject_is_a_problem_until_the_certificate_is_replaced(store, reject):
+    async with running_broker(store(OTHER_NAME) | {"ssl.endpoint.identification.algorithm": ""}) as running:
+        await reject(running)
+        await until(lambda: is_name_rejected(running))
+        assert "lacks the advertised name 127.0.0.1" in problems(running)
+        assert not running.server.readiness_problems()
+        store(BROKER.pem)
+        await until(lambda: not problems(running))
+
+
+@asynchronous
+async def test_other_failed_handshakes_and_clients_that_check_no_name_are_no_rejection(store):
+    async with running_broker(store(OTHER_NAME)) as running:
+        await until(lambda: "mismatch" in problems(running))
+        for _ in range(MIN_HANG_UPS):  # a load balancer's test of the port
+            socket.create_connection(("127.0.0.1", running.server.listeners[0].port)).close()
+        await asyncio.to_thread(shake_hands, running, checks_name=False)
+        await asyncio.to_thread(shake_hands, running, checks_name=False, trusted=create_authority("other"))
+        await until(lambda: running.server.secure_listeners.tls["SSL"].failures)
+        assert not is_name_rejected(running)
+
+
+@asynchronous
+async def test_a_rejection_is_no_problem_of_a_certificate_that_has_the_advertised_name(store):
+    async with running_broker(store(OTHER_NAME) | {"advertised.listeners": "SSL://other.example.com:1"}) as running:
+        await reject_with_an_alert(running)
+        await until(running.server.secure_listeners.tls["SSL"].rejections.recent_client)
+        store(signed_by_the_root(issue_certificate(CA, "broker", ["other.example.com"]), valid_in_days=1).pem)
+        await until(lambda: problems(running))  # so the certificate has been examined
+        assert not is_name_rejected(running)
+
+
+def test_hang_ups_count_only_in_a_row_and_a_rejection_is_forgotten():
+    clock = ManualClock()
+    rejections = Rejections(clock)
+    for _ in range(MIN_HANG_UPS):
+        rejections.note_hang_up("10.0.0.1")
+        rejections.note_success()
+    assert rejections.recent_client() is None
+    for _ in range(MIN_HANG_UPS):
+        rejections.note_hang_up("10.0.0.1")
+    assert rejections.recent_client() == "10.0.0.1"
+    clock.advance(MEMORY_SECONDS)
+    assert rejections.recent_client() is None

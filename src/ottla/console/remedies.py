@@ -73,6 +73,10 @@ ADVICE: Final[Mapping[str, Advice]] = {
     ProblemKind.CERTIFICATE: Advice(
         "A TLS certificate cannot be used", "Replace the key store with a valid one. That needs no restart."
     ),
+    ProblemKind.CERTIFICATE_NAME: Advice(
+        "Clients reject a broker's certificate",
+        "Give the broker a certificate for the name that it advertises, which needs no restart.",
+    ),
     ProblemKind.CHILD: Advice(
         "A process of the broker has stopped", f"The broker starts the process again by itself. {_SEE_LOG}"
     ),
@@ -100,6 +104,9 @@ ADVICE: Final[Mapping[str, Advice]] = {
     ),
     # Only in a cluster
     ProblemKind.ACCESS: Advice("The brokers authorize differently", "Give all brokers the same security settings."),
+    ProblemKind.ADDRESS: Advice(
+        "Brokers advertise the same address", "Give each broker its own `advertised.listeners`, and restart it."
+    ),
     ProblemKind.CACHE: Advice("The cache disk fails", "Check the broker's disk and its free space."),
     ProblemKind.CLOCK: Advice("A clock is wrong", "Synchronize the clocks of the broker and the database."),
     ProblemKind.DATABASE: Advice("The database fails", "Check PostgreSQL, its free space and the network to it."),

@@ -1,4 +1,8 @@
-"""Reports a certificate that cannot be loaded, or that clients would reject, until it is corrected."""
+"""Reports a certificate that cannot be loaded, or that clients would reject, until it is corrected.
+
+A certificate that lacks the advertised name is no proof of a fault, because some clients and proxies do not check the
+name. It becomes a problem of its own kind, which makes `ottla cluster health` fail, only while clients reject it.
+"""
 
 from __future__ import annotations
 
@@ -6,18 +10,26 @@ import logging
 import math
 import time
 from concurrent.futures import Future
-from typing import Final
+from typing import Final, NamedTuple
 
+from ottla.dialects.rejections import Rejections
 from ottla.dialects.work_queue import WorkQueue
 from ottla.health.health import Health, Problem, ProblemKind
 from ottla.security.tls.server import ServerTls
 from ottla.security.tls.stores import KeyStore
-from ottla.security.tls.trial import find_defect, find_lost_trust
+from ottla.security.tls.trial import find_defect, find_lost_trust, lacks_name
 
 TRIAL_SECONDS: Final = 60.0
 """How often an unchanged certificate is tried again, because the dates of its chain begin and end."""
 
 _log = logging.getLogger("ottla.security.tls.server")
+
+
+class Audience(NamedTuple):
+    """The clients of a listener: the name to which it sends them, and how they have reacted to its certificate."""
+
+    advertised_host: str
+    rejections: Rejections
 
 
 class CertificateWatch:
@@ -26,20 +38,31 @@ class CertificateWatch:
     Otherwise only a handshake would reload the store, and a broker that is not ready may get none.
     """
 
-    def __init__(self, port: str, tls: ServerTls, host_name: str | None, health: Health, workers: WorkQueue) -> None:
+    def __init__(
+        self,
+        port: str,
+        tls: ServerTls,
+        host_name: str | None,
+        health: Health,
+        workers: WorkQueue,
+        audience: Audience | None = None,
+    ) -> None:
         """`port` names the port in messages. `host_name` is the name that its clients verify, if that is known."""
         self._port = port
         self._tls = tls
         self._host_name = host_name
         self._health = health
         self._workers = workers
+        self._audience = audience
         self._is_examining = False
+        self._store_without_name: KeyStore | None = None
         self._tried = self._last_accepted = tls.key_store
         self._tried_at = -math.inf
         self._rejection: str | None = None
 
     def refresh(self) -> None:
         """Start an examination, unless one is under way."""
+        self._report_rejected_name()
         if not self._is_examining:
             self._is_examining = True
             self._workers.submit(self, self._examine, self._report)
@@ -63,6 +86,8 @@ class CertificateWatch:
             rejection = f"{lost}; if they do trust its issuer, restart the broker to end this warning"
         if rejection is None:
             self._last_accepted = key_store
+        is_name_missing = self._audience is not None and lacks_name(key_store, self._audience.advertised_host)
+        self._store_without_name = key_store if is_name_missing else None
         self._tried, self._tried_at, self._rejection = key_store, time.monotonic(), rejection
 
     def _report(self, outcome: Future[str | None]) -> None:
@@ -73,3 +98,15 @@ class CertificateWatch:
             self._health.resolve(ProblemKind.CERTIFICATE, self._port)
         else:
             self._health.report(Problem(ProblemKind.CERTIFICATE, self._port, message), _log)
+
+    def _report_rejected_name(self) -> None:
+        audience, is_name_missing = self._audience, self._tls.key_store is self._store_without_name
+        if audience is not None and is_name_missing and (client := audience.rejections.recent_client()):
+            message = (
+                f"clients are rejecting the certificate of {self._port}, which lacks the advertised name "
+                f"{audience.advertised_host} (the last was at {client}); replace the certificate, or correct "
+                "advertised.listeners"
+            )
+            self._health.report(Problem(ProblemKind.CERTIFICATE_NAME, self._port, message), _log)
+        else:
+            self._health.resolve(ProblemKind.CERTIFICATE_NAME, self._port)

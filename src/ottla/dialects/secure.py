@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -26,7 +27,9 @@ if TYPE_CHECKING:
 class SecureListeners:
     """The security layers of a broker's listeners. `sasl` and `tls` hold them by listener name."""
 
-    def __init__(self, broker: Broker, offload: Offload) -> None:
+    def __init__(self, broker: Broker, offload: Offload, default_host: Callable[[], str]) -> None:
+        """`default_host` returns the name that a listener advertises if the settings give it none."""
+        self._default_host = default_host
         self._broker = broker
         # Separate queues, so that a slow identity provider does not delay TLS handshakes.
         self._sasl_workers = WorkQueue(offload)
@@ -55,7 +58,7 @@ class SecureListeners:
         return self.sasl[listener.name]
 
     def _with_tls(self, listener: Listener, inner: Dialect) -> TlsDialect:
-        from ottla.dialects.certificate_watch import CertificateWatch
+        from ottla.dialects.certificate_watch import Audience, CertificateWatch
         from ottla.dialects.tls import TlsDialect
         from ottla.security.tls.server import ServerTls
 
@@ -63,19 +66,22 @@ class SecureListeners:
         self._broker.metadata.settings.watch(tls.configure)
         health, name = self._broker.health, f"listener {listener.name}"
         health.add_check(partial(_check_expiry, name, tls))
-        health.add_refresh(
-            CertificateWatch(name, tls, self._verified_name(listener), health, self._tls_workers).refresh
-        )
-        self.tls[listener.name] = TlsDialect(inner, tls, self._broker, self._tls_workers)
-        return self.tls[listener.name]
+        dialect = self.tls[listener.name] = TlsDialect(inner, tls, self._broker, self._tls_workers)
+        audience = Audience(self._advertised_host(listener) or self._default_host(), dialect.rejections)
+        watch = CertificateWatch(name, tls, self._verified_name(listener), health, self._tls_workers, audience)
+        health.add_refresh(watch.refresh)
+        return dialect
 
     def _verified_name(self, listener: Listener) -> str | None:
         """Return the name that a listener is set to advertise, or None if the settings turn verification off."""
         config = self._broker.config
         algorithm = config.for_listener(listener.name).text("ssl.endpoint.identification.algorithm") or ""
-        if algorithm.lower() != "https":
-            return None
-        return next((one.host for one in config.advertised_listeners if one.name == listener.name and one.host), None)
+        return self._advertised_host(listener) if algorithm.lower() == "https" else None
+
+    def _advertised_host(self, listener: Listener) -> str | None:
+        """Return None if the settings name no host, so that the listener advertises the machine's name."""
+        advertised = self._broker.config.advertised_listeners
+        return next((one.host for one in advertised if one.name == listener.name and one.host), None)
 
 
 def _check_expiry(subject: str, tls: ServerTls) -> list[Problem]:

@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import Final
 
 from ottla.broker.broker import Broker
+from ottla.dialects.rejections import Rejections
 from ottla.dialects.session import Channel, Dialect, Peer, Session
 from ottla.dialects.work_queue import WorkQueue
 from ottla.security.tls.contexts import describe_error
@@ -36,6 +37,7 @@ class TlsDialect:
         self.workers = workers
         self.buffer = memoryview(bytearray(RECEIVE_BYTES))
         self.failures = 0
+        self.rejections = Rejections(broker.clock)
         self.on_failure: Callable[[str], None] = lambda reason: None
         """Gets the reason for each failed handshake. A test broker shows it in its report."""
 
@@ -55,6 +57,7 @@ class TlsSession:
         self._tls: ssl.SSLObject | None = None
         self._session: Session | None = None
         self._is_closed = False
+        self._has_sent_certificate = False
         broker = dialect.broker
         deadline = broker.clock.monotonic() + broker.config.integer("ottla.authentication.timeout.ms") / 1000
         self._timer = broker.timers.call_at(deadline, lambda: self._fail("timed out"))
@@ -95,6 +98,8 @@ class TlsSession:
             self._session.finish()
 
     def lost(self) -> None:
+        if self._has_sent_certificate and self._session is None and not self._is_closed:
+            self._dialect.rejections.note_hang_up(self._peer.host)
         self._is_closed = True
         self._timer.cancel()
         self._dialect.workers.cancel(self)
@@ -116,11 +121,15 @@ class TlsSession:
     def _after_handshake(self, outcome: Future[Peer | None]) -> None:
         if self._is_closed:
             return
-        self._channel.write(self._outgoing.read())  # the next flight, or an alert
+        flight = self._outgoing.read()  # the first has the certificate, unless it is an alert
+        self._has_sent_certificate |= bool(flight)
+        self._channel.write(flight)
         self._channel.resume_reading()
         if error := outcome.exception():
+            self._dialect.rejections.note_error(self._peer.host, error)
             self._fail(describe_error(error))
         elif peer := outcome.result():
+            self._dialect.rejections.note_success()
             self._timer.cancel()
             self._channel.start_encryption(self)
             self._session = self._dialect.inner.connect(self._channel, peer)

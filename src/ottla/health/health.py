@@ -101,6 +101,10 @@ class ProblemKind(StrEnum):
     """Outage: a listener's certificate has expired, so clients reject new connections. Warning: a changed store
     cannot be used, or clients would reject the certificate. Ends when you
     [replace the store](../security/tls.md#renew-a-certificate)."""
+    CERTIFICATE_NAME = "certificate-name"
+    """Warning: a listener's certificate lacks the name that the listener advertises, and clients are rejecting it. Ends
+    when you [replace the certificate](../security/tls.md#renew-a-certificate), or five minutes after the last
+    rejection."""
     CHILD = "child"
     """Warning: the process that serves `--http` or `--registry` has exited or hung. Ends when its successor runs."""
     COORDINATOR = "coordinator"
@@ -133,6 +137,9 @@ class ProblemKind(StrEnum):
     # Only in a cluster
     ACCESS = "access"
     """Warning in a cluster: the broker's authorization settings differ from another broker's. Ends when they agree."""
+    ADDRESS = "address"
+    """Warning in a cluster: several live brokers advertise the same address, so clients cannot reach the partitions of
+    some of them. Ends when you restart them with [addresses of their own](../cluster/README.md#set-up-with-tls)."""
     CACHE = "cache"
     """Outage in a cluster: the cache disk keeps failing."""
     CLOCK = "clock"

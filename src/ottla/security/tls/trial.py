@@ -35,6 +35,11 @@ def find_defect(key_store: KeyStore, host_name: str | None) -> str | None:
     return find_rejection(key_store, _client(issuers[0] if issuers else leaf, host_name), host_name)
 
 
+def lacks_name(key_store: KeyStore, host_name: str) -> bool:
+    """Return whether clients that check the name reject a certificate that other clients accept."""
+    return find_defect(key_store, host_name) is not None and find_defect(key_store, None) is None
+
+
 def find_lost_trust(earlier: KeyStore, renewed: KeyStore) -> str | None:
     """Return why clients that trusted the earlier chain cannot verify the renewed one, or None.
 

@@ -1,0 +1,48 @@
+"""`Rejections`: tells from a listener's TLS handshakes whether clients are rejecting its certificate.
+
+A client that rejects a certificate should say so in an alert. Clients that are built on Python's asyncio, among them
+Ottla's own, hang up instead. So does any client that happens to be closed during its handshake, so hang-ups count only
+if several follow each other. A load balancer's test of the port never counts, because it is sent no certificate.
+"""
+
+from __future__ import annotations
+
+import math
+import ssl
+from typing import Final
+
+from ottla.clock import Clock
+
+MEMORY_SECONDS: Final = 300.0
+"""Long enough for an operator whose client has failed to look at the cluster's health."""
+MIN_HANG_UPS: Final = 3
+_ALERTS: Final = ("SSLV3_ALERT_BAD_CERTIFICATE", "SSLV3_ALERT_CERTIFICATE_UNKNOWN")
+"""What OpenSSL and Go send for a wrong name, and what Java sends."""
+
+
+class Rejections:
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._hang_ups = 0
+        self._last_at = -math.inf
+        self._last_client = ""
+
+    def note_success(self) -> None:
+        self._hang_ups = 0
+
+    def note_error(self, client: str, error: BaseException) -> None:
+        if isinstance(error, ssl.SSLError) and getattr(error, "reason", None) in _ALERTS:
+            self._note_rejection(client)
+
+    def note_hang_up(self, client: str) -> None:
+        """Take a client that was sent the certificate, and closed the connection without a reply."""
+        self._hang_ups += 1
+        if self._hang_ups >= MIN_HANG_UPS:
+            self._note_rejection(client)
+
+    def _note_rejection(self, client: str) -> None:
+        self._last_at, self._last_client = self._clock.monotonic(), client
+
+    def recent_client(self) -> str | None:
+        """Return the address of the last client that rejected the certificate, unless that was long ago."""
+        return self._last_client if self._clock.monotonic() - self._last_at < MEMORY_SECONDS else None
