@@ -274,7 +274,9 @@ SHAPES: Final[dict[str, Shape]] = {
     "cluster health": {
         "cluster_id": "text",
         "state": "text",
-        "brokers": [{"node_id": "number", "address": "text?", "state": "text", "partitions": "number"}],
+        "brokers": [
+            {"node_id": "number", "address": "text?", "state": "text", "partitions": "number", "version": "text?"}
+        ],
         "partitions": "number",
         "problems": ["text"],
         "has_synchronous_standby": "yes/no",

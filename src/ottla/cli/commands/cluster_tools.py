@@ -38,8 +38,8 @@ _SOURCE_SETTINGS: Final = ("metadata.log.dir", "num.recovery.threads.per.data.di
 async def health(settings: Mapping[str, str], as_json: bool) -> int:
     """Show the state of an Ottla cluster and its brokers.
 
-    Waits for each broker's next report. Exits with 1 if a partition has no live leader, or if a broker reports a
-    problem or does not report.
+    Waits for each broker's next report. Exits with 1 if a partition has no live leader, if two brokers advertise the
+    same address, or if a broker reports a problem or does not report.
     """
     from ottla.cluster.tools.health import read_health
 
@@ -49,7 +49,7 @@ async def health(settings: Mapping[str, str], as_json: bool) -> int:
         print_json(found._asdict() | {"brokers": [broker._asdict() for broker in found.brokers]})
     else:
         print_line(f"cluster {found.cluster_id} is {'unhealthy' if found.problems else 'healthy'}")
-        print_table(["broker", "address", "state", "partitions"], found.brokers)
+        print_table(["broker", "address", "state", "partitions", "version"], found.brokers)
         standby = "a" if found.has_synchronous_standby else "no"
         print_line(f"database: {count_text(found.wal_rows, 'WAL row')}, {standby} synchronous standby configured")
         print_line(

@@ -10,6 +10,8 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from typing import Final, Protocol
 
+from ottla._version import __version__
+from ottla.broker.metadata.image import BrokerImage
 from ottla.cluster.control.access_settings import AUTHORIZER, access_settings, disagreements
 from ottla.cluster.control.fitness import Check, Failure, Fitness, Verdict
 from ottla.cluster.control.probe_schedule import ProbeSchedule
@@ -46,6 +48,9 @@ _log = logging.getLogger(__name__)
 class MonitoredBroker(Protocol):
     @property
     def is_member(self) -> bool: ...
+
+    @property
+    def successor(self) -> BrokerImage | None: ...
 
     @property
     def cap_bytes(self) -> int | None: ...
@@ -109,7 +114,7 @@ class Monitor:
 
     async def sign_off(self, *, trusts_database: bool) -> None:
         """Withdraw the report, and make a last claim that covers all of this broker's commits."""
-        if self._has_reported:
+        if self._has_reported and self._member.successor is None:
             with suppress(ClusterError):
                 async with self._session.use_briefly() as connection:
                     await withdraw_report(connection, self._node_id)
@@ -261,6 +266,8 @@ class Monitor:
 
     async def report(self) -> None:
         """Publish this broker's state and ask whether a peer can lead, if the database is available."""
+        if self._member.successor is not None:  # there is one report for each node id, and it is now the successor's
+            return
         self._check_writes()
         report = self._new_report()
         self._has_reported = True
@@ -300,6 +307,7 @@ class Monitor:
             clock_warning=self._clock_warning,
             warnings=warnings,
             cap_policy=self._member.cap_policy,
+            version=__version__,
         )
 
     def _warnings_to_report(self) -> list[str]:
@@ -312,7 +320,8 @@ class Monitor:
         problems = [one for one in self._health.problems() if (one.kind, one.subject) != _NO_REPORT]
         causes = [one.message for one in problems if (one.kind, one.subject) == _PROBLEMS[Check.DATABASE_PROBE]]
         outages = [message for message in self._health.outages() if message not in causes]
-        reported_separately = (ProblemKind.CLOCK, *_ADVISORY_KINDS)
+        # `ottla cluster health` finds shared addresses by itself, also those of brokers of earlier releases.
+        reported_separately = (ProblemKind.CLOCK, ProblemKind.ADDRESS, *_ADVISORY_KINDS)
         warnings = [one.message for one in problems if not one.is_outage and one.kind not in reported_separately]
         return causes + outages + warnings[:MAX_LISTED]
 

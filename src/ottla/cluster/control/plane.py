@@ -1,7 +1,8 @@
 """`ControlPlane`: a broker's membership in its cluster, from joining to handing over.
 
 Each membership has a new lease, whose id is also the incarnation id of the broker's registration. However a lease
-ends, the broker drops all its partitions, and joins again when `fitness.py` says so.
+ends, the broker drops all its partitions, and joins again when `fitness.py` says so. But if another process has taken
+its node id meanwhile, as when a lost host was replaced and then returns, the broker exits.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from uuid import UUID, uuid4
 
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.decision import Decision
-from ottla.broker.metadata.image import ListenerImage
+from ottla.broker.metadata.image import BrokerImage, ListenerImage
 from ottla.broker.metadata.leaders import decide_fence, decide_join, decide_shutdown
 from ottla.broker.metadata.placement import eligible_brokers
 from ottla.broker.metadata.quorum import NO_DIRECTORY
@@ -27,11 +28,12 @@ from ottla.broker.metadata.registration import BrokerIdentity
 from ottla.broker.metadata.state import TopicChanges
 from ottla.broker.runtime.lease import Lease
 from ottla.cluster.control.access_settings import check_enforces_acls, check_matches_peers
+from ottla.cluster.control.addresses import describe_shared_addresses
 from ottla.cluster.control.cap_policy import check_cap_policy
 from ottla.cluster.control.controller import SharedController
 from ottla.cluster.control.halt import check_active, halt
 from ottla.cluster.control.leadership import ClusterLeadership
-from ottla.cluster.control.leases import LeaseKeeper
+from ottla.cluster.control.leases import LeaseKeeper, read_beat
 from ottla.cluster.control.membership import ClusterMembership
 from ottla.cluster.control.monitor import Monitor
 from ottla.cluster.control.peer_identity import PeerIdentity
@@ -49,7 +51,7 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.size_cap import CLUSTER_CAP, POLICY_SETTING
 from ottla.engine import Offload
 from ottla.errors import DuplicateBrokerRegistration
-from ottla.health.health import Health
+from ottla.health.health import Health, Problem, ProblemKind
 from ottla.model import ProducerIdentity, TopicPartition
 from ottla.system.timeouts import timeout_after
 
@@ -92,6 +94,7 @@ class ControlPlane:
         self.membership = ClusterMembership(self._view)
         self.leadership = ClusterLeadership(log, self._lease, offload, self.metadata.refresh, self._fail, self._limits)
         health.add_check(self.leadership.problems)
+        health.add_refresh(partial(self._check_addresses, health))
         self._session = services.database.session()
         self._keeper = LeaseKeeper(services.database.session(), self._view, self)
         self.network = PeerNetwork(self._view, self._lease, self._keeper, self._limits)
@@ -100,6 +103,8 @@ class ControlPlane:
         )
         self._final_seq = 0
         """`confirmed_seq` of the lease that has ended, until the next one is acquired."""
+        self._own_incarnations: set[bytes] = set()
+        """The last membership and all later attempts to join. An attempt can register although it was cancelled."""
         self._eligible: frozenset[int] = frozenset()
         self._tasks = Tasks(self._fail)
         self._joining: asyncio.Task[None] | None = None
@@ -114,6 +119,14 @@ class ControlPlane:
     @property
     def is_member(self) -> bool:
         return self._lease.incarnation_id is not None
+
+    @property
+    def successor(self) -> BrokerImage | None:
+        """The other process that is registered with this broker's node id. Meaningful once this broker has joined."""
+        known = self._view.broker(self._config.node_id)
+        if known is None or known.is_fenced or known.incarnation_id in self._own_incarnations:
+            return None
+        return known
 
     @property
     def cap_bytes(self) -> int | None:
@@ -131,6 +144,13 @@ class ControlPlane:
         if self._lease.is_valid():
             return []
         return [f"cannot renew the lease: {self._keeper.failure or f'{self._services.database.name} does not respond'}"]
+
+    def _check_addresses(self, health: Health) -> None:
+        """Report the shared addresses of all brokers, because the console may reach none of those that share one."""
+        if shared := describe_shared_addresses(one for one in self._view.brokers() if not one.is_fenced):
+            health.report(Problem(ProblemKind.ADDRESS, "cluster", "; ".join(shared)), _log)
+        else:
+            health.resolve(ProblemKind.ADDRESS, "cluster")
 
     async def find_unreachable_peers(self, *, is_large: bool = True) -> list[str]:
         return await self.network.probe(is_large=is_large)
@@ -172,6 +192,7 @@ class ControlPlane:
             raise ClusterError(self.failure.result())
         self._joining.result()
         await self._monitor.report()
+        self._tasks.spawn(self._watch_for_successor())
         self._tasks.spawn(self._monitor.run_database_probes())
         self._tasks.spawn(self._monitor.run_store_probes())
         self._tasks.spawn(self._monitor.run_upload_probes())
@@ -222,6 +243,7 @@ class ControlPlane:
         lease_id, self._final_seq = uuid4(), 0
         await self._keeper.acquire(lease_id, self._peer)
         self.metadata.lease_id = lease_id
+        self._own_incarnations.add(lease_id.bytes)
         await self.metadata.propose(self.metadata.decide_bootstrap)
         while True:
             await self._wait_for_predecessor(is_startup=is_startup)
@@ -230,6 +252,7 @@ class ControlPlane:
                 break
         self._log.attach(lease_id, self)
         self._lease.incarnation_id = lease_id.bytes
+        self._own_incarnations = {lease_id.bytes}
         self._monitor.fitness.note_joined(time.monotonic())
         self._eligible = frozenset()
         self._on_replayed(TopicChanges())
@@ -252,6 +275,24 @@ class ControlPlane:
                 _log.info("waiting for the lease of the previous broker %d to expire", node_id)
                 is_reported = True
             await asyncio.sleep(self._limits.metadata_poll_seconds)
+
+    async def _watch_for_successor(self) -> None:
+        """Raise `ClusterError` once another process has this broker's node id, and is seen to renew its lease.
+
+        A registration alone is not enough. If that process has died, this broker fences it and joins again.
+        """
+        first_beats: dict[bytes, int] = {}
+        while True:
+            await asyncio.sleep(self._limits.watch_seconds)
+            if (successor := self.successor) is None:
+                continue
+            with suppress(DatabaseError):
+                beat = await read_beat(self._session, UUID(bytes=successor.incarnation_id))
+                if beat is not None and beat != first_beats.setdefault(successor.incarnation_id, beat):
+                    raise ClusterError(
+                        f"this broker has been replaced: another broker took node.id {successor.node_id} while this "
+                        "one was out of the cluster; leave this one stopped, or give it a node.id of its own"
+                    )
 
     def end_lease(self, reason: str) -> None:
         """Drop all partitions, fence the lease unless a peer has, and join again once fit."""
@@ -313,7 +354,8 @@ class ControlPlane:
         return self._final_seq if self._lease.incarnation_id is None else self._log.confirmed_seq
 
     def on_renewed(self, expires_at: float) -> None:
-        self._lease.expires_at, self.leadership.has_lapsed = expires_at, False
+        self._lease.renew(expires_at)
+        self.leadership.has_lapsed = False
         self.leadership.notify()
 
     async def _send_clients_away_when_replaced(self) -> None:

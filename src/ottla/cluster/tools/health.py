@@ -10,11 +10,12 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from ottla.broker.metadata.image import BrokerImage, MetadataView
+from ottla.cluster.control.addresses import describe_shared_addresses
 from ottla.cluster.control.cap_policy import describe_policy_difference
 from ottla.cluster.control.halt import check_active
 from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.metadata_log import load_state
-from ottla.cluster.control.reports import read_reports, wait_for_new_reports
+from ottla.cluster.control.reports import Report, read_reports, wait_for_new_reports
 from ottla.cluster.data.usage import read_usage
 from ottla.cluster.database.connector import UNAVAILABLE_FUNCTION
 from ottla.cluster.database.failover import explain_silent_leases, find_missing_standby
@@ -40,12 +41,16 @@ OLD_LEASE_VERSIONS: Final = 1500
 
 
 class BrokerHealth(NamedTuple):
-    """`state` is `live`, `stopping`, `unresponsive` or `offline`."""
+    """`state` is `live`, `stopping`, `unresponsive` or `offline`.
+
+    `version` is None if the broker does not report, or runs a release up to 0.12.0.
+    """
 
     node_id: int
     address: str | None
     state: str
     partitions: int
+    version: str | None = None
 
 
 class ClusterHealth(NamedTuple):
@@ -85,7 +90,7 @@ async def read_health(services: Services) -> ClusterHealth:
     async with session.transaction(SCAN_SECONDS, is_snapshot=True) as connection:
         usage = await read_usage(connection, is_in_database=services.store.is_in_database)
     led = Counter(one.leader for topic in metadata.topics() for one in topic.partitions)
-    brokers = sorted(_describe(broker, live, led[broker.node_id]) for broker in metadata.brokers())
+    brokers = sorted(_describe(one, live, led[one.node_id], reports.get(one.node_id)) for one in metadata.brokers())
     problems = _find_problems(services.state, brokers, led.total())
     problems += [
         f"broker {node_id} renews its lease but does not report, so it may be unable to store records; see its log, "
@@ -95,6 +100,7 @@ async def read_health(services: Services) -> ClusterHealth:
     ]
     if problems and services.state == ACTIVE:
         problems = await explain_silent_leases(services.database, session, problems)
+    problems += describe_shared_addresses(one for one in metadata.brokers() if one.node_id in found)
     problems += [f"broker {node_id}: {problem}" for node_id, report in reports.items() for problem in report.problems]
     if (claim := await read_claim(services)) is not None and not await is_known(session, claim):
         problems.insert(0, str(not_owner(services)))
@@ -137,7 +143,7 @@ def _members(metadata: MetadataView) -> dict[UUID, int]:
     return {UUID(bytes=one.incarnation_id): one.node_id for one in metadata.brokers() if not one.is_fenced}
 
 
-def _describe(broker: BrokerImage, live: set[UUID], partitions: int) -> BrokerHealth:
+def _describe(broker: BrokerImage, live: set[UUID], partitions: int, report: Report | None) -> BrokerHealth:
     if broker.is_fenced:
         state = "offline"
     elif UUID(bytes=broker.incarnation_id) not in live:
@@ -145,7 +151,7 @@ def _describe(broker: BrokerImage, live: set[UUID], partitions: int) -> BrokerHe
     else:
         state = "stopping" if broker.in_controlled_shutdown else "live"
     address = next((f"{listener.host}:{listener.port}" for listener in broker.listeners), None)
-    return BrokerHealth(broker.node_id, address, state, partitions)
+    return BrokerHealth(broker.node_id, address, state, partitions, None if report is None else report.version)
 
 
 async def _describe_old_snapshot(connection: Connection, versions: int) -> list[str]:

@@ -1,0 +1,31 @@
+"""Each broker needs an address of its own, because a client finds a partition's leader by that address alone.
+
+If two brokers advertise the same address, it leads to only one of them. That broker answers requests for the other's
+partitions with NOT_LEADER_OR_FOLLOWER, and the client asks for the leader's address and comes back, for ever.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+
+from ottla.broker.metadata.image import BrokerImage
+
+
+def describe_shared_addresses(brokers: Iterable[BrokerImage]) -> list[str]:
+    """Describe each address that more than one of these brokers advertise, on any of their listeners."""
+    node_ids: defaultdict[tuple[str, int], set[int]] = defaultdict(set)
+    for broker in brokers:
+        for listener in broker.listeners:
+            host = listener.host.lower().removesuffix(".")  # as DNS compares names
+            node_ids[host, listener.port].add(broker.node_id)
+    return [_describe(host, port, sorted(sharing)) for (host, port), sharing in node_ids.items() if len(sharing) > 1]
+
+
+def _describe(host: str, port: int, node_ids: list[int]) -> str:
+    *others, last = map(str, node_ids)
+    address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return (
+        f"brokers {', '.join(others)} and {last} advertise the same address, {address}, so clients cannot reach all "
+        "partitions; give each broker its own advertised.listeners, and restart it"
+    )
