@@ -10,7 +10,12 @@ import sys
 
 import pytest
 
+from ottla.client import sync
+from ottla.client.admin.configs import ConfigResource
+from ottla.config.broker_settings import BROKER_SETTINGS
+from ottla.config.topic_settings import TOPIC_SETTINGS
 from tests.support.pages import ROOT
+from tests.support.process import started
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the script needs bash and GNU's tools")
 
@@ -121,27 +126,72 @@ def test_installing_the_last_release_again_after_a_failed_upgrade_keeps_the_one_
     assert host.roll_back() == "1"
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("releases_with_the_setting", "listing", "version", "message"),
-    [
-        (["2"], "echo orders", "2", "ignores the required groups of orders"),
-        (["2"], "echo", "1", "the broker runs"),
-        (["2"], "exit 1", "1", "cannot tell whether topics have required groups"),
-        (["1", "2"], "echo orders", "1", "the broker runs"),
-    ],
-)
-def test_a_rollback_keeps_the_backlog_of_required_groups(host, releases_with_the_setting, listing, version, message):
+POLICY = "ottla.size.cap.policy"
+
+
+def upgrade_from_a_release_without(host, *unknown):
+    """The previous release has today's tables of settings, less the unknown ones."""
     host.install("1")
     host.install("2")
-    settings = "ottla/config/topic_settings.py"
-    for one in releases_with_the_setting:
-        installed = f"opt/ottla-releases/{one}-sum/lib/python3/site-packages"
-        host.write(f"{installed}/{settings}", (ROOT / "src" / settings).read_text())
-    host.write("opt/ottla/bin/python", listing)
-    assert message in host.run("--rollback").stderr
-    assert host.version() == version
+    for source in ROOT.glob("src/ottla/config/*.py"):
+        text = source.read_text()
+        for name in unknown:
+            text = text.replace(f'"{name}"', "")
+        host.write(f"opt/ottla-releases/1-sum/lib/python3/site-packages/ottla/config/{source.name}", text)
+
+
+def refuses_rollback(host):
+    refused = host.run("--rollback")
+    assert (refused.returncode, host.version(), (host.root / "running").exists()) == (1, "2", True)
+    return refused.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("file", "text"),
+    [
+        ("etc/ottla/server.properties", f"{POLICY}=block"),
+        ("etc/ottla/server.properties", f"ottla.http.tls=true\n {POLICY} : block\r"),
+        ("etc/systemd/system/ottla.service.d/a.conf", f"ExecStart=/opt/ottla/bin/ottla serve \\\n -o {POLICY}=block"),
+        ("etc/systemd/system/ottla.service.d/a.conf", "Environment=KAFKA_OTTLA_SIZE_CAP_POLICY=block"),
+        ("etc/ottla/variables", "KAFKA_CFG_OTTLA_SIZE_CAP_POLICY=block"),
+    ],
+)
+def test_a_rollback_is_refused_if_a_file_has_a_setting_that_the_previous_release_lacks(host, file, text):
+    upgrade_from_a_release_without(host, POLICY)
+    host.write("etc/systemd/system/ottla.service.d/b.conf", host.moved("EnvironmentFile=-/etc/ottla/variables"))
+    host.write(file, text)
+    assert re.findall("release ignores (.*)", refuses_rollback(host)) == [f"{POLICY} in {host.root / file}"]
     assert host.roll_back("--no-check") == "1"
+
+
+@pytest.mark.slow
+def test_a_rollback_is_refused_if_the_previous_release_lacks_a_setting_that_was_set_at_run_time(host):
+    upgrade_from_a_release_without(host, POLICY, "ottla.required.groups")
+    host.write("opt/ottla/bin/python", f'#!/bin/sh\nexec {sys.executable} "$@"')
+    topics = "plain orders:ottla.required.groups=billing"
+    with started(host.root / "var/lib/ottla", f"ottla.topics={topics}") as broker, sync.Admin(broker.address) as admin:
+        admin.alter_configs({ConfigResource.broker(None): {POLICY: "block", "ottla.log.max.total.bytes": "9000000"}})
+        ignored = re.findall("release ignores (.*)", refuses_rollback(host))
+    assert ignored == ["ottla.required.groups of topic orders", f"{POLICY} of broker default"]
+
+
+@pytest.mark.slow
+def test_a_rollback_accepts_every_setting_that_the_previous_release_has(host):
+    """A later release will look for today's settings in the same way."""
+    upgrade_from_a_release_without(host)
+    names = [name for name in (*BROKER_SETTINGS, *TOPIC_SETTINGS) if name.startswith("ottla.")]
+    lines = [f"{name}=ottla.example.com:1" for name in names] + ["#ottla.later=1", "ottla.later="]
+    host.write("etc/ottla/server.properties", "\n".join(lines))
+    assert host.roll_back() == "1"
+
+
+@pytest.mark.slow
+def test_a_broken_release_does_not_bar_the_way_back(host):
+    upgrade_from_a_release_without(host, POLICY)
+    host.write("opt/ottla/bin/python", "exit 1")
+    assert "cannot read the settings that were set at run time" in host.run("--rollback").stderr
+    assert host.version() == "1"
 
 
 @pytest.mark.slow
@@ -159,20 +209,6 @@ def test_an_operators_own_mirror_unit_is_left_alone(host):
     host.install("1")
     assert host.run("--uninstall").returncode == 0
     assert (host.root / "etc/systemd/system/ottla-mirror.service").read_text() == "mine"
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("setting", ["ottla.registry.tls=true", " ottla.http.tls : TRUE\r", "ottla.console.mode=off"])
-def test_a_rollback_does_not_take_the_protection_from_a_port(host, setting):
-    host.install("1")
-    host.install("2")
-    host.write("etc/ottla/server.properties", setting)
-    refused = host.run("--rollback")
-    assert (refused.returncode, host.version(), (host.root / "running").exists()) == (1, "2", True)
-    assert setting.strip() in refused.stderr
-
-    host.write("opt/ottla-releases/1-sum/bin/python", "echo usage: --http-tls")
-    assert host.roll_back() == "1"
 
 
 def upgrade_from_a_unit_that_names_the_data(host, setting):

@@ -25,7 +25,7 @@ from ottla.cli.commands.host.history import Origin, find_candidates
 from ottla.cli.commands.host.machine import ADMIN_LOGIN, CHAIN, KEY, PROGRAM, SERVICE_UNIT, SETTINGS, Machine
 from ottla.cli.commands.host.renewal_script import RENEWAL_SCRIPT
 from ottla.cli.commands.host.repository import Snapshot
-from ottla.cli.commands.host.rollback import find_topics_with_required_groups
+from ottla.cli.commands.host.rollback import find_dynamic_settings
 from ottla.client.config.properties import ClientProperties
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.properties import read_properties
@@ -388,18 +388,20 @@ def test_a_renewal_does_not_depend_on_alertmanager(host, monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_rollback_finds_the_topics_with_required_groups_beside_the_running_broker(host):
-    assert find_topics_with_required_groups(host) == []
-    topics = "plain orders:ottla.required.groups=billing"
-    with started(host.path("/var/lib/ottla"), f"ottla.topics={topics}"):
-        assert find_topics_with_required_groups(host) == ["orders"]
-    host.path("/var/lib/ottla/__cluster_metadata-0").rename(host.path("/var/lib/moved"))
-    assert find_topics_with_required_groups(host) is None
+def test_a_rollback_does_not_take_the_mark_of_a_restore_for_a_setting(host, tmp_path):
+    host.put(SETTINGS, "")
+    backup = str(tmp_path / "backup")
+    with started(tmp_path / "original", "ottla.topics=orders:ottla.required.groups=billing"):
+        assert host.ottla("backup", "create", backup, "--data", str(tmp_path / "original")).code == 0
+    assert host.ottla("backup", "restore", backup, "--in-place").code == 0
+    with started(tmp_path / "backup"):
+        found = find_dynamic_settings([str(host.path(SETTINGS)), "--state-dir", backup])
+    assert found == ["ottla.required.groups of topic orders"]
 
 
-def test_a_rollback_does_not_assume_that_a_cluster_has_no_required_groups(host):
-    host.put(SETTINGS, "ottla.cluster.database=postgresql:///ottla\nottla.cluster.store=database")
-    assert find_topics_with_required_groups(host) is None
+def test_a_rollback_does_not_assume_that_missing_metadata_has_no_settings(host):
+    host.put(SETTINGS, "")
+    assert find_dynamic_settings([str(host.path(SETTINGS)), "--state-dir", str(host.path("/var/lib/ottla"))]) is None
 
 
 SCRIPT_OF_0_10_0 = """\

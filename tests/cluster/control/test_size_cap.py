@@ -2,10 +2,13 @@
 
 import asyncio
 import os
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
+from ottla.cli.commands.host.rollback import find_dynamic_settings
 from ottla.client.admin.admin import NewTopic
 from ottla.client.admin.configs import ConfigResource
 from ottla.cluster.tools.health import read_health
@@ -108,3 +111,12 @@ async def test_a_broker_joins_with_the_explicit_policy_delete_and_health_names_i
     await nodes.start(2, {CLUSTER_CAP: "1000000", POLICY_SETTING: "delete"})
     (warning,) = (await nodes.tool(read_health)).warnings
     assert "can delete protected records on broker 2;" in warning
+
+
+@clustered
+async def test_a_rollback_sees_the_policy_in_the_database(nodes):
+    (node,) = await nodes.start_all(1)
+    await (await nodes.admin(node)).alter_configs({ConfigResource.broker(None): {POLICY_SETTING: "block"}})
+    settings = Path(nodes.cleanup.enter_context(TemporaryDirectory()), "server.properties")
+    settings.write_text(f"ottla.cluster.database={nodes.services['ottla.cluster.database']}")
+    assert await asyncio.to_thread(find_dynamic_settings, [str(settings)]) == [f"{POLICY_SETTING} of broker default"]

@@ -15,7 +15,7 @@ from ottla.broker.metadata.image import MetadataView
 from ottla.broker.metadata.records import MetadataRecord
 from ottla.config.resource_type import ResourceType
 
-_NO_BROKER: Final = "-1"
+NO_BROKER: Final = "-1"
 """The mark is stored as settings of this node id, which no request can change. Kafka and older releases ignore them."""
 _SETTINGS: Final = ("ottla.restore.time.ms", "ottla.restore.producer.id", "ottla.restore.group.epoch")
 """In the order of the mark's fields."""
@@ -40,14 +40,14 @@ class RestoreMark(NamedTuple):
 
     def records(self) -> list[MetadataRecord]:
         """Return the records that store the mark. They must be appended as one batch."""
-        return config_records(ResourceType.BROKER, _NO_BROKER, dict(zip(_SETTINGS, map(str, self), strict=True)))
+        return config_records(ResourceType.BROKER, NO_BROKER, dict(zip(_SETTINGS, map(str, self), strict=True)))
 
 
 _NEVER_RESTORED: Final = RestoreMark()
 
 
 def read_restore_mark(view: MetadataView) -> RestoreMark:
-    stored = view.configs(ResourceType.BROKER, _NO_BROKER)
+    stored = view.configs(ResourceType.BROKER, NO_BROKER)
     if not stored:
         return _NEVER_RESTORED
     return RestoreMark(*(int(stored.get(name, 0)) for name in _SETTINGS))

@@ -1,32 +1,69 @@
-"""What `contrib/install --rollback` needs to know of the data. The script runs this module as a program."""
+"""Lists the `ottla.*` settings that were set at run time, for `contrib/install --rollback`, which runs this module.
+
+The arguments are those of `ottla serve`. Each line of the output has a setting's name and the place where it is set,
+such as `ottla.required.groups of topic orders`. The exit code is 1 if the metadata cannot be read.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import sys
+from collections.abc import Iterator, Sequence
 
-from ottla.cli.commands.host.machine import SETTINGS, Machine
-from ottla.config.required_groups import parse_groups
-from ottla.config.topic_settings import REQUIRED_GROUPS
+from ottla.broker.metadata.restore_mark import NO_BROKER
+from ottla.broker.metadata.state import MetadataState
+from ottla.cli.commands.host.machine import SETTINGS, STATE_DIRECTORY
+from ottla.cli.serve.command import serve_parser
+from ottla.cli.serve.config import read_storage_config
+from ottla.config.properties import read_properties
+from ottla.config.resource_type import ResourceType
 from ottla.engines.expected_logs import read_metadata
 from ottla.storage.fs.read_only import read_only_filesystem
+from ottla.storage.partitions.registry import directory_paths
 
 
-def find_topics_with_required_groups(machine: Machine) -> list[str] | None:
-    """Return their names from a single broker's files, or None for a cluster or unreadable metadata.
+def find_dynamic_settings(serve_arguments: Sequence[str]) -> list[str] | None:
+    """Return the lines of the output, or None if no log directory has readable metadata.
 
-    That needs no login, and the broker may be stopped.
+    This reads the metadata where it is stored, so it needs no login, and the broker may be running or stopped.
     """
-    if machine.read_properties(SETTINGS).get("ottla.cluster.database"):
-        return None
-    directories = machine.used_data_directories()
-    for directory in directories:
+    options = serve_parser().parse_args(serve_arguments)
+    if database_url := read_properties(options.properties).get("ottla.cluster.database"):
+        return sorted(_describe_settings(asyncio.run(_read_cluster_metadata(database_url))))
+    for directory in directory_paths(read_storage_config(options)):
         if (metadata := read_metadata(read_only_filesystem(), directory)) is not None:
-            return sorted(topic.name for topic in metadata.topics() if parse_groups(topic.configs.get(REQUIRED_GROUPS)))
-    return None if directories else []
+            return sorted(_describe_settings(metadata))
+    return None
+
+
+async def _read_cluster_metadata(database_url: str) -> MetadataState:
+    """Unlike `open_services`, this never migrates the tables, which would be a poor start for a rollback."""
+    from ottla.cluster.control.metadata_log import load_state
+    from ottla.cluster.database.sessions import Database
+    from ottla.cluster.limits import COMMAND_LIMITS
+
+    database = Database(database_url)
+    try:
+        async with database.session().use(COMMAND_LIMITS.scan_seconds) as connection:
+            return await load_state(connection, cluster_id="")
+    finally:
+        database.close()
+
+
+def _describe_settings(metadata: MetadataState) -> Iterator[str]:
+    for kind in (ResourceType.BROKER, ResourceType.TOPIC):
+        for resource in metadata.config_resources(kind):
+            if (kind, resource) == (ResourceType.BROKER, NO_BROKER):
+                continue  # a restore keeps its mark there, which is no setting and cannot be removed
+            for name, value in metadata.configs(kind, resource).items():
+                if name.startswith("ottla.") and value:
+                    yield f"{name} of {kind.name.lower()} {resource or 'default'}"
 
 
 if __name__ == "__main__":
-    names = find_topics_with_required_groups(Machine())
-    if names is None:
-        sys.exit(1)
-    print(", ".join(names))
+    # The script of 0.12.0 and earlier passes no arguments.
+    found = find_dynamic_settings(sys.argv[1:] or [SETTINGS, "--state-dir", STATE_DIRECTORY])
+    if found is None:
+        sys.exit("found no readable metadata in the log directories")
+    for line in found:
+        print(line)
