@@ -136,10 +136,11 @@ def test_blocks_beyond_the_end_of_a_segment_are_released_before_a_record_is_refu
             assert all([await scene.accepts("orders", 600_000) for _ in range(2)])
             segment = sorted(tmp_path.glob("orders-0/*.log"))[position]
             before = segment.read_bytes(), segment.stat().st_mtime_ns
-            with segment.open("r+b") as file:
-                preallocate(file.fileno(), DISK_BYTES - MIB)
-            os.utime(segment, ns=(before[1], before[1]))
-            assert await scene.accepts("letters", MIB - 1000)
+            for _ in range(2):  # XFS allocates them again at the next append
+                with segment.open("r+b") as file:
+                    preallocate(file.fileno(), DISK_BYTES - MIB)
+                os.utime(segment, ns=(before[1], before[1]))
+                assert await scene.accepts("letters", MIB - 1000)
             assert (segment.read_bytes(), segment.stat().st_mtime_ns) == before
 
     asyncio.run(scenario())

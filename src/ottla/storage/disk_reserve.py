@@ -120,8 +120,8 @@ class DiskReserve:
         self._space = context.space
         self._size_of = size_of
         self._open_logs = open_logs
-        self._may_release_blocks = True
-        """Releasing spare blocks visits every open segment, so it is done at most once between two regular looks."""
+        self._padded_logs: list[PartitionLog] | None = None
+        """The logs that gave back spare blocks when all logs were visited. None if a regular look has followed."""
         self._volumes: dict[LocalLogDirectory, Volume] = {}
         self._shortages: dict[LocalLogDirectory, _Shortage] = {}
 
@@ -137,7 +137,7 @@ class DiskReserve:
         if directory not in self._volumes:  # it has only the metadata log
             return
         self._volumes[directory] = volume
-        self._may_release_blocks = True
+        self._padded_logs = None
         self._space.ask_guards_again()
         shortage = self._shortages.get(directory)
         if shortage is None:
@@ -164,8 +164,7 @@ class DiskReserve:
 
     def _look_and_admit(self, topic: str, config: LogConfig, directory: LocalLogDirectory, size_bytes: int) -> None:
         volume = self.look_at(directory)
-        if not volume.has_room(size_bytes) and self._may_release_blocks:
-            self._release_spare_blocks()
+        if not volume.has_room(size_bytes) and self._release_spare_blocks():
             volume = self.look_at(directory)
         self._volumes[directory] = volume
         if volume.has_room(size_bytes):
@@ -184,16 +183,17 @@ class DiskReserve:
             raise OutOfSpace(f"the broker's disk is too full for more records of {topic}")
         shortage.taken_bytes[topic] += size_bytes
 
-    def _release_spare_blocks(self) -> None:
-        """Visit only the open files, because XFS releases the spare blocks of a file when it is closed."""
-        self._may_release_blocks = False
-        for log in self._open_logs:
-            if log.failure is not None or log.config.preallocate:  # that setting asks for the spare blocks
-                continue
-            for segment in log.segments:
-                if segment.file.is_open:
-                    with suppress(OSError):  # the blocks then count as used, which is the safe side
-                        _release_blocks_beyond_end(segment)
+    def _release_spare_blocks(self) -> bool:
+        """Return whether any blocks were released.
+
+        Visiting all logs for each batch would be slow, so that happens only once between two regular looks. But XFS
+        pads a file again at its next append, so the few logs that were padded are visited every time.
+        """
+        logs = self._open_logs if self._padded_logs is None else self._padded_logs
+        padded_logs = [log for log in logs if _release_blocks_of(log)]
+        if self._padded_logs is None:
+            self._padded_logs = padded_logs
+        return bool(padded_logs)
 
     def _topic_bytes(self, topic: str, directory: LocalLogDirectory) -> int:
         size_bytes = 0
@@ -221,15 +221,30 @@ class DiskReserve:
         self._context.health.report(problem, _log)
 
 
-def _release_blocks_beyond_end(segment: Segment) -> None:
-    """Truncate a segment's file to the size that it already has, if it occupies much more than that."""
-    if sys.platform != "win32":
-        path = segment.file.path
-        found = os.stat(path)
-        spare_bytes = found.st_blocks * _STAT_BLOCK_BYTES - found.st_size
-        if spare_bytes >= _MIN_SPARE_BYTES and found.st_size == segment.size_bytes:
-            segment.file.get().truncate(segment.size_bytes)
-            os.utime(path, ns=(found.st_atime_ns, found.st_mtime_ns))  # retention may judge the segment by this time
+def _release_blocks_of(log: PartitionLog) -> bool:
+    """Return whether any blocks were released. XFS itself releases those of a file that is closed."""
+    if log.failure is not None or log.config.preallocate:  # that setting asks for the spare blocks
+        return False
+    has_released = False
+    for segment in log.segments:
+        if segment.file.is_open:
+            with suppress(OSError):  # the blocks then count as used, which is the safe side
+                has_released |= _release_blocks_beyond_end(segment)
+    return has_released
+
+
+def _release_blocks_beyond_end(segment: Segment) -> bool:
+    """Truncate a segment's file to the size that it already has, and return whether that has released blocks."""
+    if sys.platform == "win32":
+        return False
+    path = segment.file.path
+    before = os.stat(path)
+    spare_bytes = before.st_blocks * _STAT_BLOCK_BYTES - before.st_size
+    if spare_bytes < _MIN_SPARE_BYTES or before.st_size != segment.size_bytes:
+        return False
+    segment.file.get().truncate(segment.size_bytes)
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))  # retention may judge the segment by this time
+    return os.stat(path).st_blocks < before.st_blocks
 
 
 def _subject(topic: str, directory: LocalLogDirectory) -> str:
