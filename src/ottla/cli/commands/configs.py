@@ -28,7 +28,7 @@ from ottla.client.admin.impact import impact_of_settings
 from ottla.client.admin.listed_settings import Override, find_overrides, ottla_broker_settings, ottla_topic_defaults
 from ottla.client.admin.retention import DELETION_WARNING, topics_losing_records
 from ottla.client.admin.rules import check_group_names, check_retention, check_topic_settings, collect_settings
-from ottla.client.admin.size_limits import CLUSTER_CAP, CLUSTER_STORE, SINGLE_CAP
+from ottla.client.admin.size_limits import CLUSTER_STORE
 from ottla.clock import SystemClock
 from ottla.config.effects import (
     is_known_setting,
@@ -37,6 +37,7 @@ from ottla.config.effects import (
     similar_setting,
     unknown_setting,
 )
+from ottla.config.size_cap import CLUSTER_CAP, SINGLE_CAP
 from ottla.config.topic_settings import OTTLA_TOPIC_SETTINGS
 from ottla.errors import KafkaError
 from ottla.inputs.doubts import doubt

@@ -16,15 +16,13 @@ from ottla.client.admin.retention import Retention, retention_after, topics_of, 
 from ottla.client.admin.sizes import leader_sizes, partitions_of
 from ottla.client.admin.standing import Standing
 from ottla.client.admin.topic_settings import required_in, source_in, topic_settings
+from ottla.config.size_cap import CLUSTER_CAP, POLICY_SETTING, SINGLE_CAP
 from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.config.values import INT64_MAX
 from ottla.model import TopicPartition
 
-SINGLE_CAP: Final = "ottla.log.max.total.bytes"
-CLUSTER_CAP: Final = "ottla.cluster.max.total.bytes"
 CLUSTER_STORE: Final = "ottla.cluster.store"
-_CAP_POLICY: Final = "ottla.size.cap.policy"
-_CAP_SETTINGS: Final = (SINGLE_CAP, CLUSTER_CAP, _CAP_POLICY)
+_CAP_SETTINGS: Final = (SINGLE_CAP, CLUSTER_CAP, POLICY_SETTING)
 _PARTITION_LIMITS: Final = ("retention.bytes", "log.retention.bytes")
 _TOPIC_SETTINGS: Final = ("cleanup.policy", "retention.ms", "retention.bytes", MIRROR, REQUIRED_GROUPS)
 
@@ -136,7 +134,7 @@ async def _find_lower_cap(admin: Admin, resource: ConfigResource, changes: Mappi
     old_bytes, new_bytes = _deleting_cap(entries, resource, {}), _deleting_cap(entries, resource, changes)
     if new_bytes >= old_bytes:
         return None
-    spares_half = _CAP_POLICY in entries  # a broker up to 0.11.0 spares nothing
+    spares_half = POLICY_SETTING in entries  # a broker up to 0.11.0 spares nothing
     return _Cap(new_bytes, new_bytes // 2 if spares_half else 0)
 
 
@@ -146,4 +144,4 @@ def _deleting_cap(
     """Return the total size above which a broker may delete unread records after these changes."""
     values = {name: (value_after(entry, resource, changes, name) or "").strip() for name, entry in entries.items()}
     limit_bytes = int(values.get(CLUSTER_CAP if values.get(CLUSTER_STORE) else SINGLE_CAP) or -1)
-    return INT64_MAX if limit_bytes < 0 or values.get(_CAP_POLICY) == "block" else limit_bytes
+    return INT64_MAX if limit_bytes < 0 or values.get(POLICY_SETTING) == "block" else limit_bytes
