@@ -570,6 +570,19 @@ def test_a_long_fetch_reads_its_socket_while_it_waits(begin):
     assert busy.one.channel.is_reading and not busy.one.responses()
 
 
+def test_a_disconnect_ends_the_wait_of_a_long_fetch_and_frees_its_memory(begin):
+    busy = begin()
+    memory = busy.harness.broker.responses
+    busy.one.send(busy.one.frame(ApiKey.FETCH, 12, fetch_from(1000, max_wait_ms=3_600_000)))
+    for _ in range(100):
+        busy.turn()
+    assert memory.held_bytes > 0 and len(busy.harness.timers) == 1
+
+    busy.one.session.lost()
+
+    assert (memory.held_bytes, len(busy.harness.timers), busy.one.channel.said) == (0, 0, b"")
+
+
 @pytest.mark.slow
 def test_reading_pauses_while_buffered_requests_wait_for_a_time_slice(begin: Begin) -> None:
     busy = begin()
@@ -766,6 +779,31 @@ def test_a_wait_in_the_first_step_holds_back_later_requests(connection):
     hold.resumers[1]()
     assert len(connection.responses()) == 2
     assert connection.channel.is_reading
+
+
+class FailAfterPauses(Interceptor):
+    """Makes each request's steps raise, once they have used up some time slices."""
+
+    def on_request(self, exchange):
+        for _ in range(1000):
+            yield
+        raise RuntimeError("a fault in a handler")
+
+
+def test_a_pending_response_is_sent_before_failed_steps_close_the_connection(begin, caplog):
+    disk = ManualOffload()
+    busy = begin(disk)
+    busy.one.send(busy.one.frame(ApiKey.PRODUCE, 9, produce()))
+    busy.one.router.admission.attach(FailAfterPauses())
+    busy.one.send(busy.one.frame(ApiKey.PRODUCE, 9, produce_to(MAX_INLINE_ELEMENTS + 1)))
+    assert "a fault in a handler" not in caplog.text
+
+    for _ in range(1000):
+        busy.turn()
+    assert "a fault in a handler" in caplog.text and not busy.one.channel.is_closed
+    disk.run_all()
+
+    assert base_offsets(busy.one.responses()) == [0] and busy.one.channel.is_closed
 
 
 def test_a_disconnect_during_a_wait_releases_the_files_of_the_response(connection, tmp_path):

@@ -1,6 +1,6 @@
 """The handler interface: the request context, and the results that a handler may return.
 
-* A response, sent after those of earlier requests. It is a `Message`, or on a fast path an `EncodedResponse`.
+* A response, sent after those of earlier requests. It is a `Message` or an `EncodedResponse`.
 * None: no response (Produce with acks=0).
 * `Steps` that end in a result, for a request that waits or is large. The connection handles no other request meanwhile.
 * A `DeferredResponse`, completed by a callback, if the wait is pipelined or must be cancelled on disconnect.
@@ -132,7 +132,7 @@ class DeferredResponse:
         self.cancel: Callable[[], None] | None = None
         """Called when the connection is lost first."""
         self.finish_now: Callable[[], None] | None = None
-        """Called at shutdown, to complete the response with what is available."""
+        """Called at shutdown or when memory is short, to complete the response with what is available."""
         self.held_bytes = 0
         """The memory that the request keeps while it waits."""
         self.is_complete = False

@@ -46,8 +46,8 @@ The first example took the general path. The two fast paths exist only for speed
 | Large | A request of many bytes or elements, which is even decoded in steps | `_handle_large` |
 | General | Any other request | `_handle_general` |
 
-On the general path a response is a `Message` until it is sent. The other paths may encode it earlier, into an
-`EncodedResponse`, which `_send` passes on as it is.
+A response is normally a `Message` until `_send` encodes it. The fast paths, and steps that do long work, may encode it
+earlier, into an `EncodedResponse`, which `_send` passes on as it is.
 
 ## Why the next request may have to wait
 
@@ -84,6 +84,8 @@ handler may start while earlier requests are not yet durable. If it returns a `D
 ## Errors
 
 A malformed or unsupported request closes the connection, as in Kafka. Only ApiVersions gets a response in any version.
+An exception from a handler or from its steps closes the connection too. The failed request gets no response, and later
+ones never start. But earlier requests that still wait for their flush get their responses before the connection closes.
 
 If the connection is lost, `lost` cancels the waits in the queue and releases the responses that were never sent. Steps
 cannot be cancelled, because they may be halfway through a change. They run to their end, and their result is discarded.
@@ -664,7 +666,7 @@ class KafkaSession:
             result = end.value
         self._steps_only_wait = False
 
-        if not has_ended:  # the handler has offered a pause
+        if not has_ended:  # the handler has offered a pause; the scheduler sees only its later offers
             result = yield from steps
         elif isinstance(result, Message):  # the handler has only waited
             return result
