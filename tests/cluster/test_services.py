@@ -13,8 +13,10 @@ from ottla.cluster.database.sessions import Database
 from ottla.cluster.errors import ClusterError, CorruptData, DatabaseError, MissingObject, StoreError
 from ottla.cluster.limits import COMMAND_LIMITS
 from ottla.cluster.services import MARKER_KEY, open_services
+from ottla.cluster.store.interface import PART_BYTES
 from ottla.cluster.store.object_store import ObjectStore
 from tests.cluster.services import SECRET_KEY
+from tests.support.polling import until
 from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.usefixtures("seaweedfs")
@@ -206,6 +208,24 @@ def test_all_stores_behave_alike(database_url, store_url, tmp_path, kind):
 
 def test_a_port_is_not_offered_again_before_its_server_binds_it():
     assert not set(free_ports(500)) & set(free_ports(500))
+
+
+def test_a_half_written_object_in_a_folder_is_neither_read_nor_listed(tmp_path):
+    url = f"file://{tmp_path}"
+    store = ObjectStore(url)
+
+    async def parts():
+        yield bytes(PART_BYTES)
+        yield bytes(PART_BYTES)
+        await until(lambda: any(path.stat().st_size for path in tmp_path.iterdir()))
+        assert [path.name for path in tmp_path.iterdir()] == ["key#1"]
+        assert await keys(url) == []
+        with pytest.raises(MissingObject):
+            await store.get("key")
+
+    asyncio.run(store.put("key", parts()))
+
+    assert asyncio.run(keys(url)) == ["key"]
 
 
 def test_an_object_in_a_folder_is_synced_with_its_directories(database_url, tmp_path, monkeypatch):

@@ -37,8 +37,16 @@ the time without *progress* (see `progress.py`). Take a use with a limit of 10 s
 1. After each third of the limit, `Progress` checks whether bytes have moved on the connection. If so, the 10 s begin
    again.
 2. At each check, `Database.note_slow_use` also asks the server, on a new connection, whether it is still working on the
-   statement. That counts as progress too, but only for the first `Limits.work_seconds` of the use.
+   statement. That keeps the use alive too, but only until it has lasted for `Limits.work_seconds`. A wait for a lock
+   counts as work, until the server fails the statement after `Limits.lock_seconds`.
 3. After 10 s with neither sign, `_on_timeout` closes the connection, and the use raises `DatabaseError`.
+
+## The locks of an abandoned connection
+
+Closing a connection rolls back its transaction, but only if the server learns of the close. If packets vanish, the
+transaction keeps its locks, and would block the retry and other brokers. A session cannot help that, so others end the
+transaction after `Limits.stall_seconds`. The server does so if the transaction is idle, because `connector.py` sets a
+timeout. Another Ottla process does so if the server is stuck in the middle of a request (`stalled_sessions.py`).
 
 ## A failover of the database
 
@@ -294,7 +302,7 @@ class DatabaseSession:
         self._disconnect()
 
     def close(self) -> None:
-        """Close the connection, which rolls back an open transaction."""
+        """Close the connection. An open transaction is never committed."""
         self.database.sessions.discard(self)
         self._disconnect()
 

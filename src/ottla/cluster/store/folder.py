@@ -1,5 +1,9 @@
 """What a store in a shared folder needs beyond reading and writing files, which obstore does.
 
+obstore writes an object to a temporary file, such as `KEY#1`, and gives the file its name only when it is whole. So if
+a broker dies during a write, nobody sees half an object. The temporary file stays, though. obstore leaves such files
+out of its listings, so the cluster never deletes it.
+
 obstore does not sync the files that it writes, so a power cut could lose an object whose records were acknowledged.
 `Folder.sync` therefore follows each write.
 

@@ -92,7 +92,10 @@ class Store(ABC):
 
     @abstractmethod
     async def within(self, request: Awaitable[T], seconds: float | None) -> T:
-        """Await a small request. Raise `StoreError` if it shows no progress for this long."""
+        """Await a small request. Raise `StoreError` if it takes longer than `seconds`.
+
+        The store in the database ignores `seconds`, because its sessions have their own limits.
+        """
 
     @abstractmethod
     async def probe(self, key: str, size_bytes: int, seconds: float) -> None:
