@@ -22,10 +22,15 @@ The operator runs it again, and it starts at step 1. The marks are removed last,
 unfinished mirrors, and each step is safe to repeat. After step 2, though, such a mirror can no longer be completed. So
 a second run does not refuse it for records that it lacks, but reports them.
 
+If the command was killed in step 5, some topics may be writable already. The second run does not change them. It only
+checks that each has the source's last records (`judge_conflicts` in `comparison.py`). If one does not, because the
+source has received more since, the run is refused until the operator excludes that topic or adds `--force`.
+
 ## What is refused, and what is only reported
 
 | What goes wrong | Without `--force` | With `--force` |
 | --- | --- | --- |
+| The source is unreachable at the start | `why_lost` in `losses.py` raises | Reported. `Promotion` gets no source |
 | Step 1 finds the copy incomplete or the source busy | Refused with `Incomplete` | Reported |
 | The source fails in step 1 | Its error is raised | Reported. The source is not used again |
 | Step 3 cannot copy the offsets | `Incomplete`; the marks stay `promoting` | Reported |
@@ -33,7 +38,7 @@ a second run does not refuse it for records that it lacks, but reports them.
 
 *Reported* means that the promotion is completed, and that the operator is told what may be lost. The last row cannot be
 prevented, because Ottla only reads the source, and so cannot stop its producers. What they write after step 3 is not
-even noticed. The function `_rules` decides everything that `--force` changes.
+even noticed. The function `_rules` decides everything that `--force` changes in the five steps.
 
 ## A partition that has diverged
 
@@ -288,7 +293,7 @@ class Promotion:
         status = await read_status(self._target, mirrors.values(), ends)
         behind = [TopicPartition(row.topic, row.partition) for row in status if row.lag]
         late = [key for key in behind if key in ends]  # any other lag is from the copier's last report
-        if late and self._rules.watches_source:
+        if late and self._rules.watches_source:  # after a forced promotion, `possible_losses` reports every lag
             self._report([f"the source received records during the promotion, which were not copied: {some(late)}"])
         return status
 
