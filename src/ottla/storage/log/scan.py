@@ -14,6 +14,9 @@ The checksum does not cover the frame. If a bit flips in a base offset, the batc
 records would be served under the wrong offsets. So `check` also compares the base offset with the neighbouring
 batches. A batch that passes all of `check` is *intact*.
 
+Some damage to a frame still goes unnoticed. Nothing checks the leader epoch. And compaction leaves gaps between
+offsets, so a base offset that is too high can pass for such a gap, as in the last batch of a log (see `_is_displaced`).
+
 (A message of the old formats, with magic 0 or 1, has its offset, length and magic in the same places.)
 
 ## Getting past invalid bytes
@@ -81,8 +84,8 @@ _SECTOR_BYTES: Final = 512
 _HOLE: Final = bytes(32)
 """This many zeros in a row count as a hole.
 
-No header has so many, or every corrupt batch would seem to have a hole. And the smallest write is longer, so even the
-loss of one small batch is noticed.
+No ordinary header has so many, or every corrupt batch would seem to have a hole. And the smallest write is longer,
+so even the loss of one small batch is noticed.
 """
 
 
@@ -201,7 +204,8 @@ class SegmentScanner:
         10 to 73, the batch after it begins at 79 or later. But if a bit has flipped, the batch after it begins at 15.
         Without this check, the damaged batch would pass, and the sound ones from 15 to 78 would count as invalid.
 
-        The last batch of a segment has no batch after it, so its gap is accepted.
+        Without that evidence the gap is accepted: in the last batch of a segment, or if compaction has left a real gap
+        next to the damaged batch.
         """
         true_end_offset = next_offset + (span.last_offset + 1 - span.base_offset)
         with suppress(KafkaError):
