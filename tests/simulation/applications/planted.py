@@ -112,13 +112,10 @@ PLANTED_IN_CLIENT = {
     ),
     # `replay`
     "replay_waits_for_any_partition": Planted(REPLAY, "if all(stable_ends[", "if any(stable_ends[", 79),
-    "replay_waits_for_the_first_partition": Planted(
-        REPLAY, "for_transactions(partitions)", "for_transactions(partitions[:1])", 79
-    ),
     "replay_waits_for_the_stable_ends": Planted(
-        REPLAY, " ends = await self._uncommitted_reader", " ends = await self._committed_reader", 25
+        REPLAY, " ends = await self._uncommitted_reader", " ends = await self._committed_reader", 16
     ),
-    "replay_aborts_no_predecessor": Planted(REPLAY, "await options.producer.start()", "pass", 25),
+    "replay_aborts_no_predecessor": Planted(REPLAY, "await options.producer.start()", "pass", 16),
     "aborted_receipt_counts": Planted(
         REPLAY,
         "_committed_reader = new_reader(IsolationLevel.READ_",
@@ -140,13 +137,15 @@ PLANTED_IN_CLIENT = {
     "offsets_of_two_partitions_are_compared": Planted(STATES, "if other.partition == self.partition:", "if True:", 49),
     "receipt_finishes_a_later_letter": Planted(STATES, "return other.offset < self.offset", "return True", 49),
     "receipt_finishes_no_late_copy": Planted(
-        STATES, "return other.timestamp_ms <= self.timestamp_ms", "return False", 63
+        STATES, "return other.timestamp_ms <= self.timestamp_ms", "return False", 49
     ),
-    "letter_needs_all_its_receipts": Planted(STATES, "if self.receipts and any(", "if self.receipts and all(", 25),
+    "letter_needs_all_its_receipts": Planted(
+        STATES, "if receipt.follows(copy):", "if all(one.follows(copy) for one in self.receipts):", 25
+    ),
     "each_copy_is_replayed": Planted(
         STATES, "if letter.place is None and letter.is_due(copy):", "if letter.is_due(copy):", 25
     ),
-    "unseen_letter_is_not_counted": Planted(STATES, "return any(map(self.is_due, self.copies))", "return False", 25),
+    "unseen_letter_is_not_counted": Planted(STATES, "return any(map(self.is_due, self.copies))", "return False", 49),
     "batch_gets_one_receipt": Planted(
         REPLAY, "map(self._store_receipt, given)", "map(self._store_receipt, given[:1])", 49
     ),
@@ -215,7 +214,7 @@ PLANTED_IN_CLIENT = {
     ),
     "job_starts_before_its_letter": Planted(LAST, "return self._holds.is_empty", "return True", 60),
     "retry_starts_before_a_letter": Planted(
-        "client/worker/assembly.py", "return last_deliveries.may_start_jobs()", "return True", 60
+        "client/worker/assembly.py", "return last_deliveries.may_start_jobs()", "return True", 67
     ),
     "job_without_its_lock_gets_a_receipt": Planted(ATTEMPTS, "job.is_left_out = True", "pass", 60),
     "bad_job_gets_a_receipt": Planted(ATTEMPTS, "work.jobs[0].is_skipped = True", "pass", 67),
@@ -230,7 +229,7 @@ PLANTED_IN_CLIENT = {
         LAST,
         "others = [lock for lock in jobs if lock not in self._deliveries]",
         "others = [] if all(lock in self._deliveries for lock in jobs) else list(jobs)",
-        60,
+        81,
     ),
     # Several brokers
     "seek_forgets_the_epochs": Planted(

@@ -95,8 +95,9 @@ class _Letter:
     is_suspect: bool = False
 
     def is_due(self, copy: Stored) -> bool:
-        if self.receipts and any(receipt.follows(copy) for receipt in self.receipts):
-            return False
+        for receipt in self.receipts:
+            if receipt.follows(copy):
+                return False
         is_replaced = copy.is_provisional and any(not one.is_provisional and one.follows(copy) for one in self.copies)
         return not is_replaced
 
@@ -212,8 +213,9 @@ class ReplayLetters:
 
         The worker calls this before each attempt, and for the records of a lane in their order.
         """
-        group_id = letter_format.header_text(record, letter_format.GROUP)
-        if group_id != self._group_id or not letter_format.is_letter(record):
+        if not letter_format.is_letter(record):
+            return False
+        if letter_format.header_text(record, letter_format.GROUP) != self._group_id:
             return False
         letter_id, place = letter_format.letter_id(record), (record.partition, record.offset)
         copy = Stored(record.partition, record.offset, record.timestamp_ms, letter_format.is_provisional(record))

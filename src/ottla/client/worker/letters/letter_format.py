@@ -42,11 +42,11 @@ def header_text(record: ConsumerRecord | Record, name: str) -> str | None:
 
 
 def is_letter(record: ConsumerRecord | Record) -> bool:
-    return header_text(record, ORIGIN) is not None
+    return dict(record.headers).get(ORIGIN) is not None
 
 
 def is_provisional(letter: ConsumerRecord | Record) -> bool:
-    return header_text(letter, PROVISIONAL) is not None
+    return dict(letter.headers).get(PROVISIONAL) is not None
 
 
 def path_of(record: ConsumerRecord) -> list[str]:
