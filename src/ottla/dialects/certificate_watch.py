@@ -92,6 +92,7 @@ class CertificateWatch:
 
     def _report(self, outcome: Future[str | None]) -> None:
         self._is_examining = False
+        self._report_rejected_name()
         error = outcome.exception()
         message = outcome.result() if error is None else f"cannot check the certificate of {self._port}: {error}"
         if message is None:
