@@ -72,11 +72,11 @@ PLANTED = {
         "broker/groups/offsets.py", "return min(one.offset for", "return max(one.offset for", 9
     ),
     "required_offsets_expire": Planted("broker/groups/offset_commits.py", "partition.topic not in kept", "True", 9),
-    "cap_does_not_spare_a_small_backlog": Planted(CAP, "max_kept_bytes=cap.limit_bytes // 2", "max_kept_bytes=0"),
+    "cap_does_not_spare_a_small_backlog": Planted(CAP, "max_kept_bytes=cap.limit_bytes // 2", "max_kept_bytes=0", 7),
     "blocking_cap_deletes_a_large_backlog": Planted(CAP, "cap.blocks or is_patient", "is_patient", 11),
     "blocking_cap_refuses_nobody": Planted(CAP, "if cap.blocks else {}", "if False else {}", 11),
     "one_topic_takes_the_whole_reserve": Planted(
-        "storage/disk_reserve.py", "self.taken_bytes[topic] + size_bytes <= left_bytes", "True", 13
+        "storage/disk_reserve.py", "self.taken_bytes[topic] + size_bytes <= left_bytes", "True", 27
     ),
     "retention_deletes_early": Planted(
         "storage/cleanup/retention.py", "config.retention_ms, now_ms)", "config.retention_ms // 2, now_ms)", 3
