@@ -99,6 +99,16 @@ def test_a_node_serves_both_addresses_of_localhost_while_it_runs():
         assert broker.topics() == ["t"]
 
 
+@needs_ipv6
+@pytest.mark.parametrize("host", ["", "0.0.0.0"])
+def test_a_listener_from_a_compose_file_serves_both_addresses_of_localhost(host):
+    port = find_free_port()
+    settings = {"listeners": f"PLAINTEXT://{host}:{port}", "advertised.listeners": f"PLAINTEXT://127.0.0.1:{port}"}
+    with FixedPortBroker(port, settings) as broker, Admin(f"[::1]:{port}") as admin:
+        admin.create_topic("t")
+        assert broker.topics() == ["t"]
+
+
 def test_the_session_broker_is_on_the_port_before_any_import(run_pytest, tmp_path):
     port = find_free_port()
     (tmp_path / "conftest.py").write_text(CONNECT_AT_IMPORT.format(port=port))

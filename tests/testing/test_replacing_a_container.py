@@ -1,15 +1,20 @@
 """What a suite expects of a test broker if it was written for a Kafka container or a hosted Kafka."""
 
+import socket
+import sys
 from contextlib import suppress
 
 import pytest
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient
 
+from ottla.cli.registry import run_command
 from ottla.client.sync import Admin
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla.testing import EmbeddedBroker, broker_in_thread
+from tests.support.pages import OTTLA
 from tests.support.polling import wait_until
+from tests.support.ports import find_free_port
 
 pytestmark = pytest.mark.slow
 
@@ -103,12 +108,20 @@ def test_a_listener_on_all_addresses_gives_clients_the_loopback_address(start, h
         admin.create_topic("t")
 
 
-@pytest.mark.ottla(
-    {
-        "listeners": "DOCKER://:0,HOST://:0",
-        "advertised.listeners": "DOCKER://kafka.invalid:0,HOST://localhost:0",
+@pytest.mark.skipif(sys.platform != "linux", reason="needs a second loopback address")
+def test_clients_trust_a_secure_listener_without_a_host(monkeypatch):
+    """Such a listener advertises the machine's name, so the certificate must have that name."""
+    monkeypatch.setattr(socket, "gethostname", lambda: "127.0.0.2")  # one that stays on this machine
+    assert run_command(["run", "--secure", "-o", "listeners=SASL_SSL://:0", *OTTLA, "topics", "create", "t"]) == 0
+
+
+@pytest.mark.parametrize("start", [EmbeddedBroker, broker_in_thread])
+def test_clients_do_not_get_the_listener_that_is_meant_for_other_containers(start):
+    port = find_free_port()
+    settings = {
+        "listeners": f"DOCKER://:0,HOST://:{port}",
+        "advertised.listeners": f"DOCKER://kafka.invalid:0,HOST://localhost:{port}",
         "listener.security.protocol.map": "DOCKER:PLAINTEXT,HOST:PLAINTEXT",
     }
-)
-def test_clients_do_not_get_the_listener_that_is_meant_for_other_containers(connect):
-    assert [one.host for one in connect().request(MetadataRequest(topics=[]), 12).brokers] == ["localhost"]
+    with start(settings) as broker:
+        assert broker.address == f"127.0.0.1:{port}"

@@ -42,7 +42,12 @@ class DevelopmentSetup:
 
 
 def create_setup(
-    directory: str | os.PathLike[str], hosts: Sequence[str] = (), port: int = 9092, *, password: str | None = None
+    directory: str | os.PathLike[str],
+    hosts: Sequence[str] = (),
+    port: int = 9092,
+    *,
+    password: str | None = None,
+    aliases: Sequence[str] = (),
 ) -> DevelopmentSetup:
     """Write the files of a secured broker and its clients. Only `ca.pem` is readable by other users.
 
@@ -51,6 +56,7 @@ def create_setup(
         hosts: Names or addresses of the broker, the first of which is advertised. Without any it binds to loopback.
         port: The SASL_SSL port. Mutual TLS uses the next one; 0 selects free ports for both.
         password: The password of `admin`, in letters and digits. Random by default.
+        aliases: Further names for the broker's certificate, which do not change the listeners.
 
     Raises:
         OSError: A file exists already, or cannot be written.
@@ -72,10 +78,11 @@ def create_setup(
     librdkafka = login | {"sasl.username": ADMIN, "sasl.password": password, "ssl.ca.location": str(root / "ca.pem")}
     mutual_tls = {"bootstrap.servers": tls_address, "security.protocol": "SSL"}
     mutual_tls |= _store("keystore", root / "admin.pem") | trust
+    certified_hosts = list(dict.fromkeys((*hosts, *LOCAL_HOSTS, *aliases)))
     contents = {
         "ca.pem": authority.certificate,
         "ca.key": authority.key,
-        "broker.pem": issue_certificate(authority, "broker", list(dict.fromkeys((*hosts, *LOCAL_HOSTS)))).pem,
+        "broker.pem": issue_certificate(authority, "broker", certified_hosts).pem,
         "admin.pem": issue_certificate(authority, ADMIN).pem,
         "server.properties": format_properties(server | {"log.dirs": str(root / "data")}),
         "client.properties": format_properties(client),

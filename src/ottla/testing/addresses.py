@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from collections.abc import Collection
 from typing import Final
 
 from ottla.config.broker_config import BrokerConfig
@@ -25,6 +26,15 @@ def client_listener(config: BrokerConfig) -> Listener:
             if listener.security_protocol == first.security_protocol and advertised.host in _LOCAL_HOSTS:
                 return listener
     return first
+
+
+def certificate_aliases(overridden: Collection[str]) -> list[str]:
+    """Return the names besides `localhost` that a secure broker's certificate needs, given the test's settings.
+
+    A listener without a host advertises the machine's name, and clients check that name against the certificate.
+    """
+    name = socket.gethostname()
+    return [name] if "listeners" in overridden and name.isascii() else []
 
 
 def client_address(bound_host: str, port: int) -> str:

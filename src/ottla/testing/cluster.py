@@ -11,7 +11,7 @@ from ottla.client.arguments.validation import conform
 from ottla.clock import Clock
 from ottla.server import Server
 from ottla.storage.fs.files import LocalFileSystem
-from ottla.testing.addresses import client_address
+from ottla.testing.addresses import client_address, client_listener
 from ottla.testing.arguments import to_properties, to_settings
 from ottla.testing.clock import ManualClock
 from ottla.testing.config import parse_config
@@ -39,7 +39,8 @@ class RunningBroker:
     @property
     def address(self) -> str:
         """The `host:port` for `bootstrap.servers`."""
-        listener = self.server.listeners[0]
+        config = self.server.config
+        listener = self.server.listeners[config.listeners.index(client_listener(config))]
         return client_address(listener.host, listener.port)
 
     @property

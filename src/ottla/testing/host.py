@@ -111,7 +111,7 @@ class BrokerHost:
             self.topology.ports[node_id, for_clients.name] = port
         server = ControlledServer(config, self.clock, disk, self.topology, self._cap, self._reserved_ports)
         server.error_log = self.error_log
-        if self.fixed_ports and for_clients.host == IPV4_LOOPBACK:
+        if self.fixed_ports and for_clients.host in (IPV4_LOOPBACK, "0.0.0.0"):
             server.localhost_listener = for_clients.name
         server.timers.stalls.is_logged = False
         server.admission.attach(self.error_log, first=True, fast_path=False)

@@ -52,7 +52,7 @@ class ControlledServer(Server):
         self.error_log: ErrorLog | None = None
         """Is told about refused logins, which no interceptor sees. Set it before `start`."""
         self.localhost_listener: str | None = None
-        """The name of a listener on 127.0.0.1 that clients know as `localhost`. Set it before `start`."""
+        """The name of an IPv4 listener that clients know as `localhost`. Set it before `start`."""
 
     async def start(self) -> None:
         await super().start()

@@ -17,6 +17,7 @@ from ottla.schemas.extra import require_extra
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.system.system import IS_WINDOWS
 from ottla.testing import conditions, coordinators, topics
+from ottla.testing.addresses import certificate_aliases
 from ottla.testing.api_names import find_selectable_api
 from ottla.testing.arguments import to_properties
 from ottla.testing.clock_skew import ReadTime
@@ -94,7 +95,8 @@ class BrokerService:
         if self._options.password is not None:
             from ottla.security.development import create_setup  # imports cryptography, which is slow
 
-            setup = create_setup(scratch / "security", port=0, password=self._options.password)
+            aliases = certificate_aliases(overrides)
+            setup = create_setup(scratch / "security", port=0, password=self._options.password, aliases=aliases)
             self._login = Login(setup.client, setup.librdkafka, setup.authority.certificate)
             settings |= setup.server
         settings |= overrides
