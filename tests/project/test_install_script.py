@@ -133,8 +133,10 @@ def upgrade_from_a_release_without(host, *unknown):
     """The previous release has today's tables of settings, less the unknown ones."""
     host.install("1")
     host.install("2")
+    host.write("opt/ottla/bin/python", "#!/bin/sh")  # finds no dynamic settings
     for source in ROOT.glob("src/ottla/config/*.py"):
         text = source.read_text()
+        host.write(f"opt/ottla-releases/2-sum/lib/python3/site-packages/ottla/config/{source.name}", text)
         for name in unknown:
             text = text.replace(f'"{name}"', "")
         host.write(f"opt/ottla-releases/1-sum/lib/python3/site-packages/ottla/config/{source.name}", text)
@@ -187,11 +189,36 @@ def test_a_rollback_accepts_every_setting_that_the_previous_release_has(host):
 
 
 @pytest.mark.slow
+def test_a_rollback_sees_the_settings_although_the_broker_is_down_and_its_release_is_broken(host):
+    upgrade_from_a_release_without(host, "ottla.required.groups")
+    host.write("opt/ottla/bin/python", "exit 1")
+    host.write("opt/ottla-releases/1-sum/bin/python", f'#!/bin/sh\nexec {sys.executable} "$@"')
+    with started(host.root / "var/lib/ottla", "ottla.topics=orders:ottla.required.groups=billing"):
+        pass
+    assert "ignores ottla.required.groups of topic orders" in refuses_rollback(host)
+
+
+@pytest.mark.slow
 def test_a_broken_release_does_not_bar_the_way_back(host):
     upgrade_from_a_release_without(host, POLICY)
     host.write("opt/ottla/bin/python", "exit 1")
-    assert "cannot read the settings that were set at run time" in host.run("--rollback").stderr
-    assert host.version() == "1"
+    host.write("opt/ottla-releases/1-sum/bin/python", "#!/bin/sh")
+    assert host.roll_back() == "1"
+
+
+@pytest.mark.slow
+def test_unreadable_metadata_bars_a_rollback_to_a_release_that_lacks_a_setting(host):
+    upgrade_from_a_release_without(host, POLICY)
+    host.write("opt/ottla/bin/python", "exit 1")
+    assert f"does not know: {POLICY}. " in refuses_rollback(host)
+    assert host.roll_back("--no-check") == "1"
+
+
+@pytest.mark.slow
+def test_unreadable_metadata_does_not_bar_a_rollback_to_a_release_with_the_same_settings(host):
+    upgrade_from_a_release_without(host)
+    host.write("opt/ottla/bin/python", "exit 1")
+    assert host.roll_back() == "1"
 
 
 @pytest.mark.slow
