@@ -368,9 +368,14 @@ class LogMaintenance:
         locations = self._registry.by_partition.items()
         return [one.directory.partition_path(partition) for partition, one in locations if not one.has_kafka_format]
 
-    def corrupt_directories(self) -> list[str]:
-        locations = self._registry.by_partition.items()
-        return [one.directory.partition_path(partition) for partition, one in locations if one.corruption is not None]
+    def corrupt_targets(self) -> list[RetentionTarget]:
+        from ottla.storage.cleanup.retention import RetentionTarget
+
+        return [
+            RetentionTarget(partition, one.directory.partition_path(partition), one.config, one.log_start_offset, None)
+            for partition, one in self._registry.by_partition.items()
+            if one.corruption is not None
+        ]
 
     def compacted_partitions(self) -> list[TopicPartition]:
         opened = self._logs.opened

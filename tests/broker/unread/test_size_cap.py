@@ -241,6 +241,33 @@ async def test_an_unreadable_log_refuses_nobody_while_all_files_fit_under_the_ca
     assert not await scene.client.must(is_refused, scene, second)
 
 
+@pytest.mark.parametrize("suffix", [".timeindex", ".log"])
+@on_scene(BLOCK)
+async def test_an_unreadable_backlog_does_not_keep_dead_letters_out(scene, suffix):
+    second = await fill_the_first_partition(scene)
+    letters = await other_topic(scene, 1, {"retention.ms": -1})
+    await scene.world.machine.stop()
+    make_unreadable(scene, suffix)
+    await scene.world.machine.start()
+    await asyncio.sleep(MINUTE)
+    assert await scene.client.must(is_refused, scene, second)
+    assert not await is_refused(scene, letters)
+
+
+@on_scene(BLOCK)
+async def test_an_unreadable_log_lifts_no_block_of_another_topic(scene):
+    """Without the unreadable log, the other topic would fit under the cap."""
+    await fill_the_first_partition(scene)
+    letters = await other_topic(scene, 3, {"retention.ms": -1})
+    await asyncio.sleep(20)
+    assert await is_refused(scene, letters)
+    await scene.world.machine.stop()
+    make_unreadable(scene, ".timeindex")
+    await scene.world.machine.start()
+    await asyncio.sleep(MINUTE)
+    assert await scene.client.must(is_refused, scene, letters)
+
+
 @pytest.mark.parametrize("fault", ["read-only", "corrupt"])
 @on_scene(BLOCK)
 async def test_a_backlog_whose_partition_goes_offline_still_blocks_its_topic(scene, fault):

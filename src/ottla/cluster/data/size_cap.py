@@ -119,7 +119,8 @@ class ClusterCap:
         self._share = range(0)
         """The part of `Committer.accepted_bytes` that the last check allotted."""
         self._full_since = math.inf
-        self._holders = SnapshotHolders(self._clock.monotonic)
+        """Since when the checks have found no room for a share."""
+        self._snapshot_holders = SnapshotHolders(self._clock.monotonic)
 
     def close(self) -> None:
         self._blocked.close()
@@ -189,8 +190,9 @@ class ClusterCap:
     async def _find_snapshot_holder(self) -> str | None:
         if self._full_since == math.inf:
             return None
+        stall_seconds = self._session.database.limits.stall_seconds
         async with self._session.use() as connection:
-            return await self._holders.describe_oldest(connection, self._session.database.limits.stall_seconds)
+            return await self._snapshot_holders.describe_oldest(connection, stall_seconds)
 
     # -- 2. choose
 

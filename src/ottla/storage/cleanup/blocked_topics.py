@@ -35,13 +35,9 @@ class BlockedTopics:
         self.refused = topics
         self._space.ask_guards_again()
 
-    def update(self, holders: Mapping[str, Holder]) -> None:
-        """Refuse these topics from now on, and no others."""
-        self._lift(self.refused - holders.keys())
-        self.add(holders)
-
-    def add(self, holders: Mapping[str, Holder]) -> None:
-        """Refuse these topics from now on, besides those that are refused already."""
+    def update(self, holders: Mapping[str, Holder], in_doubt: Set[str] = frozenset()) -> None:
+        """Refuse these topics from now on, and accept all others, except that the topics `in_doubt` stay refused."""
+        self._lift(self.refused - holders.keys() - in_doubt)
         for topic, holder in holders.items():
             self._health.report(self._describe(topic, holder), self._log)
         self.refused = self.refused | holders.keys()

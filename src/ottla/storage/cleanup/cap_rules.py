@@ -6,7 +6,8 @@ a small backlog of another. If the cap always spared kept records, one forgotten
 
 So `decide` divides the segments into four kinds:
 
-* *Expired* segments count as free, because retention is about to delete them.
+* *Expired* segments count as free, because retention is about to delete them. A segment that is older than its
+  retention, but that a required group still needs, is not expired. It is kept, and called *overdue*.
 * *Exempt* segments count toward the total, but the cap cannot delete them: those of compacted and internal topics, of
   mirrors, and in Jafka's format.
 * *Kept* segments have at least one kept record. A position that cannot be found out counts as 0, so all is kept.
@@ -15,12 +16,12 @@ So `decide` divides the segments into four kinds:
 If the logs exceed the cap, `decide` deletes segments of all logs, oldest first, until the rest fits. It takes three
 steps:
 
-1. `_choose_refusals`, only under the policy `block`. Kept records may take nine tenths of the cap, less what is exempt.
-   If they take more, that room is divided evenly among the topics that want it, and the topics that exceed their part
-   are refused. A small topic is never among them. A refused topic keeps what it has, so the logs can exceed the cap.
+1. `_choose_refusals`, only under the policy `block`. The room for kept records is nine tenths of the cap, minus the
+   exempt segments. If kept records take more, that room is divided evenly among the topics that want it, and the topics
+   that exceed their part are refused. A small topic is never among them. A refused topic keeps what it has, so the logs
+   can exceed the cap. `decide` remembers nothing, so a refusal ends as soon as the logs fit under the cap again.
 2. `_delete_any`, only under the policy `delete`. While kept records take more than half of the cap, kept segments are
-   deleted like ordinary ones. Those that have outlived their retention go first, or other topics would pay for one
-   group's backlog.
+   deleted like ordinary ones. Overdue segments go first, or other topics would pay for one group's backlog.
 3. `_delete_ordinary`, under both policies. Only ordinary segments are deleted, and only while they take more than a
    tenth of the cap, the *floor*. Without the floor, kept records could take the whole cap, and a worker's outputs would
    be deleted as soon as they were written.
@@ -266,6 +267,12 @@ def deletable_end(
     if partition in choice.unprotected:
         return end_offset
     return min(end_offset, _first_kept_offset(partition, config, review.finished_offset(partition)))
+
+
+def describe_unreadable(partition: TopicPartition, config: LogConfig, size_bytes: int, now_ms: int) -> LogFacts:
+    """Assume the worst of a log of which only the size is known: nothing has expired, and no group has read any."""
+    segment = SegmentInfo(end_offset=1, size_bytes=size_bytes, max_timestamp_ms=now_ms, modified_ms=now_ms)
+    return LogFacts(partition, config, base_offset=0, segments=[segment], offsets=range(1), finished_offset=0)
 
 
 def choose_rolls(active_bytes: Mapping[TopicPartition, int], limit_bytes: int) -> set[TopicPartition]:
