@@ -9,7 +9,7 @@ import pytest
 from ottla.client import ConsumerRecord
 from ottla.client.worker.letters.letter_format import GROUP, ORIGIN, PROVISIONAL, REPLAYED, letter_id
 from ottla.client.worker.replay_letters import ReplayLetters
-from ottla.client.worker.replay_marks import MARK, MARK_GROUP, MarkHistory
+from ottla.client.worker.replay_marks import MARK, MARK_GROUP, MarkHistory, is_mark
 
 
 class Topic:
@@ -39,8 +39,10 @@ class Topic:
         letters, self.history = ReplayLetters("g", order, self.postponed.append), MarkHistory("g")
         for one in self.records:
             raw = SimpleNamespace(**one._asdict(), timestamp=one.timestamp_ms)
-            letters.read(one.partition, raw)
-            self.history.read(raw)
+            if is_mark(raw):
+                self.history.read(raw)
+            else:
+                letters.read(one.partition, raw)
         return letters
 
     def needs_search(self):

@@ -45,7 +45,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.worker.letters import letter_format
@@ -82,13 +82,16 @@ class _State(Enum):
     FINISHED = auto()
 
 
+_FINAL_STATES: Final = (_State.STILL_BAD, _State.FINISHED)
+
+
 @dataclass(slots=True, eq=False)
 class _Letter:
     """All that the replay knows about one id."""
 
-    copies: list[Stored] = field(default_factory=list)
-    receipts: list[Stored] = field(default_factory=list)
-    """Both lists have what `read` was shown. A letter that is stored during the replay has neither."""
+    copies: tuple[Stored, ...] = ()
+    receipts: tuple[Stored, ...] = ()
+    """Both have what `read` was shown. A letter that is stored during the replay has neither."""
     state: _State = _State.UNSEEN
     place: Place | None = None
     """The place of the copy that the handler gets."""
@@ -129,6 +132,7 @@ class ReplayLetters:
         self.stranger: Place | None = None
         """The place of a record that is neither a letter nor a receipt."""
         self._group_id = group_id
+        self._group_header = None if group_id is None else group_id.encode(errors="backslashreplace")
         self._order = order
         self._on_postponed = on_postponed
         self._letters: defaultdict[bytes, _Letter] = defaultdict(_Letter)
@@ -143,17 +147,22 @@ class ReplayLetters:
     # ---- the first read
 
     def read(self, partition: int, record: Record) -> None:
-        """Take the next record of a partition."""
-        if (finished_id := dict(record.headers).get(letter_format.REPLAYED)) is not None:
-            self._letters[finished_id].receipts.append(Stored(partition, record.offset, record.timestamp))
+        """Take the next record of a partition, unless it is a mark."""
+        headers = dict(record.headers)
+        if (finished_id := headers.get(letter_format.REPLAYED)) is not None:
+            receipt = Stored(partition, record.offset, record.timestamp)
+            self._letters[finished_id].receipts += (receipt,)
+        elif self._is_own_letter(headers):
+            self.groups.add(self._group_id)
+            copy = Stored(partition, record.offset, record.timestamp, letter_format.PROVISIONAL in headers)
+            self._letters[letter_format.letter_id(record)].copies += (copy,)
         elif letter_format.is_letter(record):
-            group_id = letter_format.header_text(record, letter_format.GROUP)
-            self.groups.add(group_id)
-            if group_id == self._group_id:
-                copy = Stored(partition, record.offset, record.timestamp, letter_format.is_provisional(record))
-                self._letters[letter_format.letter_id(record)].copies.append(copy)
+            self.groups.add(letter_format.header_text(record, letter_format.GROUP))
         else:
             self.stranger = partition, record.offset
+
+    def _is_own_letter(self, headers: dict[str, bytes | None]) -> bool:
+        return headers.get(letter_format.ORIGIN) is not None and headers.get(letter_format.GROUP) == self._group_header
 
     def has_receipt(self, *, after: Stored, for_letter_before: Stored) -> bool:
         """Return whether a receipt follows one mark, and finishes a letter of this group that precedes another mark."""
@@ -213,18 +222,17 @@ class ReplayLetters:
 
         The worker calls this before each attempt, and for the records of a lane in their order.
         """
-        if not letter_format.is_letter(record):
-            return False
-        if letter_format.header_text(record, letter_format.GROUP) != self._group_id:
+        headers = dict(record.headers)
+        if not self._is_own_letter(headers):
             return False
         letter_id, place = letter_format.letter_id(record), (record.partition, record.offset)
-        copy = Stored(record.partition, record.offset, record.timestamp_ms, letter_format.is_provisional(record))
+        copy = Stored(record.partition, record.offset, record.timestamp_ms, letter_format.PROVISIONAL in headers)
         with self._lock:
             letter = self._letters[letter_id]
             if letter.place is None and letter.is_due(copy):
                 letter.place = place
                 self._id_at[place] = letter_id
-            if letter.place != place or letter.state in (_State.STILL_BAD, _State.FINISHED):
+            if letter.place != place or letter.state in _FINAL_STATES:
                 return False
             lane = self._lane_of(record)
             old_state, new_state = letter.state, self._next_state(letter, lane, record.offset)
@@ -261,7 +269,9 @@ class ReplayLetters:
         another partition, which would then be due again.
         """
         letter_id = self._id_at[place]
-        partitions = {place[0], *(copy.partition for copy in self._letters[letter_id].copies)}
+        partitions = {place[0]}
+        for copy in self._letters[letter_id].copies:
+            partitions.add(copy.partition)
         return letter_id, sorted(partitions)
 
     def finish(self, place: Place) -> None:

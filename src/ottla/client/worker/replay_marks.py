@@ -68,6 +68,10 @@ MARK_SECONDS: Final = 5.0
 """How long a mark may delay a replay, or its stop."""
 
 
+def is_mark(record: Record) -> bool:
+    return not record.value and MARK in dict(record.headers)
+
+
 class MarkHistory:
     """What the marks of one group say about its earlier replays. No I/O."""
 
@@ -105,7 +109,7 @@ class MarkHistory:
         return not letters.has_receipt(after=self._last_start, for_letter_before=old_letters_end)
 
     def read(self, record: Record) -> None:
-        """Take the next record of `MARK_PARTITION`, which may be a mark."""
+        """Take the topic's next mark, which may be another group's."""
         mark = dict(record.headers).get(MARK)
         if mark is None or letter_format.header_text(record, MARK_GROUP) != self._group_id:
             return

@@ -45,10 +45,6 @@ def is_letter(record: ConsumerRecord | Record) -> bool:
     return dict(record.headers).get(ORIGIN) is not None
 
 
-def is_provisional(letter: ConsumerRecord | Record) -> bool:
-    return dict(letter.headers).get(PROVISIONAL) is not None
-
-
 def path_of(record: ConsumerRecord) -> list[str]:
     """Return the topics that a record has passed as a letter, ending with its own. A copy starts a new path."""
     topics = (header_text(record, PATH) or "").split(",")
