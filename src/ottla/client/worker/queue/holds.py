@@ -11,7 +11,7 @@ does not succeed, the first row that fits says when the worker goes on without i
 | The hold is for | The topic | The hold ends | Because |
 |---|---|---|---|
 | A receipt | | After `RECEIPT_SECONDS` | A missing receipt only repeats a job |
-| A letter | Is missing or forbidden | At once | Waiting does not cure that |
+| A letter | Is missing or forbidden | At that error | Waiting does not cure that |
 | A letter | Is unreachable or out of space | Never | The job may have killed its earlier workers |
 | A letter | Refuses it for another reason | After the *patience* | A stop would lose a job that has only waited |
 
@@ -63,6 +63,7 @@ class Delivery:
     """Why the letter or the receipt is not stored yet."""
     ended: asyncio.Event = field(default_factory=asyncio.Event)
     ending: Ending = Ending.UNFINISHED
+    """Also `UNFINISHED` while the delivery goes on. Only `ended` tells the two apart."""
     job: Job | None = None
     """Set at the end, if the delivery has reached the schedule."""
     is_given_back: bool = False

@@ -25,9 +25,10 @@ The time from the broker's delivery to step 3 remains unprotected, since a handl
 worker. Only the broker's own dead-letter topic covers that gap.
 
 If step 3 fails, the worker keeps trying until the letter is stored or the job has finished. `holds.py` decides how long
-the jobs wait meanwhile: for ever if the broker is unreachable or out of space, but not at all if the topic is missing
-or forbidden. When the hold ends without a letter, the worker logs an error and runs the job, which a crash would now
-lose. A stop keeps trying for `STOP_STORE_SECONDS`, and then logs each job that has no letter.
+the jobs wait meanwhile: for ever if the broker is unreachable or out of space, but only until the first error if the
+topic is missing or forbidden. For a missing topic, that error takes five seconds (`letters/sender.py`). When the hold
+ends without a letter, the worker logs an error and runs the job, which a crash would now lose. A stop keeps trying for
+`STOP_STORE_SECONDS`, and then logs each job that has no letter.
 """
 
 from __future__ import annotations
@@ -184,7 +185,7 @@ class LastDeliveries:
             delivery.letter = await letters.store_provisional(delivery.record, delivery.lock.record.delivery_count)
 
         failures = 0
-        while delivery.ending is Ending.UNFINISHED and not await self._try(delivery, store):
+        while delivery.needs_letter and not await self._try(delivery, store):
             self._review_holds()  # this error may be one that is not worth a wait
             failures += 1
             await asyncio.sleep(min(retry_delay_seconds(failures), MAX_RETRY_SECONDS))
@@ -226,8 +227,8 @@ class LastDeliveries:
 
     def _is_delivered_again(self, delivery: Delivery) -> bool:
         """Return whether this worker has the job once more. A broker that crashes does not count a delivery."""
-        place = delivery.record[:3]
-        return any(other.record[:3] == place and not other.ended.is_set() for other in self._deliveries.values())
+        open_deliveries = [other for other in self._deliveries.values() if not other.ended.is_set()]
+        return any(place_of(other.record) == place_of(delivery.record) for other in open_deliveries)
 
     def _forget(self, delivery: Delivery, task: asyncio.Task[None]) -> None:
         """Clean up after a delivery's task, and acknowledge a job that a stop has given back."""
