@@ -1,4 +1,8 @@
-"""Read from a dead letter's headers which record failed, and why. Any producer can write them, so none is trusted."""
+"""Read from a dead letter's headers which record failed, and why. Any producer can write them, so none is trusted.
+
+The link to the origin opens whatever this cluster now stores at that offset. That is another record if the topic was
+recreated, or if the dead letter was copied from another cluster.
+"""
 
 from __future__ import annotations
 

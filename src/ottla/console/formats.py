@@ -71,6 +71,8 @@ def clipboard_text(data: bytes | None) -> ClipboardText | None:
     """Return exactly these bytes as text, or in hex if they are binary. Return None if there are none, or too many.
 
     What the page displays would not do: a key with other spaces or escapes is another key, in another partition.
+
+    A clipboard may change line endings. A download, or a record that is copied as JSON, keeps them.
     """
     if not data or len(data) > TEXT_BYTES:
         return None

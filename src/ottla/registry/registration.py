@@ -2,6 +2,9 @@
 
 Parsing and comparing may be slow, so they precede the write and hold no lock. The write then checks that what they
 depended on is unchanged, and otherwise the registration starts again.
+
+A request without `metadata` matches a stored schema with any metadata, and a new version then inherits the metadata of
+the latest one. A client sends `"metadata": {}` to register a version without any.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Turn keys and values into JSON: those of internal topics, in a schema registry's format, or in a known wrapper."""
+"""Turn keys and values into JSON: those of internal topics, in a schema registry's format, or in a known wrapper.
+
+Schemas are looked up only in the registry's default context.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""How the user says that strings spell numbers and times. They are rewritten to the usual spelling, and then parsed."""
+"""How the user says that strings spell numbers and times. They are rewritten to the usual spelling, and then parsed.
+
+Only strings are rewritten. A record whose whole value is `1.234` is a JSON number, so `--decimal-mark` applies to it
+only with `--value-format text`. A time format understands English names of days and months, and up to six decimals of a
+second.
+"""
 
 from __future__ import annotations
 

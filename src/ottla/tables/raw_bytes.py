@@ -2,6 +2,9 @@
 
 A script that masks `_key` leaves the original in `_raw_key`, which must then not be sent. Most bytes can be decoded
 again and compared. Where that needs a schema or an option of the export, the file has a hash of the decoded columns.
+
+Decoding again tries one order of day and month at a time. So a key with inferred dates in both orders always counts as
+edited.
 """
 
 from __future__ import annotations

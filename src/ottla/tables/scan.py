@@ -1,4 +1,8 @@
-"""A range of a topic with its columns, which come from a sample and change only when `look_further` is called."""
+"""A range of a topic with its columns, which come from a sample and change only when `look_further` is called.
+
+A key can be missing from a compacted topic. If the key gets a newer record after the end of the range, compaction may
+remove the older record before the scan has read it. A later scan finds the key if its range has the newer record.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,13 @@
 `{"a": 1}` and `{"b": 2}` share a struct with both names, so the first is printed as `{"a": 1, "b": null}`. Such an
 object is *sparse*. Only the records show which nulls were stored, so they are compared with the rows during a read.
 An export keeps the result in the metadata of each field, where it stays through a renaming and goes with a removal.
+
+`produce` leaves out every null of a field that is marked `absent`, unless the name belongs to an Avro record or a JSON
+Schema requires it. If a name was absent from some objects and null in others, all its nulls are loaded. A rare name
+that is always null may be missing from the export altogether.
+
+There are no marks in a table with `schema=`, or in exports of 0.9.0 and earlier. A script loses the marks if it
+rebuilds a column without its Arrow type. Objects inside a map keep their marks only with pyarrow 24 or later.
 """
 
 from __future__ import annotations

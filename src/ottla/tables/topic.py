@@ -1,4 +1,8 @@
-"""`read_topic`, and the table that it returns."""
+"""`read_topic`, and the table that it returns.
+
+A program may pass a table to its own DuckDB. Unlike `ottla sql`, that cuts durations to microseconds, and confuses
+fields whose names differ only in case.
+"""
 
 from __future__ import annotations
 

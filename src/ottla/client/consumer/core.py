@@ -119,7 +119,11 @@ class ConsumerCore:
         self.cluster.check_loop()
 
     async def close(self) -> None:
-        """End the polls, auto-commit, leave the group and disconnect. The caller has stopped any worker."""
+        """End the polls, auto-commit, leave the group and disconnect. The caller has stopped any worker.
+
+        If this call is cancelled or interrupted, the member may not have left its group. The group then keeps the
+        member's partitions until the session times out. An interrupted `unsubscribe` has the same effect.
+        """
         self.poller.close()
         try:
             if self.group is not None:

@@ -12,6 +12,17 @@ proven:
 
 Whatever is left out, for lack of room or of proof, is always the end. Repeating one record of a key and skipping a
 later one would leave the key at the older value.
+
+One case remains in which a new record is skipped: a broker loses the end of its log, keeps its leader epoch, and then
+stores records with old timestamps at the listed offsets.
+
+The proof needs topic ids and leader epochs, so there is no list with brokers before Kafka 2.8, or for records in a
+format from before Kafka 0.11. A broker allows 4,096 bytes of metadata by default, and the default `max_pending_records`
+keeps the list below that size. Ottla 0.6.0 ignores the list.
+
+A plain loop ignores the list, and need not remove it. If a group goes from `process` to such a loop and back, the loop
+may repeat one record of a key while `process` still skips a later one. Committing the group's offsets again through
+`Admin` prevents that, because it discards the list.
 """
 
 from __future__ import annotations

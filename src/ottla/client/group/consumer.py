@@ -62,7 +62,11 @@ def ending_with_group(member_epoch: int, report: Callable[[KafkaError], None]) -
 
 
 class ConsumerMembership(GroupMembership):
-    """A member of a KIP-848 group."""
+    """A member of a KIP-848 group.
+
+    The broker matches a subscribed pattern against the topics at most every ten seconds. So a run with `until_end` can
+    miss a topic that was created just before it.
+    """
 
     def __init__(
         self,

@@ -4,6 +4,9 @@ A member that is cut off or paused does not hear of its removal, while the group
 counts for itself. The coordinator removes a member one session after its last heartbeat, or one rebalance timeout
 after a rebalance has begun. Both times count here from the sending of a request, so they end no later than the
 coordinator's.
+
+The count does not cover every removal. A member notices only later if a hypervisor has paused its virtual machine
+together with its clock, or if a second instance has taken over its static id.
 """
 
 from __future__ import annotations

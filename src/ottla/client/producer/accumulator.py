@@ -23,6 +23,8 @@ from ottla.records.record import Headers
 
 NOTHING_WRITTEN: Final = Written()
 FIRST_RESERVATION_BYTES: Final = 2048
+"""A new batch reserves this much of the buffer, and more as it grows. If it reserved `batch.size`, as in Java,
+thousands of partitions could fill the buffer with one record each."""
 AGE_STEPS: Final = 20
 """Open batches are checked this many times in a delivery timeout, so a record loses at most a tenth of its own."""
 

@@ -2,6 +2,10 @@
 
 `verdict.py` decides between a retry and a failure. Failed batches are requeued in order once their partition has
 nothing in flight.
+
+After a restart, a broker may not recognize the retry of a batch that it has already stored. Java's producer then writes
+the batch twice. This producer finds out whether the batch was stored, and if so, reports success with the offset -1. If
+it cannot find out, the error says that the records may or may not be written.
 """
 
 from __future__ import annotations

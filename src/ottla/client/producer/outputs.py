@@ -77,7 +77,11 @@ class OutputWriter:
                 await self._serializers.prepare(output.topic, is_key)
 
     async def look_up(self, topic: str) -> None:
-        """Raise unless the topic exists or is created. Only the first lookup of a missing topic waits for it."""
+        """Raise unless the topic exists or is created. Only the first lookup of a missing topic waits for it.
+
+        So a deleted output topic comes back with default settings if the broker creates topics automatically. Otherwise
+        its outputs fail with `UnknownTopicOrPartition` after `TOPIC_WAIT_MS`.
+        """
         patience_ms = 0 if topic in self._missing_topics else min(TOPIC_WAIT_MS, self._producer._settings.max_block_ms)
         try:
             await self._producer.partitions_of(topic, patience_ms)

@@ -1,6 +1,9 @@
 """The work that a producer does for every record: checking it, choosing its partition and appending it to a batch.
 
 Nothing here waits. `Producer` takes over when a record needs metadata or buffer space.
+
+If a topic is recreated with fewer partitions, the records for the missing partitions fail at once. Java's producer
+retries them until the delivery timeout.
 """
 
 from __future__ import annotations

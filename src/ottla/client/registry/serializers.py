@@ -1,4 +1,8 @@
-"""Serializers for keys and values in Confluent's wire format: a zero byte, the schema's id and the payload."""
+"""Serializers for keys and values in Confluent's wire format: a zero byte, the schema's id and the payload.
+
+A serializer can be pickled to pass it to another process. The pickle is not meant to be stored, because another release
+may not read it.
+"""
 
 from __future__ import annotations
 

@@ -9,6 +9,12 @@
 The producers stay open throughout, because later handlers may use them: `logging.shutdown` empties a `MemoryHandler`,
 for example. After the last flush, `enqueue` waits for each record. Only blocking producers can be flushed, since an
 application's own event loop has ended by then.
+
+Two cases are not covered. A log file that was opened in mode "w" misses the last report, because logging does not
+reopen such a file after its shutdown. And a process may lose its buffered records if uWSGI shuts down while it is
+replacing that process.
+
+If a quota slows a producer down, its flush can take up to `delivery_timeout_ms`. Ctrl-C ends the wait.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The records that a share consumer has locked, and the polls that wait for more."""
+"""The records that a share consumer has locked, and the polls that wait for more.
+
+A lock cannot be renewed if the group has `share.renew.acknowledge.enable=false`. It then expires, by default after 30
+seconds, and the broker delivers the record again even if its handler is still running.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@
 A producer's thread and connections do not survive a fork, so each process makes its own on first use. Nothing else is
 made earlier either: gunicorn's gevent worker patches `threading` only after the fork, and a lock from before that
 would block all greenlets, including the one that holds it.
+
+The processes must not share a `transactional_id`, because each new producer would fence the previous one.
 """
 
 from __future__ import annotations

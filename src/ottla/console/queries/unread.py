@@ -1,4 +1,8 @@
-"""What emptying a topic would delete: its records, and how many of them each group has not read."""
+"""What emptying a topic would delete: its records, and how many of them each group has not read.
+
+The result cannot include consumers without a group, or groups that the visitor may not describe. A group that has read
+everything can still show one unread record for each partition, because a transaction's marker takes an offset.
+"""
 
 from __future__ import annotations
 

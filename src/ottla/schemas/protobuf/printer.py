@@ -1,4 +1,8 @@
-"""Prints a compiled schema in the layout of Confluent's registry, without comments."""
+"""Prints a compiled schema in the layout of Confluent's registry, without comments.
+
+The text has shortened type names and sorted options. It can therefore differ from Confluent's, and so can the schema's
+GUID, which is a hash of the text.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Walk DuckDB's parse tree, and follow each field through aliases and subqueries to what the query does with it."""
+"""Walk DuckDB's parse tree, and follow each field through aliases and subqueries to what the query does with it.
+
+The result is an estimate, because the tree is read without binding its names. `columns(...)` and `select * ... order by
+2` count as uses of all fields, so they can cause a needless warning. The walk can also lose a field, and then nothing
+warns. That happens in a `natural join`, a column number, a renamed column, the `on` clause of a `pivot`, or a struct.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Tell the user which option gives a type to the strings that a query treats as values."""
+"""Tell the user which option gives a type to the strings that a query treats as values.
+
+The advice does not recognize numbers with a unit, a plus sign or leading zeros, or dates and booleans among other
+words. It is also silent if the query casts the string, or compares it with a word.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Convert text, such as a cell of a spreadsheet, to the type that a schema gives its field."""
+"""Convert text, such as a cell of a spreadsheet, to the type that a schema gives its field.
+
+A field that is declared as a string keeps its cell as it is, even if the consumer reads it as a `Decimal`. A cell such
+as `9,90` then gets a warning, unless `--decimal-mark .` says that it is text. In an Avro union such as `["double",
+"string"]`, that cell stays a string without a warning.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Read CSV as spreadsheets save it, in bounded memory, into rows by column name."""
+"""Read CSV as spreadsheets save it, in bounded memory, into rows by column name.
+
+A line such as `sep=;` above the header names the separator, which is otherwise the most frequent one in the header.
+Empty rows, empty columns at the right and repetitions of the header are skipped. Inside a quoted cell, each line ending
+becomes LF.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Read Parquet, in bounded memory, into records. A file of `ottla export` also gives keys, headers and tombstones."""
+"""Read Parquet, in bounded memory, into records. A file of `ottla export` also gives keys, headers and tombstones.
+
+The column `_timestamp` may hold timestamps of any unit, dates, or milliseconds since 1970. Times are cut to
+milliseconds, and count as UTC if they have no zone.
+"""
 
 from __future__ import annotations
 

@@ -12,6 +12,9 @@ a `Refunded` as a `Paid` with the same fields. So the model is chosen by these r
    record's fields the same types and constraints.
 
 To rank the models, Pydantic tries them on copies of the object. No result of a trial reaches the program.
+
+A single model is no union, so it takes every record that fits, whatever the record's name. In `list[Paid] |
+list[Refunded]`, one model is chosen for the whole list.
 """
 
 from __future__ import annotations

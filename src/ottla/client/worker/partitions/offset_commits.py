@@ -2,6 +2,9 @@
 
 The group sends these commits as it does for any consumer: periodically, before a revocation and at the end. So this
 module only says what they contain, and has nothing to start or stop.
+
+If a new group starts at "latest", `process` also commits that position before it calls the first handler. Otherwise a
+worker that was killed early would start again at a later end, and skip the records in between.
 """
 
 from __future__ import annotations

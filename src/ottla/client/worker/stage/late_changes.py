@@ -7,6 +7,9 @@ warning.
 Objects are compared by their `repr`, so a change that the `repr` does not show goes unnoticed. Attributes are not
 compared, because they may lead to large data that is never written. A serializer cannot be called again, because it may
 count or encrypt.
+
+A generator may reuse an object for its next output, provided that `copy.deepcopy` can copy the object. An output that
+has to wait for its topic or schema is serialized later, from such a copy.
 """
 
 from __future__ import annotations

@@ -83,7 +83,12 @@ class OutputKeeper:
         job.outputs = (self.writer.serializer.raw(NewRecord(topic, record.value, record.key, headers=headers)),)
 
     async def _prepare(self, preparation: Preparation) -> None:
-        """Look up an output's topic and schema, with retries in an outage. A failure is left in `preparation.error`."""
+        """Look up an output's topic and schema, with retries in an outage. A failure is left in `preparation.error`.
+
+        An outage of the registry is noted only when a lookup has failed, and the status shows it only after a second
+        failure. With default settings, a lookup in a silent registry fails after four attempts of 30 seconds. So if
+        nothing else uses the registry, the status shows its silence only after about four minutes.
+        """
         began_at, job = self._loop.time(), preparation.job
         try:
             while (error := await self._try_to_prepare(preparation.output)) is not None:

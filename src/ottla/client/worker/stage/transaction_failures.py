@@ -1,4 +1,8 @@
-"""Decides what `Consumer.transform` does about an error of a transaction. No I/O."""
+"""Decides what `Consumer.transform` does about an error of a transaction. No I/O.
+
+A transaction that has timed out is repeated. But Apache Kafka with a `transaction.version` below 2 may report the
+timeout as `ProducerFenced` or `InvalidProducerEpoch`, which stops the worker. A restart then loses and repeats nothing.
+"""
 
 from __future__ import annotations
 
