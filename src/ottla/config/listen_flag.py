@@ -56,7 +56,7 @@ def _by_name(listeners: str) -> dict[str, str]:
 
 
 def _protection(name: str, configured: Mapping[str, str]) -> tuple[bool, bool]:
-    """Return whether a listener authenticates its clients, and whether it encrypts."""
+    """Return whether a listener authenticates its clients, and whether it encrypts. The first counts for more."""
     protocol = parse_protocol_map(configured.get(_PROTOCOL_MAP, "")).get(name, name)
     client_auth = configured.get(f"listener.name.{name.lower()}.ssl.client.auth", configured.get("ssl.client.auth", ""))
     uses_tls = protocol.endswith("SSL")

@@ -1,4 +1,8 @@
-"""Kafka's config providers (KIP-421): resolve `${provider:[path:]key}` from files and environment variables."""
+"""Kafka's config providers (KIP-421): resolve `${provider:[path:]key}` from files and environment variables.
+
+Placeholders are resolved once, at startup, and only in the broker's properties. They have no effect in a static JAAS
+file or in a dynamic config.
+"""
 
 from __future__ import annotations
 

@@ -20,6 +20,7 @@ EPOCH_MARGIN: Final = 10_000
 PRODUCER_ID_MARGIN: Final = 1_000_000_000
 """Both exceed what the lost records can have handed out."""
 _MS_PER_EPOCH: Final = 60_000
+"""Two restores of one backup within minutes can use the same epochs, so a consumer may not notice the second."""
 _MS_PER_PRODUCER_ID: Final = 10
 
 

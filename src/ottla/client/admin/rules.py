@@ -49,7 +49,10 @@ class UnsafeChange(Exception):
 
 
 def parse_principal(text: str) -> str:
-    """Return the principal for `TYPE:NAME` or a user name, which may have colons, as in `system:serviceaccount:a:b`."""
+    """Return the principal for `TYPE:NAME` or a user name, which may have colons, as in `system:serviceaccount:a:b`.
+
+    A capitalized word before the first colon counts as a type, so the user `Team:ann` must be written `User:Team:ann`.
+    """
     return text if re.match(r"\s*((?i:user)\s*|[A-Z][A-Za-z]*):", text) else f"User:{text}"
 
 

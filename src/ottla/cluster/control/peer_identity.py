@@ -46,6 +46,8 @@ class PeerSecrets:
     """This process's key and password."""
 
     def __init__(self) -> None:
+        # Certificates are backdated by a day. If this host's clock is further ahead, peers reject ours as not yet
+        # valid. It is issued only here, so the broker needs a restart after its clock has been corrected.
         authority = create_authority("Ottla peer CA", days=_VALID_DAYS)
         self.key_pair = issue_certificate(authority, "Ottla peer", ["peer.invalid"], days=_VALID_DAYS)
         self.password = secrets.token_hex(RANDOM_BYTES)

@@ -362,6 +362,9 @@ class ControlPlane:
         """An expired lease alone is no reason: the database may be stalled for all brokers, and then none is fenced.
 
         The pending writes would still commit, and their disconnected producers would send them again.
+
+        A broker that is cut off from both the database and its peers cannot learn that it was replaced, so it keeps its
+        clients. They leave when their requests time out, which took 30 s with Java and 54 s with confluent-kafka.
         """
         while True:
             await asyncio.sleep(self._limits.watch_seconds)

@@ -64,6 +64,7 @@ class History:
 
     @property
     def log_bytes(self) -> int:
+        """Zero until the summaries are loaded, so a new leader reports too small a size for a while."""
         return sum(page.log_bytes for page in self.pages or ())
 
     def extend(self, rows: Sequence[SealedSegment]) -> None:

@@ -18,6 +18,8 @@ A check has four phases, as on a single broker (`storage/cleanup/size_cap.py`):
 If the database fails, the check raises, and `maintenance.py` repeats it. The refusals and the share of the last
 successful measurement stay in force meanwhile, so a failed check lets no producer in. If the cap's settings change
 during a check, phase 4 deletes nothing more, and the next check begins at once.
+
+Unlike a single broker's cap, this one can delete the records of a transaction that is still open.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ broker's lease or on the cluster's row would then block its failover. So other p
 
 A session that only reads keeps its snapshot meanwhile, so nothing in the database is vacuumed and a cap fills. A large
 result may rightly take long, so each session states how long its process waits for it, and is ended after that.
+
+Every broker looks for such sessions when it renews its lease. So if a broker pauses while it changes the metadata, the
+other brokers' changes wait for the stall limit and one more renewal, which is up to 7 s with the default lease.
 """
 
 from __future__ import annotations

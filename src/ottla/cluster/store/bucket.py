@@ -1,4 +1,9 @@
-"""Reads the URL of an S3-compatible bucket, and creates the client for it. That client is the library obstore."""
+"""Reads the URL of an S3-compatible bucket, and creates the client for it. That client is the library obstore.
+
+The server must support `If-None-Match`, and must answer a request that has a `Range` header with the status 206, which
+`rclone serve s3` 1.73 does not. Garage answers "access denied" also when a bucket has reached its quota. obstore reads
+`SSL_CERT_FILE` only when the client is created, so a new CA needs a restart.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""A consistent view of everything that the database knows about a cluster's data."""
+"""A consistent view of everything that the database knows about a cluster's data.
+
+The view holds every segment's row in memory, so `check`, `export` and `accept-loss` need roughly 1 GB for each million
+rows. An active partition adds at least one row an hour, and the database store up to 1,300 for each GB of records.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 Produced bytes and request time are charged here. Handlers charge fetched bytes and partition mutations through
 `RequestContext.quota`, because those quotas change the response.
+
+Request time is the time spent handling a client's requests. Only admin requests count as mutations, so a topic that is
+created automatically does not. Lite and Jafka listeners enforce only `connection_creation_rate`.
 """
 
 from __future__ import annotations

@@ -96,6 +96,7 @@ class ScramServer:
                 return lambda: self._challenge_token(first, *token)
         elif credential := self._store.user(self._mechanism, name):
             return self._challenge(first, Identity(f"User:{name}"), credential)
+        # As in Kafka, an unknown user fails one step earlier than a wrong password, so user names are no secret.
         raise self._invalid_credentials()
 
     def _challenge_token(self, first: re.Match[str], owner: Identity, password: str) -> Reply:

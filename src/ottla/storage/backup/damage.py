@@ -3,6 +3,9 @@
 A hash proves only that the copy equals the source. If a segment was corrupt when it was copied, every night's backup
 would pass, and the last one with the intact segment would be rotated away. So each batch's own checksum is checked too,
 and the end of each log.
+
+A whole segment that the broker had lost before the backup leaves no bad checksum, so it is not found here. Only `ottla
+storage verify` on a restored copy can notice the gap in the offsets.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Which log directories a read-only broker serves when it is given a backup."""
+"""Which log directories a read-only broker serves when it is given a backup.
+
+A read-only broker cannot end a transaction that was open in the directory, so `read_committed` consumers stop there. A
+partition that the backup left out as corrupt is served empty, and only this broker's log warns of that.
+"""
 
 from __future__ import annotations
 

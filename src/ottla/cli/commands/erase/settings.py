@@ -48,6 +48,7 @@ class TemporarySettings:
         self._cluster = side.cluster
         self._resource = ConfigResource.topic(topic)
         self._group = GROUP_PREFIX + topic
+        """Its offset expires like any other, so the saved settings last for a week by default."""
         self._partition = TopicPartition(topic, 0)
         self._own: dict[str, str] | None = None
         """The topic's own values, once this run has replaced them or found them replaced."""
