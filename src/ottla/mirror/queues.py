@@ -1,7 +1,8 @@
 """The part of `GroupCopier` that is specific to share groups: their start offsets, and their settings.
 
 Kafka's protocol shows only a share group's start offset, below which all records are finished. Records that were
-finished beyond it are delivered again on the target.
+finished beyond it are delivered again on the target. Kafka's start offset can lag, so its most recently finished
+records can be delivered again too. A group's settings are copied only once its first member has joined on the source.
 """
 
 from __future__ import annotations
