@@ -3,6 +3,7 @@
 import asyncio
 import time
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -58,7 +59,9 @@ async def test_a_replaced_broker_exits_when_it_returns(nodes):
 
     await until(old.control.failure.done)
     assert "has been replaced" in old.control.failure.result()
-    await nodes.stop(old)
+    with patch("ottla.cluster.control.monitor.withdraw_report") as withdraw_report:
+        await nodes.stop(old)
+    withdraw_report.assert_not_called()  # the report of this node id is the successor's
     assert not (await nodes.tool(read_health)).problems
     assert new.control.is_member
 
