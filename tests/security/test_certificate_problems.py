@@ -151,6 +151,35 @@ async def test_a_rejection_is_no_problem_of_a_certificate_that_has_the_advertise
         assert not is_name_rejected(running)
 
 
+def hang_up_after_the_certificate(running, server_name):
+    outgoing = ssl.MemoryBIO()
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname=server_name)
+    with suppress(ssl.SSLWantReadError):
+        client.do_handshake()
+    with socket.create_connection(("127.0.0.1", running.server.listeners[0].port), timeout=30) as plain:
+        plain.sendall(outgoing.read())
+        assert plain.recv(1)
+        plain.shutdown(socket.SHUT_WR)
+        while plain.recv(4096):  # until the broker has noticed the hang-up
+            pass
+
+
+@pytest.mark.parametrize(
+    ("server_name", "is_rejection"),
+    [
+        pytest.param("proxy.example.com", True, id="a client"),
+        pytest.param("127.0.0.1", False, id="a port scan, which sends no name"),
+        pytest.param("broker.proxy.example.com", False, id="a proxy's health probe"),
+    ],
+)
+@asynchronous
+async def test_a_hang_up_counts_only_if_the_client_asked_for_the_advertised_name(store, server_name, is_rejection):
+    async with running_broker(store(OTHER_NAME) | {"advertised.listeners": "SSL://Proxy.example.com:1"}) as running:
+        for _ in range(MIN_HANG_UPS):
+            await asyncio.to_thread(hang_up_after_the_certificate, running, server_name)
+        assert bool(running.server.secure_listeners.tls["SSL"].rejections.recent_client()) == is_rejection
+
+
 def test_hang_ups_count_only_in_a_row_and_a_rejection_is_forgotten():
     clock = ManualClock()
     rejections = Rejections(clock)

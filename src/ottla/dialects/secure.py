@@ -66,8 +66,9 @@ class SecureListeners:
         self._broker.metadata.settings.watch(tls.configure)
         health, name = self._broker.health, f"listener {listener.name}"
         health.add_check(partial(_check_expiry, name, tls))
-        dialect = self.tls[listener.name] = TlsDialect(inner, tls, self._broker, self._tls_workers)
-        audience = Audience(self._advertised_host(listener) or self._default_host(), dialect.rejections)
+        host = self._advertised_host(listener) or self._default_host()
+        dialect = self.tls[listener.name] = TlsDialect(inner, tls, self._broker, self._tls_workers, host)
+        audience = Audience(host, dialect.rejections)
         watch = CertificateWatch(name, tls, self._verified_name(listener), health, self._tls_workers, audience)
         health.add_refresh(watch.refresh)
         return dialect

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final
 
 from ottla.broker.broker import Broker
-from ottla.dialects.rejections import Rejections
+from ottla.dialects.rejections import Rejections, asks_for
 from ottla.dialects.session import Channel, Dialect, Peer, Session
 from ottla.dialects.work_queue import WorkQueue
 from ottla.security.tls.contexts import describe_error
@@ -30,8 +30,11 @@ _log = logging.getLogger(__name__)
 class TlsDialect:
     """Serves another wire protocol over TLS. `failures` counts failed handshakes."""
 
-    def __init__(self, inner: Dialect, tls: ServerTls, broker: Broker, workers: WorkQueue) -> None:
+    def __init__(
+        self, inner: Dialect, tls: ServerTls, broker: Broker, workers: WorkQueue, advertised_host: str | None = None
+    ) -> None:
         self.inner = inner
+        self.advertised_host = advertised_host
         self.tls = tls
         self.broker = broker
         self.workers = workers
@@ -57,6 +60,7 @@ class TlsSession:
         self._tls: ssl.SSLObject | None = None
         self._session: Session | None = None
         self._is_closed = False
+        self._asks_for_advertised_host = False
         self._has_sent_certificate = False
         broker = dialect.broker
         deadline = broker.clock.monotonic() + broker.config.integer("ottla.authentication.timeout.ms") / 1000
@@ -74,6 +78,8 @@ class TlsSession:
         if self._session is not None:
             self._decrypt(self._session, data)
             return
+        if not self._has_sent_certificate and (host := self._dialect.advertised_host):
+            self._asks_for_advertised_host |= asks_for(data, host)
         self._incoming.write(data)
         self._channel.pause_reading()  # the worker thread owns the TLS state until it is done
         self._dialect.workers.submit(self, self._handshake, self._after_handshake)
@@ -98,7 +104,8 @@ class TlsSession:
             self._session.finish()
 
     def lost(self) -> None:
-        if self._has_sent_certificate and self._session is None and not self._is_closed:
+        is_hang_up = self._has_sent_certificate and self._session is None and not self._is_closed
+        if is_hang_up and self._asks_for_advertised_host:
             self._dialect.rejections.note_hang_up(self._peer.host)
         self._is_closed = True
         self._timer.cancel()
