@@ -103,3 +103,7 @@ def test_the_silent_brokers_are_named_and_not_the_one_that_responds(bootstrap) -
     error = PartlyHidden(brokers=3).run(lambda: why_not_ready(bootstrap, 1.0))
     assert code_of(error) == 3
     assert str(error).startswith("node-2:9092, node-3:9092: no response from broker 2, broker 3 within")
+
+
+def test_a_firewall_is_suspected_if_the_bootstrap_address_is_silent() -> None:
+    assert "firewall" in str(PartlyHidden(brokers=2).run(lambda: why_not_ready("node-2:9092", 1.0)))

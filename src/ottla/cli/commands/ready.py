@@ -119,7 +119,8 @@ async def why_not_ready(bootstrap: str, timeout_seconds: float, socket: str | No
             return BrokerNotAvailable(f"the cluster responds, but is still {progress.step}")
         if progress.awaited:
             return _silence_of(list(progress.awaited.values()), timeout_seconds)
-        return ClusterUnreachable({socket or bootstrap: f"no response within {timeout_seconds:.1f} s; {SILENCE}"})
+        causes = SILENCE if socket else f"{SILENCE}, or a firewall may hide it"
+        return ClusterUnreachable({socket or bootstrap: f"no response within {timeout_seconds:.1f} s; {causes}"})
     if progress.step is not None and isinstance(error, ConnectionLost):
         return BrokerNotAvailable(f"the cluster responds, but failed while {progress.step}: {error}")
     return error
