@@ -3,6 +3,8 @@
 An alias means exactly what its command does. A name that may mean something else only gets a hint, from `habits.py`:
 Kafka's `reset-offsets`, for example, shows a preview, whereas `groups reset` changes the offsets.
 Its `delete-offsets` requires a topic, whereas `groups forget` without one deletes the offsets of all topics.
+
+Shell completion offers no aliases, only the names that `--help` lists.
 """
 
 from __future__ import annotations

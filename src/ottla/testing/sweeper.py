@@ -2,6 +2,7 @@
 
 An editor or a CI job often ends a test run with SIGKILL for its whole process group. The sweeper is a child in a group
 of its own. Its input is a pipe that closes when the parent dies, and it then deletes the directory.
+A kill of the whole process tree, as by `taskkill /T /F`, also ends the sweeper, and leaves the directory behind.
 """
 
 from __future__ import annotations

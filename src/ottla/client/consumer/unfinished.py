@@ -2,6 +2,7 @@
 
 A poll or a commit confirms all earlier records. For the last result there is one rule: closing commits it only if the
 code that polled also closes, in its normal flow, and has not left its last loop over the batch early.
+Code in a generator that is being closed is not in its normal flow, because it is handling `GeneratorExit`.
 
 Any other case is unclear and takes the safe side, since repeating a record is better than losing it. A warning then
 tells the application to call `commit`, which settles the question. No set of clues can be complete, so add none:

@@ -2,6 +2,8 @@
 
 Each task or thread handles one ready record after another, which is several times cheaper than a new task or a thread
 switch for each.
+
+Each attempt still starts with the context variables of the call to `process`, whatever earlier handlers have set.
 """
 
 from __future__ import annotations
