@@ -137,6 +137,31 @@ async def test_a_search_that_is_killed_while_it_finishes_letters_is_not_continue
 
 
 @staged
+async def test_searches_that_never_get_past_the_bad_letters_are_given_up(script):
+    await store_letters(script, 80, key=own_key)
+    program, most = Program(range(80), concurrency=8), []
+    await program.run()
+    program.killers, program.errors = set(), dict.fromkeys(range(12), BadOrder())
+    for _ in range(4):
+        await program.run(seconds=1.1)
+        most.append(program.most_at_once)
+    assert (most, bool(program.finished)) == ([1, 1, 8, 8], True)
+
+
+@staged
+async def test_bad_letters_do_not_hide_the_killing_letters_behind_them(script):
+    await store_letters(script, 5, key=own_key)
+    program = Program({1, 2})
+    program.errors[0] = BadOrder()
+    for _ in range(4):
+        await program.run()
+    assert suspects_in(script) == {"dead-0@1"}
+    for _ in range(2):
+        await program.run()
+    assert (program.finished, suspects_in(script)) == ([3, 4], {"dead-0@1", "dead-0@2"})
+
+
+@staged
 async def test_a_letter_that_hangs_is_found_although_each_replay_finishes_a_new_letter(script):
     await store_letters(script, 1)
     program = Program(concurrency=4)
@@ -172,14 +197,27 @@ async def test_the_letters_that_must_follow_a_suspect_wait_for_it(script, option
 
 
 @staged
-async def test_the_letters_behind_a_suspect_run_at_once_and_before_the_next_suspect(script):
+async def test_the_letters_behind_a_harmless_suspect_run_although_the_next_suspect_always_kills(script):
     await store_letters(script, 6, key=lambda offset: b"other" if offset == 1 else b"same")
     program = Program({0, 1}, is_batched=True)
     for _ in range(4):
         await program.run()
     program.killers = {1}
-    assert (await program.run(), program.finished, program.calls[-1]) == (None, [0, 2, 3, 4, 5], [1])
+    for _ in range(2):
+        await program.run()
+    assert (program.finished, program.calls[-1]) == ([0, 2, 3, 4, 5], [1])
     assert program.most_at_once > 1
+
+
+@staged
+async def test_the_keys_run_at_once_after_a_long_outage_has_made_a_suspect_of_each(script):
+    await store_letters(script, 9, key=lambda offset: own_key(offset % 3))
+    program = Program(range(9), concurrency=4)
+    for _ in range(5):
+        await program.run()
+    program.killers.clear()
+    assert (await program.run(), len(suspects_in(script)), program.most_at_once) == ((9, 0), 3, 3)
+    assert sorted(program.finished, key=lambda offset: offset % 3) == [0, 3, 6, 1, 4, 7, 2, 5, 8]
 
 
 @staged

@@ -194,6 +194,11 @@ class ReplayLetters:
         """Whether a letter waits for another call of `begin_pass`, as those behind a suspect do."""
         return any(letter.state is _State.WAITING for letter in self._letters.values())
 
+    @property
+    def has_next_suspect(self) -> bool:
+        """Whether `begin_pass_of_suspect` would begin a pass."""
+        return any(letter.state is _State.POSTPONED for letter in self._untried_suspects)
+
     # ---- passes
 
     def begin_pass(self, *, until_finished: float = math.inf) -> None:

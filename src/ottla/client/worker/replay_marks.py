@@ -15,6 +15,10 @@ runs. So there is one exception to the table: no search follows a replay that ha
 has stored a receipt. A letter that kills is still found, because the letters around it run out, and then a replay dies
 without progress. New letters could hide that for ever, so `needs_search` does not count their receipts.
 
+A search may spend all of its time on letters that are still bad, although a usual replay would get past them. It then
+stores no receipt, and neither would any later search. So a usual replay follows the second search in a row, if that
+search has survived a bad letter.
+
 A letter in which two searches have died is a *suspect*. A replay logs a suspect, and runs it after all letters that
 need not wait for it. One death is not enough, because a search may meet a time limit too. While there is a suspect, one
 death is enough for other letters, since such letters seldom come alone.
@@ -84,6 +88,10 @@ class MarkHistory:
         """The last mark `started`."""
         self._start_before: Stored | None = None
         """The mark directly before `_last_start`, if that was `started` too: two replays in a row have then died."""
+        self._is_start_after_letter = False
+        """Whether the replay before the last one has died in a letter that it ran alone, as a search does."""
+        self._has_survived_failure = False
+        """Whether an `idle` follows `_last_start`. A search stores that mark whenever a letter has failed."""
         self._deaths: dict[bytes, int] = {}
         """For a letter's id, how many replays have died in it. The letter that was tried longest ago comes first."""
 
@@ -96,6 +104,8 @@ class MarkHistory:
     def needs_search(self, letters: ReplayLetters) -> bool:
         """Return whether the last replay has died without progress, and not in a letter that was a suspect already."""
         if not self._has_unexplained_death:
+            return False
+        if self._is_start_after_letter and self._has_survived_failure:  # bad letters may take all of each search's time
             return False
         if self._last_start is None:  # retention has deleted that mark
             return True
@@ -116,8 +126,11 @@ class MarkHistory:
         if mark == STARTED:
             self._start_before = self._last_start if self._last_mark == STARTED else None
             self._last_start = Stored(MARK_PARTITION, record.offset, record.timestamp)
+            self._is_start_after_letter = self._last_mark not in (STARTED, IDLE)
+            self._has_survived_failure = False
         else:  # each replay begins with `started`, so this mark shows that a replay has survived its previous letter
             self._deaths.pop(self._last_mark, None)
+            self._has_survived_failure |= mark == IDLE
         self._last_mark = mark
         self._has_unexplained_death = mark != IDLE and mark not in self.suspects
         if mark not in (STARTED, IDLE):  # this counts as a death, until the next mark shows otherwise
