@@ -9,7 +9,8 @@ copied. So `Promotion.run` takes five steps, in this order:
 1. Check that the source is quiet and the copy complete, and copy the latest settings, ACLs and group offsets. If this
    step finds a problem, the mirrors are still mirrors, and the copier can go on.
 2. Change the marks from `copying` to `promoting`, and wait until every leader refuses copies. Otherwise a copier that
-   still runs could append more of a transaction after step 4 has looked for open ones.
+   still runs could append more of a transaction after step 4 has looked for open ones. Such a copier exits by
+   itself once it sees that none of its mirrors is `copying` any more.
 3. Copy the final group offsets, so that consumers continue on the target where they stopped on the source. The check
    may have taken long, and groups may have committed since step 1 read their offsets.
 4. Abort the transactions that are still open. No coordinator of the target knows them, so nothing else would end them,

@@ -54,6 +54,10 @@ A former primary may keep its connections open and never confirm a commit. So af
 connections try the URL's other hosts first. As soon as one of them reaches another primary, `Database.connect`
 interrupts all sessions. Their current uses fail at once, and their next uses connect to the new primary.
 
+`connector.py` passes over standbys, so a session never connects to one. But a session cannot tell whether the new
+primary has all confirmed commits. The broker finds that out from what it reads, and halts the cluster if commits are
+missing (`control/halt.py`).
+
 ## What the broker's health checks see
 
 One failure is normal, since connections break now and then. A failure is *lasting* if it goes on while clients wait.

@@ -32,6 +32,12 @@ Suppose that a broker uploads records, which it does in a block of `limit_if_sil
 Requests to a folder have no time limit, unless the caller passes one to `within` or `probe`. A call that hangs keeps
 its thread even after a timeout, so each retry would only take another thread.
 
+## A request that fails
+
+A failed request raises `StoreError` with a reason for the operator, such as a wrong access key, and its caller retries.
+If the store has refused an upload and would refuse it again, the error is the subclass `StoreRefused`.
+`client_errors.py` tells the two apart.
+
 ## A proxy that responds in the store's place
 
 A misconfigured proxy may respond with a page of its own, and obstore looks only at its status. If a page with status
