@@ -1,4 +1,8 @@
-"""Halting a cluster whose database lost confirmed commits, and resuming it once an operator accepts the loss."""
+"""Halting a cluster whose database lost confirmed commits, and resuming it once an operator accepts the loss.
+
+Only the broker that made a commit can notice that it is gone. So a loss goes unnoticed if that broker has just stopped
+or crashed, or is cut off until the others have deleted its lease, which can take less than a minute.
+"""
 
 from __future__ import annotations
 

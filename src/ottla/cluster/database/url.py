@@ -142,7 +142,7 @@ def _take_hosts(authority: str, parameters: dict[str, str]) -> list[str]:
     """Return each `HOST[:PORT]`, and remove the parameters that name them. Raises `ValueError`.
 
     Unlike in libpq, `hostaddr` replaces the host name even when the server's certificate is verified, and a service
-    file's port applies only if the URL names no host.
+    file's port applies only if the URL names no host. The variables `PGSERVICE` and `PGHOSTADDR` have no effect.
     """
     named, addresses = parameters.pop("host", ""), parameters.pop("hostaddr", "")
     if not (authority or named or addresses):
