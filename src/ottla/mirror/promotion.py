@@ -14,10 +14,11 @@ copied. So `Promotion.run` takes five steps, in this order:
 3. Copy the final group offsets, so that consumers continue on the target where they stopped on the source. The check
    may have taken long, and groups may have committed since step 1 read their offsets.
 4. Abort the transactions that are still open. No coordinator of the target knows them, so nothing else would end them,
-   and they would block `read_committed` consumers for good.
+   and they would block `read_committed` consumers for good. Step 1 refuses a source with an open transaction, so this
+   step matters mainly with `--force`, or if the source is a backup.
 5. Remove the marks, and wait until every leader accepts writes.
 
-## If the command is killed
+## If the command is killed or fails
 
 The operator runs it again, and it starts at step 1. The marks are removed last, so the second run still finds the
 unfinished mirrors, and each step is safe to repeat. After step 2, though, such a mirror can no longer be completed. So
@@ -108,7 +109,7 @@ class _Rules(NamedTuple):
     accepts_loss: bool
     """Whether a problem, or an error of the source, is only reported instead of ending the promotion."""
     watches_source: bool
-    """Whether to look for writes to the source: before the comparison, after it, and at the end of step 3."""
+    """Whether to wait and see if the source is quiet, and to look for writes again late in steps 1 and 3."""
     comparison_attempts: int
     may_lack_schemas: bool
     """Whether the source's registry may have given out schema ids that the copy lacks."""
@@ -188,7 +189,10 @@ class Promotion:
             await self._target.skip_schema_ids()
 
     async def _check(self, source: Side, quiet_seconds: float) -> None:
-        """The source counts as quiet if its end offsets stay at `ends` from the start until after the search."""
+        """Compare the copy with the source, search it for lost records, and then copy the metadata.
+
+        The source counts as quiet if its end offsets do not change from the start until after that search.
+        """
         survey = await take_survey(source, self._target, self._selection)
         ends = await source_ends(source, survey.copying)
         if ends and self._rules.watches_source:
@@ -206,16 +210,16 @@ class Promotion:
         """Check that each partition of the source has a copy, and that the copy ends with the source's last batch."""
         attempts = self._rules.comparison_attempts
         found = await compare(source, self._target, survey, attempts=attempts)
-        # `begun` has the partitions of mirrors that a killed promotion has left in the state `promoting`.
-        begun = await compare_promoting(source, self._target, survey, attempts=attempts)
-        self._note_history(survey, found.verdicts | begun)
+        # An earlier run that was killed or has failed may have left mirrors in the state `promoting`.
+        promoting = await compare_promoting(source, self._target, survey, attempts=attempts)
+        self._note_history(survey, found.verdicts | promoting)
 
         problems = describe(found.blocked) + describe(found.pending) + describe(found.problems())
         unfinished = await _unfinished(source, found, ends, is_backup=source.is_backup_of(self._target))
         self._refuse_for([*survey.unmatched.values(), *problems, *unfinished])
 
         # A partition that cannot be compared gets no group offsets. Another run may do better, so this is a refusal.
-        errors = {key: one for key, one in begun.items() if isinstance(one, KafkaError)}
+        errors = {key: one for key, one in promoting.items() if isinstance(one, KafkaError)}
         self._refuse_for(describe({key: f"the copy cannot be checked: {one}" for key, one in errors.items()}))
         self._report(describe(found.too_late) + describe(dict.fromkeys(self._diverged, _NO_OFFSETS)))
 

@@ -2,7 +2,7 @@
 
 obstore writes an object to a temporary file, such as `KEY#1`, and gives the file its name only when it is whole. So if
 a broker dies during a write, nobody sees half an object. The temporary file stays, though. obstore leaves such files
-out of its listings, so the cluster never deletes it.
+out of its listings, so the cluster never deletes them.
 
 obstore does not sync the files that it writes, so a power cut could lose an object whose records were acknowledged.
 `Folder.sync` therefore follows each write.

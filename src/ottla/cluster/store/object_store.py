@@ -24,13 +24,15 @@ Suppose that a broker uploads records, which it does in a block of `limit_if_sil
   requests still pass, so the limit of 30 s never applies, and the upload completes. (If 80 s are too few as well,
   `data/uploader.py` gives these records up, and their producers retry. The next upload gets 320 s.)
 * If the store falls silent during that second attempt, a probe times out, and `within` does two things. It cuts the
-  limits of all running transfers back to 20 s. And it applies the limit of 30 s, so the block raises `StoreSilent`.
+  limit of each running transfer back to 20 s from its start. And it applies the limit of 30 s, which counts from the
+  start of the block, so the block raises `StoreSilent`.
 * If only the second attempt's own connection dies, small requests still pass, so the store looks slow. To save the
   wait, another attempt is made beside one that has run for 20 s, if a small *sample* shows that the link is fast
   (`hedging.py`).
 
 Requests to a folder have no time limit, unless the caller passes one to `within` or `probe`. A call that hangs keeps
-its thread even after a timeout, so each retry would only take another thread.
+its thread even after a timeout, so each retry would only take another thread. If a folder hangs, the broker's probe
+still times out, so a block of `limit_if_silent` ends as it does with a bucket.
 
 ## A request that fails
 

@@ -13,7 +13,7 @@ does not succeed, the first row that fits says when the worker goes on without i
 | A receipt | | After `RECEIPT_SECONDS` | A missing receipt only repeats a job |
 | A letter | Is missing or forbidden | At that error | Waiting does not cure that |
 | A letter | Is unreachable or out of space | Never | The job may have killed its earlier workers |
-| A letter | Refuses it for another reason | After the *patience* | A stop would lose a job that has only waited |
+| A letter | Refuses it for another reason | After the *patience* | The job must get to run, or a stop would lose it |
 
 The patience is `api_timeout_ms`. The third row has one exception: if the delivery limit is unknown, an early delivery
 is probably not the last, so its hold also ends after the patience.

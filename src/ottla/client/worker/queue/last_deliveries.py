@@ -14,12 +14,15 @@ that has crashed can store nothing. So the worker stores the job first:
 | The job | The worker then | `replay` |
 |---|---|---|
 | Succeeds | Stores a receipt, under a second hold | Leaves the job out |
-| Is bad | Has stored an ordinary letter, with the error | Runs the job once, since both letters have one id |
+| Is bad | Stores an ordinary letter, as for any bad job | Runs the job once, since both letters have one id |
 | Is unfinished at a stop | Stores an ordinary letter, and accepts the job | Runs the job once |
 | Is unfinished and loses its lock | Counts and logs the provisional letter | Runs the job |
 | Dies with the worker | | Runs the job |
 
 A receipt is stored only after the handler has returned, so a crash at any later step can only make a job run twice.
+
+A lock that is lost during step 3 neither ends the hold nor stops the write, because the worker may now have the job's
+only copy. In step 4 the job then counts as unfinished, and the handler does not get it.
 
 The time from the broker's delivery to step 3 remains unprotected, since a handler that is already running may kill the
 worker. Only the broker's own dead-letter topic covers that gap.
@@ -60,7 +63,7 @@ REVIEW_SECONDS: Final = 0.25
 STOP_STORE_SECONDS: Final = 13.0
 """How long a stop waits for letters and receipts. The rest of `STOP_SECONDS` is left for the acknowledgements."""
 NO_FAILURE: Final = "Unfinished: no attempt has failed in this delivery"
-"""A worker does not know how a job's earlier deliveries have ended."""
+"""The reason for a job without an error. It names only this delivery, since a worker knows no earlier ones."""
 NO_ANSWER: Final = "the topic has not answered before the end of the stop"
 
 
@@ -166,7 +169,9 @@ class LastDeliveries:
         await self._store_letter(letters, delivery)
         # A fetch that is in flight at another broker may bring a last delivery too, and this job may kill the worker.
         await self._member.wait_for_fetches()
-        if not delivery.ended.is_set():  # otherwise the hold may be that for the receipt by now
+        # If the job has already run and succeeded, `end` may have begun the hold for its receipt, which must go on.
+        # `_forget` ends any hold that is left when this task returns.
+        if not delivery.ended.is_set():
             self._end_hold(delivery)
 
         await delivery.ended.wait()
