@@ -144,6 +144,7 @@ class Database:
         if self._host != self.connector.current_host:
             self._host = self.connector.current_host
             # The other sessions are still connected to the former primary. Each would wait there for its own timeout.
+            # The session that is connecting is interrupted too, to no effect: its next `_guard` forgets the problem.
             for session in self.sessions:
                 session.interrupt("moving to another host")
         return connection
@@ -167,7 +168,7 @@ class Database:
         """
         write = object()
         try:
-            with self.waits.begin(what, True, self.limits.awaited_seconds):
+            with self.waits.begin(what, is_awaited=True, limit_seconds=self.limits.awaited_seconds):
                 yield lambda error: self._retried.update({write: error})
         finally:
             self._retried.pop(write, None)
@@ -393,5 +394,6 @@ class DatabaseSession:
         self.interrupt(f"no response within {timeout:g} s")
 
     def _on_warning(self, connection: Connection, message: asyncpg.PostgresLogMessage) -> None:
+        """Fail the current use. Mere notices do not arrive here, because `connector.py` turns them off."""
         if connection is self._connection:  # a late warning from a replaced connection must not fail the current use
             self._problem = message.message
