@@ -132,6 +132,21 @@ def test_a_trim_at_one_offset_or_at_a_local_time_is_a_doubt(ottla, ottla_broker)
     assert ottla("topics trim t --strict --before 1 -p 0 -p 1").code == 0
 
 
+def test_a_strict_trim_stops_at_a_doubtful_position_even_with_force(ottla, ottla_broker):
+    ottla_broker.create_topic("t", partitions=2, configs={"ottla.required.groups": "g"})
+    for partition in (0, 1):
+        ottla_broker.produce("t", "v", partition=partition)
+    assert [ottla(f"topics trim t --strict --force --before {where}").code for where in ("1", "@2162-05-04")] == [1, 1]
+    assert len(ottla_broker.records("t")) == 2
+    assert (ottla("topics trim t --strict --force --before end").code, ottla_broker.records("t")) == (0, [])
+
+
+def test_force_confirms_a_trims_position_at_a_terminal(ottla, ottla_broker, monkeypatch):
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    assert (ottla(f"{FUTURE_TRIM} --force").code, ottla_broker.records("orders")) == (0, [])
+
+
 @pytest.mark.slow
 def test_a_reset_to_one_offset_is_a_doubt_if_it_skips_records_of_unnamed_partitions(ottla, ottla_broker):
     for topic in "ab":

@@ -7,6 +7,7 @@ import os
 import re
 import sys
 from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager, nullcontext
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
@@ -159,14 +160,12 @@ def strict_option(command: F, kind: type[click.Option] = click.Option) -> F:
 
     @wraps(command)
     def invoke(*, strict: bool | None, **arguments: Any) -> Any:
-        from ottla.cli.common.output import warn
-
         # A program that supplies the input and captures the output often leaves standard error on its terminal.
         is_attended = sys.stderr.isatty() and (sys.stdout.isatty() or sys.stdin.isatty())
         is_strict = is_attended if strict is None else strict
         stops = is_strict and not arguments.get("force")  # --force confirms every doubt
         try:
-            with Doubts(warn, way_on="--no-strict continues anyway" if stops else None, has_options=True).applied():
+            with _applying_doubts(stops=stops):
                 return command(**arguments)
         except Doubt as error:
             raise click.ClickException(str(error)) from None
@@ -174,6 +173,17 @@ def strict_option(command: F, kind: type[click.Option] = click.Option) -> F:
     text = "Stop at a likely mistake instead of warning; the default at a terminal."
     option = click.option("--strict/--no-strict", cls=kind, default=None, envvar="OTTLA_STRICT", help=text)
     return option(cast(F, invoke))
+
+
+def strict_despite_force() -> AbstractContextManager[None]:
+    """Let a block stop at a doubt if the user has asked for --strict, even though --force is given too."""
+    return _applying_doubts(stops=True) if click.get_current_context().params["strict"] else nullcontext()
+
+
+def _applying_doubts(*, stops: bool) -> AbstractContextManager[None]:
+    from ottla.cli.common.output import warn
+
+    return Doubts(warn, way_on="--no-strict continues anyway" if stops else None, has_options=True).applied()
 
 
 def with_options(command: F, *options: Callable[[F], F]) -> F:
