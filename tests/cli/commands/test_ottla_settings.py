@@ -10,7 +10,6 @@ from ottla.client.admin import ConfigResource
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.broker_settings import OTTLA_SETTINGS
 from ottla.config.setting import READ_ONLY
-from ottla.config.topic_settings import OTTLA_TOPIC_SETTINGS
 from tests.cli.harness import Ottla
 from tests.console.support import text_of, visiting
 
@@ -21,11 +20,11 @@ DYNAMIC = sorted(name for name in PREFIXED if OTTLA_SETTINGS[name].update_mode i
 
 @pytest.fixture
 def ottla(ottla_broker, capsys, monkeypatch):
-    """Run a strict command, which must succeed."""
+    """Run a strict command, which must exit with `code`."""
 
-    def run(line):
+    def run(line, code=0):
         result = Ottla(capsys, monkeypatch)(*line.split(), "--strict", "-b", ottla_broker.address)
-        assert result.code == 0, result.err
+        assert result.code == code, result.err
         return result
 
     return run
@@ -54,14 +53,19 @@ def test_a_brokers_list_has_the_settings_of_its_file_and_on_request_the_defaults
     assert listed(ottla, "broker 1 --all").keys() >= PREFIXED
 
 
-def test_a_topics_setting_shows_its_default_until_it_is_set(ottla):
+def test_a_script_learns_from_the_exit_code_whether_a_topic_has_required_groups(ottla):
     ottla("topics create t")
-    assert REQUIRED not in listed(ottla, "topic t")
-    assert listed(ottla, f"topic t {REQUIRED}") == {REQUIRED: ("", "default")}
+    ottla(f"configs get topic t {REQUIRED}", code=1)
     ottla(f"configs set topic t {REQUIRED}=g")
-    everything = listed(ottla, "topic t --all")
-    assert everything.keys() >= OTTLA_TOPIC_SETTINGS.keys()
-    assert everything[REQUIRED] == ("g", "topic")
+    assert listed(ottla, f"topic t {REQUIRED}") == {REQUIRED: ("g", "topic")}
+
+
+def test_all_settings_of_a_topic_can_be_copied_to_another(ottla):
+    ottla("topics create source")
+    ottla(f"topics create target -c {REQUIRED}=g")
+    pairs = [f"{name}={value}" for name, (value, _) in listed(ottla, "topic source --all").items()]
+    ottla(f"configs set topic target {' '.join(pairs)}")
+    assert listed(ottla, "topic target")[REQUIRED] == ("g", "topic")
 
 
 def test_a_default_that_a_brokers_own_value_overrides_is_explained(ottla, ottla_broker):

@@ -25,7 +25,7 @@ from ottla.cli.common.safety import force_option, unless_forced
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
 from ottla.client.admin.impact import impact_of_settings
-from ottla.client.admin.listed_settings import Override, find_overrides, ottla_broker_settings, ottla_topic_defaults
+from ottla.client.admin.listed_settings import Override, find_overrides, ottla_broker_settings
 from ottla.client.admin.retention import DELETION_WARNING, topics_losing_records
 from ottla.client.admin.rules import check_group_names, check_retention, check_topic_settings, collect_settings
 from ottla.client.admin.size_limits import CLUSTER_STORE
@@ -38,7 +38,6 @@ from ottla.config.effects import (
     unknown_setting,
 )
 from ottla.config.size_cap import CLUSTER_CAP, SINGLE_CAP
-from ottla.config.topic_settings import OTTLA_TOPIC_SETTINGS
 from ottla.errors import KafkaError
 from ottla.inputs.doubts import doubt
 
@@ -112,9 +111,6 @@ def get(kind: str, name: str, keys: tuple[str, ...], show_all: bool, as_json: bo
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             entries = await describe(admin, resource, keys or None)
-            if resource.type is ResourceType.TOPIC and (keys or show_all):
-                unlisted = set(keys or OTTLA_TOPIC_SETTINGS) - entries.keys()
-                entries = _merged(entries, await ottla_topic_defaults(admin, unlisted))
             explains_overrides = resource == _DEFAULTS_OF_BROKERS and not as_json
             overrides = await find_overrides(admin, list(entries)) if explains_overrides else []
         missing = [key for key in keys if key not in entries]
@@ -310,12 +306,8 @@ async def describe(
     if isinstance(result, KafkaError):
         raise Refused(f"{_label(resource)}: {describe_error(result)}")
     if keys is None and resource.type is ResourceType.BROKER and resource != _DEFAULTS_OF_BROKERS:
-        return _merged(result, await ottla_broker_settings(admin, resource))
+        return dict(sorted({**result, **await ottla_broker_settings(admin, resource)}.items()))
     return result
-
-
-def _merged(entries: Mapping[str, ConfigEntry], more: Mapping[str, ConfigEntry]) -> dict[str, ConfigEntry]:
-    return dict(sorted({**entries, **more}.items()))
 
 
 async def check_are_set(admin: Admin, resource: ConfigResource, keys: Sequence[str]) -> None:

@@ -1,23 +1,24 @@
-"""Reads a resource's settings for a person to see, including Ottla's own.
+"""Reads a broker's settings for a person to see, including Ottla's own.
 
 Tools compare the response to DescribeConfigs with Kafka's list of settings. So a broker leaves most `ottla.*` settings
 out, unless they are set dynamically. This module puts them back, for the command line and the console.
+
+A topic's `ottla.*` settings are listed only when they are set. Scripts rely on that: they test whether a topic has
+required groups, or copy all its settings to another topic, whose required groups an empty default would remove.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.controller import only
-from ottla.client.admin.health import read_health
 from ottla.config.broker_settings import OTTLA_SETTINGS
 from ottla.config.effects import OTTLA_PREFIX
-from ottla.config.topic_settings import FORMAT, MIRROR, OTTLA_TOPIC_SETTINGS
 from ottla.errors import KafkaError
 from ottla.system.timeouts import timeout_after
 
@@ -35,24 +36,6 @@ async def ottla_broker_settings(admin: Admin, broker: ConfigResource) -> dict[st
     """Return all `ottla.*` settings of one broker. Apache Kafka has none. Raises `KafkaError`."""
     names = [name for name in OTTLA_SETTINGS if name.startswith(OTTLA_PREFIX)]
     return only(await admin.describe_configs([broker], names))
-
-
-async def ottla_topic_defaults(admin: Admin, names: Collection[str]) -> dict[str, ConfigEntry]:
-    """Return the defaults of the `ottla.*` topic settings among `names`. Apache Kafka has none."""
-    settings = [setting for name, setting in OTTLA_TOPIC_SETTINGS.items() if name in names]
-    if not settings or not (await read_health(admin.cluster, LOOKUP_SECONDS)).reports:
-        return {}
-    return {
-        setting.name: ConfigEntry(
-            setting.name,
-            setting.format(setting.effective_default),
-            ConfigSource.DEFAULT,
-            is_read_only=setting.name in (FORMAT, MIRROR),
-            is_sensitive=False,
-            synonyms=(),
-        )
-        for setting in settings
-    }
 
 
 async def find_overrides(admin: Admin, names: Sequence[str]) -> list[Override]:
