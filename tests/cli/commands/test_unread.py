@@ -179,6 +179,12 @@ def test_the_backlog_of_a_required_group_that_never_ran_is_lag(ottla, page, admi
     assert "no problems" in overview
 
 
+@pytest.mark.ottla(kafka_version="2.4")
+def test_lag_is_listed_without_describe_cluster(ottla, admin):
+    admin.groups.commit("g", {JOBS: 9, TopicPartition("jobs", 1): 2})
+    assert [(row["group"], row["lag"]) for row in json.loads(ottla("groups list --lag --json").out)] == [("g", 1)]
+
+
 def test_the_overview_shows_what_a_required_group_that_never_ran_has_missed(ottla, page, admin):
     admin.groups.commit("g", {JOBS: 10, TopicPartition("jobs", 1): 2})
     admin.delete_records({JOBS: 7})

@@ -113,7 +113,10 @@ async def measure_all_groups(admin: Admin) -> list[tuple[GroupLag, GroupProgress
 async def _sees_all_groups(admin: Admin) -> bool:
     """Without Describe on the cluster, a group that is not listed may well exist and have read everything."""
     request = DescribeClusterRequest(include_cluster_authorized_operations=True)
-    response = await admin.cluster.call(ApiKey.DESCRIBE_CLUSTER, request, DescribeClusterResponse)
+    try:
+        response = await admin.cluster.call(ApiKey.DESCRIBE_CLUSTER, request, DescribeClusterResponse)
+    except UnsupportedVersion:  # a test broker can imitate an old Kafka, and still have required groups
+        return False
     return bool(response.cluster_authorized_operations & _MAY_DESCRIBE)
 
 
