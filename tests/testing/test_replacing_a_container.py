@@ -12,6 +12,7 @@ from ottla.cli.registry import run_command
 from ottla.client.sync import Admin
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
 from ottla.testing import EmbeddedBroker, broker_in_thread
+from ottla.testing.fixed_port import FixedPortBroker
 from tests.support.pages import OTTLA
 from tests.support.polling import wait_until
 from tests.support.ports import find_free_port
@@ -115,13 +116,31 @@ def test_clients_trust_a_secure_listener_without_a_host(monkeypatch):
     assert run_command(["run", "--secure", "-o", "listeners=SASL_SSL://:0", *OTTLA, "topics", "create", "t"]) == 0
 
 
+def two_listeners(first_host, second_port):
+    """The first listener is for containers, and the second for this machine."""
+    return {
+        "listeners": f"DOCKER://{first_host}:0,HOST://:{second_port}",
+        "advertised.listeners": f"DOCKER://kafka.invalid:0,HOST://localhost:{second_port}",
+        "listener.security.protocol.map": "DOCKER:PLAINTEXT,HOST:PLAINTEXT",
+    }
+
+
 @pytest.mark.parametrize("start", [EmbeddedBroker, broker_in_thread])
 def test_clients_do_not_get_the_listener_that_is_meant_for_other_containers(start):
     port = find_free_port()
-    settings = {
-        "listeners": f"DOCKER://:0,HOST://:{port}",
-        "advertised.listeners": f"DOCKER://kafka.invalid:0,HOST://localhost:{port}",
-        "listener.security.protocol.map": "DOCKER:PLAINTEXT,HOST:PLAINTEXT",
-    }
-    with start(settings) as broker:
+    with start(two_listeners("", port)) as broker:
+        assert broker.address == f"127.0.0.1:{port}"
+
+
+@pytest.mark.parametrize("start", [EmbeddedBroker, broker_in_thread])
+def test_a_suite_gets_the_port_for_its_containers_if_the_first_listener_has_a_host(start):
+    port = find_free_port()
+    with start(two_listeners("0.0.0.0", port)) as broker:
+        assert broker.address != f"127.0.0.1:{port}"
+
+
+def test_a_fixed_port_selects_the_listener_for_this_machine():
+    port = find_free_port()
+    with FixedPortBroker(port, two_listeners("0.0.0.0", port)) as broker:
+        broker.restart()
         assert broker.address == f"127.0.0.1:{port}"

@@ -14,13 +14,18 @@ IPV6_LOOPBACK: Final = "::1"
 _LOCAL_HOSTS: Final = ("localhost", IPV4_LOOPBACK, IPV6_LOOPBACK)
 
 
-def client_listener(config: BrokerConfig) -> Listener:
+def client_listener(config: BrokerConfig, *, has_fixed_port: bool = False) -> Listener:
     """Return the listener for the test's clients, which is normally the first.
 
     A Compose file often begins with a listener for other containers, which binds all addresses and advertises a name
     such as `kafka`. Clients on this machine cannot follow that name, so they get the listener that is meant for them.
+
+    If the first listener has a host, such as `0.0.0.0`, only a fixed port selects another listener. Without a fixed
+    port, a suite may read the first listener's port from the address, and pass it to its containers.
     """
     first = config.listeners[0]
+    if first.host and not has_fixed_port:
+        return first
     if first.binds_any_address and config.advertised_listeners[0].host:
         for listener, advertised in zip(config.listeners, config.advertised_listeners, strict=True):
             if listener.security_protocol == first.security_protocol and advertised.host in _LOCAL_HOSTS:

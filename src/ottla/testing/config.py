@@ -32,7 +32,7 @@ def with_fixed_ports(config: BrokerConfig, ports: range) -> BrokerConfig:
     """Move the clients' listener to the first port. Raises `ConfigError` if the settings give it another port."""
     if ports[-1] > MAX_PORT:
         raise ConfigError(f"{len(ports)} brokers need the ports {ports[0]} to {ports[-1]}; the highest is {MAX_PORT}")
-    chosen = client_listener(config)
+    chosen = client_listener(config, has_fixed_port=True)
     advertised = config.advertised_listeners[config.listeners.index(chosen)]
     for setting, listener in (("listeners", chosen), ("advertised.listeners", advertised)):
         if listener.port not in (0, ports[0]):

@@ -106,7 +106,7 @@ class BrokerHost:
     async def _start_server(self, config: BrokerConfig, disk: ScratchDisk) -> ControlledServer:
         self.warning_log.thread_id = threading.get_ident()
         self.topology.node_id = config.node_id
-        for_clients = client_listener(config)
+        for_clients = client_listener(config, has_fixed_port=bool(self.fixed_ports))
         for node_id, port in zip(self.topology.node_ids, self.fixed_ports, strict=False):
             self.topology.ports[node_id, for_clients.name] = port
         server = ControlledServer(config, self.clock, disk, self.topology, self._cap, self._reserved_ports)
