@@ -60,7 +60,10 @@ def bitnami_properties(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def environment_topics(environment: Mapping[str, str]) -> str:
-    """Return wurstmeister's `KAFKA_CREATE_TOPICS` in the syntax of `ottla.topics`."""
+    """Return wurstmeister's `KAFKA_CREATE_TOPICS` in the syntax of `ottla.topics`.
+
+    Commas or whitespace separate the topics, as do the characters in `KAFKA_CREATE_TOPICS_SEPARATOR`.
+    """
     text = environment.get("KAFKA_CREATE_TOPICS", "")
     if not text:
         return ""

@@ -1,4 +1,8 @@
-"""Names the topics that a cut of the metadata log, or an older copy of it, loses."""
+"""Names the topics that a cut of the metadata log, or an older copy of it, loses.
+
+The broker keeps the files of such a topic, but neither serves them nor applies retention to them. If a topic of the
+same name is created, the old directories get the suffix `-stray`.
+"""
 
 from __future__ import annotations
 

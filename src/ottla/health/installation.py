@@ -3,6 +3,7 @@
 A broker imports much of its code on first use. If a deployment has removed the release by then, the feature fails for
 every client; if it has installed another, two versions would work on the same files. So every import passes through
 `Installation`, which refuses it once the version on disk differs, and a failed import is an outage.
+Only the version number is compared, so the files of another build of the same version go unnoticed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Numbers as people write them, with a decimal point or comma and separators of thousands."""
+"""Numbers as people write them, with a decimal point or comma and separators of thousands.
+
+The separator is the other mark, a space or an apostrophe, as in 1.234,50 or 1 234,50 or 1'234.50.
+"""
 
 from __future__ import annotations
 

@@ -19,6 +19,7 @@ _NUMBER: Final = r"-?((0|[1-9]\d{0,99})(\.\d{0,99})?|\.\d{1,99})(e[+-]?\d{1,3})?
 _DATE: Final = r"\d{4}[-/]\d\d?[-/]\d\d?"
 _TIME: Final = r"\d?\d:\d\d(:\d\d(\.\d+)?)?"
 _TIMESTAMP: Final = rf"{_DATE}([T ]{_TIME}(Z| UTC|[+-]\d\d(:?\d\d)?)?)?"
+"""The time is optional, because a plain date among timestamps counts as midnight, without a zone."""
 _PATTERNS: Final = {
     Reading(pa.bool_()): "|".join(BOOLEANS),
     Reading(pa.date32()): _DATE,

@@ -5,6 +5,8 @@ format gets a Jafka mirror on first use. Jafka producers write to both logs, and
 when a Jafka client reads. Byte offsets therefore stay valid across compaction, retention and restarts.
 
 Conversion drops keys and timestamps, and turns a null value into an empty one.
+
+Jafka clients cannot write to internal topics, or to compacted ones, which need keys.
 """
 
 from __future__ import annotations
@@ -105,7 +107,11 @@ def _by_topic(items: Iterable[str]) -> dict[str, int]:
 
 
 def take_over(metadata: MetadataController, logs: Sequence[TopicPartition]) -> None:
-    """Create topics for logs written by a Jafka server. Raises `KafkaError` before creating any."""
+    """Create topics for logs written by a Jafka server. Raises `KafkaError` before creating any.
+
+    The logs are a whole `log.dir` of Jafka, or single partition directories that were copied into a stopped broker's
+    data directory.
+    """
     settings = JafkaTopicSettings.from_config(metadata.settings.values)
     counts: dict[str, int] = {}
     for log in logs:

@@ -20,6 +20,7 @@ from ottla.model import ZERO_TOPIC_ID, TopicPartition
 
 LAST_OFFSET: Final = (1 << 63) - 1
 VALUE_OVERHEAD_BYTES: Final = 4
+"""The length that precedes each value in a response. It counts toward the limit on the response's size."""
 
 
 class ValueFetch:

@@ -2,6 +2,7 @@
 
 An existing topic keeps its partitions and settings: more partitions would move keys, and other settings could delete
 records. Every broker of a cluster runs this after it has joined, so any of them may be the one that creates a topic.
+All brokers must therefore have the same declarations. A topic never gets more replicas than there are brokers.
 """
 
 from __future__ import annotations

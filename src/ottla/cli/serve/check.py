@@ -1,6 +1,8 @@
 """`ottla serve --check`: the parts of a startup that need only the settings and the files that they name.
 
 A broker with the same settings may be running, so nothing here binds a port, opens a log directory or joins a cluster.
+The check therefore does not know the dynamic settings, and finds neither a wrong `node.id` nor an invalid user in
+`ottla.scram.initial.users`. It does use the network if it has to download the signing keys of an OAuth provider.
 """
 
 from __future__ import annotations

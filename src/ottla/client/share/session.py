@@ -129,6 +129,7 @@ class ShareSessionHandler:
         """Drop the session's locks if its connection has closed. An idle connection is kept while it holds any."""
         if self._connection is None:
             return
+        # Closing a connection releases its locks, so one that holds locks is kept however long it has been idle.
         is_needed = self._queue or self._locks.has_any_at(self._node_id)
         if not (self._connection.is_open if is_needed else self._connection.check_usable()):
             self._reset(NetworkException(f"the connection to broker {self._node_id} was lost"))

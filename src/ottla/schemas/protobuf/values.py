@@ -2,6 +2,15 @@
 
 The library's `json_format` handles only the well-known types here. It has no form with Python's own types, and one
 `Any` of an unknown type would make it refuse a whole record.
+
+The less common parts of a message have these forms, which the encoder accepts too:
+
+* An `Any` that holds a message of the schema is a dict with the key `@type` and the message's fields, written as in
+  JSON. Any other `Any` is a dict with `type_url` and `value`.
+* An extension is stored under the key `[full.name]`.
+* An enum value that the schema does not know is its number.
+
+A field that the schema does not declare is left out. So is a field that is not set, if Protobuf can tell that.
 """
 
 from __future__ import annotations

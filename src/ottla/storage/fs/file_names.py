@@ -43,7 +43,11 @@ FLUSH_FAILED_MARKER: Final = "flush-failed"
 CORRUPT_MARKER: Final = "corrupt"
 """Makes every startup validate the whole log. Otherwise a reboot would excuse the corruption."""
 CUT_MARKER: Final = "cut"
-"""An empty file that a repair leaves in the metadata log's directory when it discards records. Kafka ignores it."""
+"""An empty file that a repair leaves in the metadata log's directory when it discards records.
+
+The next startup then skips the producer ids and leader epochs that those records may have handed out. Kafka ignores the
+file and would use such ids again, so Ottla must start once before the directory is given to Kafka.
+"""
 MOVED_MARKER: Final = "moved.tmp"
 """Marks a complete, durable future log. Recovery deletes it because of its suffix."""
 PROBE_NAME: Final = "probe.tmp"

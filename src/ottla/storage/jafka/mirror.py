@@ -2,6 +2,10 @@
 
 Every flush is durably indexed before its data becomes readable. Recovery truncates everything after the last entry: no
 client has seen it, and the records are still in the Kafka log.
+
+Position 0 is the oldest record that the partition had when the mirror was created. An operator can discard a damaged
+mirror instead of repairing it, by removing the partition's `*.jafka` files and `jafka.positions` while the broker is
+stopped. The positions of the new mirror then start again at 0.
 """
 
 from __future__ import annotations

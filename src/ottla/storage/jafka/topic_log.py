@@ -6,6 +6,8 @@ the file, the oldest message gets offset 0.
 
 Records have only a value: no key, headers, timestamp or leader epoch. Kafka batches are appended as uncompressed
 messages and rejected if they carry more than values and timestamps. Timestamp lookups use flush times.
+A flush time is indexed every `ENTRY_EVERY_BYTES`, so a lookup may return a few older records, but misses no newer one.
+Retention deletes whole segments, and counts a segment's age from its last flush.
 
 After an unclean shutdown, the last segment and all unindexed data are validated. Only a torn tail is truncated.
 Older segments written by a Jafka server are not truncated: Kafka clients skip to the next segment, and Jafka clients

@@ -1,6 +1,10 @@
 """How far the metadata had come, checkpointed outside its directory so that a restored older copy is recognized.
 
 The file has the format of an offset checkpoint, with one row for each field. Kafka ignores it.
+
+The checkpoint can itself be out of date. It lacks the changes of about the last minute before a crash, and those that
+Kafka or an earlier release of Ottla has made. A copy that lacks only such changes is not recognized, so an operator who
+restores a copy also creates the file `CUT_MARKER`.
 """
 
 from __future__ import annotations

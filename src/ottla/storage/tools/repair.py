@@ -2,6 +2,9 @@
 
 Corrupt batches are replaced first. Normal recovery of the whole log then rebuilds the derived files. The partition is
 marked corrupt meanwhile, so that after an interrupted repair a broker validates it again.
+
+A corrupt partition of `__consumer_offsets` can also be given up without a repair, by moving its directory out of the
+log directory. The groups in that partition then lose their offsets.
 """
 
 from __future__ import annotations
