@@ -65,7 +65,7 @@ def main() -> None:
     parser.add_argument("--write", action="store_true", help="replace the published table")
     arguments = parser.parse_args()
     check_compiled()
-    sheet = Sheet(f"Unlimited for {arguments.seconds} s")
+    sheet = Sheet(f"At full speed for {arguments.seconds} s")
     with DefaultProducer() as java:
         for row, prepare in MEASURED.items():
             with ExitStack() as stack:

@@ -1,4 +1,4 @@
-"""The image of docs/operations/deployment.md, built and run by podman. `make soak` prepares its base."""
+"""The image of docs/operations/containers.md, built and run by podman. `make soak` prepares its base."""
 
 import json
 import subprocess
@@ -52,7 +52,7 @@ volumes:
 
 
 def page_commands():
-    (block,) = left_to(ROOT / "docs/operations/deployment.md", PAGE_TEST)
+    (block,) = left_to(ROOT / "docs/operations/containers.md", PAGE_TEST)
     return block.text.splitlines()
 
 
@@ -81,7 +81,7 @@ def stop(podman):
 
 
 def test_the_page_runs_a_broker_that_keeps_its_volume(podman):
-    """The commands of deployment.md, with a free port on the host."""
+    """The commands of containers.md, with a free port on the host."""
     port = find_free_port()
     run = page_commands()[1].replace("run -p 9092:", f"run --detach --name broker -p 127.0.0.1:{port}:")
     for script in ("echo kept | ottla produce t", "ottla consume t --until end | grep -x kept"):

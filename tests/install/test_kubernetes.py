@@ -75,7 +75,7 @@ def first_pod(stateful_set):
 
 
 def test_a_restricted_namespace_admits_the_manifest_and_its_pod(kubectl, tmp_path):
-    (block,) = left_to(ROOT / "docs/operations/deployment.md", PAGE_TEST)
+    (block,) = left_to(ROOT / "docs/operations/kubernetes.md", PAGE_TEST)
     service, stateful_set = yaml.safe_load_all(block.text)
     pod = first_pod(stateful_set)
     for words in (

@@ -48,8 +48,9 @@ def test_a_start_that_checks_large_logs_is_not_cut_short() -> None:
     assert service["TimeoutStartSec"] == "infinity"
 
 
-def test_the_page_copies_files_that_are_there() -> None:
-    page = (ROOT / "docs/operations/deployment.md").read_text(encoding="utf-8")
+@pytest.mark.parametrize("name", ["deployment.md", "containers.md"])
+def test_the_page_copies_files_that_are_there(name) -> None:
+    page = (ROOT / "docs/operations" / name).read_text(encoding="utf-8")
     for file in set(re.findall(r"contrib/[\w.]+", page)):
         assert (ROOT / file).is_file(), file
 
