@@ -12,7 +12,11 @@ from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPI
 
 
 class HiddenTopics:
-    """The topics that Metadata does not report yet, which imitates Kafka's asynchronous auto-creation."""
+    """The topics that Metadata does not report yet, which imitates Kafka's asynchronous auto-creation.
+
+    Some clients depend on Kafka's delay. kafka-go's `WatchPartitionChanges` misses a topic that appears during the
+    reader's rebalance, and `ottla.auto.create.topics.delay.ms=1000` makes that as rare as on Kafka.
+    """
 
     def __init__(self, clock: Clock, config: BrokerConfig) -> None:
         self._clock = clock

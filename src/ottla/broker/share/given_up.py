@@ -1,6 +1,7 @@
 """`GivenUp`: counts and logs the records that share groups give up, since their lag no longer shows them.
 
-The first ones of a group and topic are logged at once, and later ones in a sum once a minute.
+A record is given up when its last delivery ends with a release, a lock timeout or a closed session. The first ones of a
+group and topic are logged at once, and later ones in a sum once a minute.
 """
 
 from __future__ import annotations

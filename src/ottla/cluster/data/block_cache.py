@@ -66,7 +66,8 @@ class BlockCache:
         self._unread_bytes = 0
         self._failures: OrderedDict[_BlockKey, tuple[float, Problem]] = OrderedDict()
         """The blocks that could not be downloaded, each with the time until which it is reported."""
-        retain_freed_memory(READ_AHEAD_BYTES)  # so that downloads reuse the buffers of earlier ones
+        # Let downloads reuse the buffers of earlier ones. Each of glibc's heaps can then keep that much freed memory.
+        retain_freed_memory(READ_AHEAD_BYTES)
 
     def read(self, partition: TopicPartition, sealed: SealedSegment, position: int, size_bytes: int) -> bytes:
         """Return part of a segment's object. Raises `Pending` after starting the downloads, or `OSError`."""

@@ -1,4 +1,8 @@
-"""`BlockedTopics`: refuses the producers that the cap has chosen under `ottla.size.cap.policy=block`, and says why."""
+"""`BlockedTopics`: refuses the producers that the cap has chosen under `ottla.size.cap.policy=block`, and says why.
+
+Commits are never refused, and neither are records for mirrors or for topics in Jafka's format. Jafka's protocol cannot
+report a refusal, so a Jafka client that writes to any other refused topic loses both the record and its connection.
+"""
 
 from __future__ import annotations
 

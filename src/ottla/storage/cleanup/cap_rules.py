@@ -37,6 +37,12 @@ For example, take a cap of 100 MB, segments of 5 MB, and nothing exempt. The log
 * Under `block`, step 1 offers each of the two topics 45 of the 90 MB. `letters` needs only 10 MB and leaves 80 MB to
   `orders`, which has more and is refused. Step 3 deletes 20 MB of clicks and stops at the floor, so 110 MB remain.
 
+Under `block`, the worst case is that n topics fill up one after the other. The first takes the whole cap, the second
+then gets half of the nine tenths, the third a third, and so on. Each topic can also write a twentieth of the cap before
+the next check begins. These are the last two terms of the bound in `docs/reference/broker-limits.md`. We measured 114%,
+155%, 188% and 234% of the cap for 1, 2, 3 and 5 topics. For that, we filled topics of one partition in turn under a cap
+of 20 MB, and also wrote to a topic without kept records.
+
 A segment can begin with finished records and end with kept ones. It is spared as a whole, but only its kept part counts
 toward the half and the nine tenths. Consider a group that has read everything and stands before a last transaction
 marker. If the whole segment counted, producers would wait for the group, and the group for a new record.

@@ -1,7 +1,8 @@
 """The durable end offset of the metadata log, persisted before any acknowledgement.
 
 After a power loss, a log's tail can have holes followed by valid batches. Only this file shows whether a hole lost
-acknowledged records. Kafka ignores the file and truncates at any hole.
+acknowledged records. Kafka ignores the file and truncates at any hole. So if the directory comes from a Kafka broker
+that crashed, nothing shows whether the last changes of its metadata log are missing.
 
 Every flush appends a 16-byte big-endian entry: offset (8), leader epoch (4), CRC-32C of both (4). The last valid entry
 applies if `quorum-state` has the same epoch; otherwise another broker has written since.

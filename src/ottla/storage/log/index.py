@@ -8,6 +8,9 @@ Both hold fixed-width big-endian entries in increasing order:
 Entries are kept in memory and written when the segment is rolled or closed, so appending needs no system call. Files
 are not preallocated; recovery rebuilds them. They are trusted after a clean shutdown and must be synced before it
 (`take_unsynced`). An inactive segment's entries are read through `index_cache`, so a lookup can raise `OSError`.
+
+The active segment's entries thus take 20 bytes of memory for each `index.interval.bytes` of the segment, or for each
+batch if batches are larger. With the defaults, that is 5 MiB for a full segment.
 """
 
 from __future__ import annotations

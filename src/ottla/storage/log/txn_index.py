@@ -3,6 +3,8 @@
 A `.txnindex` file exists only if it has entries. Each is 34 bytes, big-endian: version 0 (2 bytes), producer id, first
 offset, last offset (the marker's), and the last stable offset at the marker. Entries are ordered by last offset, so a
 scan can stop at the first whose last stable offset is past the range.
+
+The entries of an open partition also take those 34 bytes each in memory.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ Checkpoints have no topic ids, but three facts narrow it down:
 * A deleted topic's rows are removed before the directory of its successor is created.
 * A recovery point is never above the end of its log, which the renamed directory still shows. If the row cannot
   be removed in time, as on a full disk, the directory is only emptied, and then explains any row.
+
+The facts do not settle every case. If a topic was deleted and created again shortly before a crash, the report of its
+missing partition can still be a false alarm.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
 """Finds what an incomplete copy of a log directory lacks: partition directories, segments and the ends of logs.
 
 The remaining files can be perfectly valid, so they are compared with the checkpoints and the cluster metadata.
+
+A segment that is missing together with its index leaves only a gap in the offsets. That gap is reported only if there
+are segments on both sides of it, and if the topic is not compacted, since compaction leaves gaps too. Only the metadata
+says which topics are compacted, so such a loss also goes unnoticed in a log directory that lacks the metadata log.
 """
 
 from __future__ import annotations
