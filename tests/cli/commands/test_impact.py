@@ -196,6 +196,11 @@ def test_a_value_that_would_be_ignored_is_a_doubt(ottla, command, problem):
     assert (result.code, f"{REQUIRED} {problem}" in result.err) == (1, True)
 
 
+def test_setting_and_unsetting_any_setting_at_once_is_a_doubt(ottla):
+    result = ottla("topics alter t -u retention.ms -c retention.ms=-1 --strict")
+    assert (result.code, "retention.ms is both set and unset" in result.err) == (1, True)
+
+
 def test_the_broker_understands_brackets_and_limits_a_new_topics_list(ottla, admin):
     admin.create_topic("u", configs={REQUIRED: "[a, b]"})
     assert required(admin, "u") == "a,b"

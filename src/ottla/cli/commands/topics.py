@@ -53,7 +53,6 @@ from ottla.client.admin.unread import RequiredGroup, certainly_missed, measure_r
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.client.requests.positions import Anchor, Use
-from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import KafkaError, TopicAlreadyExists, UnsupportedVersion
 from ottla.inputs.doubts import doubt
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition, format_uuid
@@ -378,8 +377,8 @@ def alter(
 ) -> None:
     """Change settings of a topic."""
     settings = collect_settings(map(parse_setting, configs), is_confirmed=force)
-    if REQUIRED_GROUPS in settings and REQUIRED_GROUPS in unset and not force:
-        doubt(f"{REQUIRED_GROUPS} is both set and unset, so it gets its default")
+    if (both := sorted(settings.keys() & unset)) and not force:
+        doubt(f"{both[0]} is both set and unset, so it gets its default")
     changes: dict[str, str | None] = {**settings, **dict.fromkeys(unset)}
     if not changes:
         raise click.UsageError("nothing to change; give -c KEY=VALUE or -u KEY")
