@@ -49,8 +49,14 @@ def changed_tests(release, later):
         for test in release.tests
         if not release.name_of(test).startswith(OTHER_SUITES)
         and (test.node.name == PAGE_TEST or release.fingerprints[test] not in known)
-        and release.exercises_ottla(test)
     ]
+
+
+def is_of_repository(release, test, internal):
+    """Tell whether a test checks the release's own files, and not the product."""
+    if test.node.name == PAGE_TEST:  # its harness may use private names, but the pages that it follows do not
+        return False
+    return not release.exercises_ottla(test) or (test in internal and release.name_of(test).startswith(OF_REPOSITORY))
 
 
 def select(release, tests, unusable, later):
@@ -89,12 +95,16 @@ def run(directory, arguments, wrong_results, private_tests=None):
 
 def check(release, public, later, for_pytest, wrong_results, *, with_private_tests):
     """Run the changed tests of a release, and tell whether they pass."""
-    tests, internal = changed_tests(release, later), release.internal(public)
+    changed, internal = changed_tests(release, later), release.internal(public)
+    left_out = [test for test in changed if is_of_repository(release, test, internal)]
+    tests = [test for test in changed if test not in left_out]
     selected = select(release, tests, internal, later)
     has_passed = not selected or run(release.root, selected + for_pytest, wrong_results)
     if with_private_tests:
-        private = [one for one in tests if one in internal and not release.name_of(one).startswith(OF_REPOSITORY)]
+        private = [test for test in tests if test in internal]
         has_passed &= check_private(release, private, later, for_pytest, wrong_results)
+        heading = f"ottla: left out {len(left_out)} changed tests that seem to check only the release's own files"
+        print(heading, *map(release.name_of, left_out), sep="\n  ", flush=True)
     for statement in internal:  # it may not have run, so it cannot stand in for the same test of an earlier release
         release.fingerprints.pop(statement, None)
     return has_passed

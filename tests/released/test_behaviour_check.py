@@ -7,7 +7,7 @@ from textwrap import dedent
 import pytest
 
 from tests.released import history
-from tests.released.__main__ import changed_tests, check, run, select
+from tests.released.__main__ import changed_tests, check, is_of_repository, run, select
 from tests.released.history import LATEST, MissingHistory, extract
 from tests.released.selection import Suite
 
@@ -66,6 +66,8 @@ PRIVATE = """
     def test_import(): gone()
     def test_attribute(): assert Clock._gone
     def test_parameter(): assert TopicPartition._make(gone=1)
+    class TestClass:
+        def test_method(self): Clock._gone
     def test_task():
         async def use(): Clock._gone
         async def main():
@@ -78,6 +80,35 @@ FAILS_AT_IMPORT = """
     GONE = Clock._gone
     def test_one(): GONE
     def test_two(): GONE
+"""
+HIDDEN_FAILURES = """
+    import asyncio
+    import pytest
+    from ottla.clock import Clock
+
+    def test_cleanup():
+        try: assert False
+        finally: Clock._gone
+    def test_no_error():
+        try:
+            with pytest.raises(ValueError): Clock
+        finally: Clock._gone
+    @pytest.mark.parametrize("error", [AssertionError, ValueError])
+    def test_tasks(error):
+        async def use(): Clock._gone
+        async def fail(): raise error
+        async def main():
+            async with asyncio.TaskGroup() as group: group.create_task(use()), group.create_task(fail())
+        asyncio.run(main())
+"""
+OF_REPOSITORY = """
+    import pytest
+    from ottla.clock import Clock
+
+    @pytest.mark.parametrize("page", ["guide.md"])
+    def test_what_a_page_shows_works(page): assert not Clock
+    def test_reference(): Clock
+    def test_links(): ...
 """
 PAGE = "Text.\n```sh\nottla ping\n```\n"
 
@@ -94,7 +125,9 @@ def tree(root, files):
 
 
 def select_public(release, later):
-    return select(release, changed_tests(release, later), release.internal(PUBLIC), later)
+    internal = release.internal(PUBLIC)
+    tests = [test for test in changed_tests(release, later) if not is_of_repository(release, test, internal)]
+    return select(release, tests, internal, later)
 
 
 def selected(release, *later):
@@ -113,7 +146,24 @@ def test_only_tests_of_public_names_remain_and_their_files_still_import(tmp_path
 def test_private_tests_that_need_a_name_which_is_gone_are_skipped_and_counted(tmp_path, capfd):
     release = tree(tmp_path, {"tests/test_it.py": PRIVATE, "tests/test_other.py": FAILS_AT_IMPORT})
     assert check(release, PUBLIC, [], [], {}, with_private_tests=True)
-    assert "skipped 6 of 7 changed tests that use private names" in capfd.readouterr().out
+    assert "skipped 7 of 8 changed tests that use private names" in capfd.readouterr().out
+
+
+@pytest.mark.slow
+def test_a_name_that_is_gone_hides_no_other_failure(tmp_path, capfd):
+    release = tree(tmp_path, {"tests/test_it.py": HIDDEN_FAILURES})
+    assert not check(release, PUBLIC, [], [], {}, with_private_tests=True)
+    assert "4 failed" in capfd.readouterr().out
+
+
+@pytest.mark.slow
+def test_pages_are_followed_with_a_private_harness_and_tests_of_the_repository_are_named(tmp_path, capfd):
+    release = tree(tmp_path, {"tests/project/test_docs.py": OF_REPOSITORY, "guide.md": PAGE})
+    assert not check(release, PUBLIC, [], [], {}, with_private_tests=True)
+    output = capfd.readouterr().out
+    assert "1 failed" in output
+    assert "left out 2 changed tests" in output
+    assert "tests/project/test_docs.py::test_links" in output
 
 
 @pytest.mark.slow
