@@ -17,6 +17,7 @@ VISIT = {
     "name": "Visit",
     "fields": [{"name": "at", "type": {"type": "long", "logicalType": "timestamp-millis"}}],
 }
+REQUIRED = "ottla.required.groups"
 FUTURE_TRIM = "topics trim orders --before @2162-05-04"
 
 
@@ -139,6 +140,33 @@ def test_a_strict_trim_stops_at_a_doubtful_position_even_with_force(ottla, ottla
     assert [ottla(f"topics trim t --strict --force --before {where}").code for where in ("1", "@2162-05-04")] == [1, 1]
     assert len(ottla_broker.records("t")) == 2
     assert (ottla("topics trim t --strict --force --before end").code, ottla_broker.records("t")) == (0, [])
+
+
+@pytest.mark.parametrize("command", ["topics delete orders", "topics trim orders --before end"])
+def test_a_strict_command_stops_at_a_misspelled_client_property_even_with_force(ottla, ottla_broker, command):
+    result = ottla(f"{command} -X bootstrap.server={ottla_broker.address} --strict --force")
+    assert (result.code, "did you mean bootstrap.servers?" in result.err) == (1, True)
+    assert len(ottla_broker.records("orders")) == 3
+
+
+@pytest.mark.parametrize(
+    ("setting", "command"),
+    [
+        ("retention.ms=-1", "topics alter t -u retention.ms -c retention.ms=-1"),
+        (f"{REQUIRED}=a", f"topics alter t -u {REQUIRED} -c {REQUIRED}=a"),
+        (f"{REQUIRED}=a", f"topics alter t -c {REQUIRED}=a -c {REQUIRED}=b"),
+        (f"{REQUIRED}=a", f"configs set topic t {REQUIRED}=a {REQUIRED}=b"),
+    ],
+)
+def test_a_strict_command_loses_no_records_to_contradictory_settings_even_with_force(ottla, setting, command):
+    ottla(f"topics create t -c {setting}")
+    is_kept_by_age = setting.startswith("retention")
+    record = {"value": "v", "timestamp_ms": 1_600_000_000_000} if is_kept_by_age else {"value": "v"}
+    ottla("produce t --input json", json.dumps(record))
+    before = ottla("configs get topic t").out
+    assert (ottla(f"{command} --strict --force").code, ottla("configs get topic t").out) == (1, before)
+    result = ottla(f"{command} --force")
+    assert (result.code, "warning" in result.err) == (0, True)
 
 
 def test_force_confirms_a_trims_position_at_a_terminal(ottla, ottla_broker, monkeypatch):

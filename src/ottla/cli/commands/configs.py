@@ -8,7 +8,14 @@ from typing import Final
 
 import click
 
-from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option, parse_setting
+from ottla.cli.common.options import (
+    bootstrap_option,
+    cluster_settings,
+    examples,
+    json_option,
+    parse_setting,
+    strict_despite_force,
+)
 from ottla.cli.common.output import (
     DONE,
     Refused,
@@ -27,7 +34,13 @@ from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.impact import impact_of_settings
 from ottla.client.admin.listed_settings import Override, find_overrides, ottla_broker_settings
 from ottla.client.admin.retention import DELETION_WARNING, topics_losing_records
-from ottla.client.admin.rules import check_group_names, check_retention, check_topic_settings, collect_settings
+from ottla.client.admin.rules import (
+    check_group_names,
+    check_retention,
+    check_topic_settings,
+    collect_settings,
+    find_contradictions,
+)
 from ottla.client.admin.size_limits import CLUSTER_STORE
 from ottla.clock import SystemClock
 from ottla.config.effects import (
@@ -161,8 +174,9 @@ def _value_text(entry: ConfigEntry) -> str | None:
 def set_(kind: str, name: str, settings: tuple[str, ...], force: bool, as_json: bool, bootstrap: str) -> None:
     """Change the given settings and keep all others."""
     resource = resource_of(kind, name)
-    changes = collect_settings(map(parse_setting, settings), is_confirmed=force)
-    _alter(bootstrap, resource, changes, force=force, as_json=as_json)
+    pairs = [parse_setting(one) for one in settings]
+    changes = collect_settings(pairs, is_confirmed=force)
+    _alter(bootstrap, resource, changes, find_contradictions(pairs), force=force, as_json=as_json)
 
 
 @configs.command(epilog=examples("ottla configs unset topic orders retention.ms"))
@@ -202,7 +216,13 @@ def explain(patterns: tuple[str, ...], as_json: bool) -> None:
 
 
 def _alter(
-    bootstrap: str, resource: ConfigResource, changes: Mapping[str, str | None], *, force: bool, as_json: bool
+    bootstrap: str,
+    resource: ConfigResource,
+    changes: Mapping[str, str | None],
+    contradictions: Sequence[str] = (),
+    *,
+    force: bool,
+    as_json: bool,
 ) -> None:
     if resource.type is ResourceType.TOPIC:
         with unless_forced(force):
@@ -214,7 +234,9 @@ def _alter(
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             await check_are_set(admin, resource, [key for key, value in changes.items() if value is None])
-            if not force:
+            if force:
+                await check_forced_change(admin, resource, changes, contradictions)
+            else:
                 await check_change(admin, resource, changes)
             results = await admin.alter_configs({resource: changes})
             if resource.type is ResourceType.BROKER and not any(results.values()):
@@ -247,6 +269,23 @@ async def check_change(admin: Admin, resource: ConfigResource, changes: Mapping[
     has_warned = check_retention(changes)
     if not has_warned:
         await _warn_of_deletion(admin, resource, changes)
+
+
+async def check_forced_change(
+    admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None], contradictions: Sequence[str]
+) -> None:
+    """Report the contradictions in a forced change, but only if the change may cost records or harm a group.
+
+    --force confirms the harm of the change that the user meant. After `-u retention.ms -c retention.ms=-1`, the user
+    probably meant to keep all records, but the default retention would delete them.
+    """
+    if not contradictions:
+        return
+    losing_topics = await topics_losing_records(admin, resource, changes, SystemClock().wall_ms())
+    if losing_topics is None or losing_topics or (await impact_of_settings(admin, resource, changes)).harms:
+        with strict_despite_force():
+            for contradiction in contradictions:
+                doubt(contradiction)
 
 
 async def _warn_of_deletion(admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None]) -> None:

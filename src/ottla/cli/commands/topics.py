@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import click
 
-from ottla.cli.commands.configs import check_are_set, check_change
+from ottla.cli.commands.configs import check_are_set, check_change, check_forced_change
 from ottla.cli.commands.erase.command import erase
 from ottla.cli.commands.topic_trim import trim
 from ottla.cli.common.blockages import find_blockages, warn_of_blockages
@@ -46,6 +46,7 @@ from ottla.client.admin.rules import (
     check_retention,
     check_topic_settings,
     collect_settings,
+    find_contradictions,
 )
 from ottla.client.admin.sizes import topic_sizes
 from ottla.client.admin.topic_settings import required_in
@@ -54,7 +55,6 @@ from ottla.client.network.metadata import TopicInfo
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.client.requests.positions import Anchor, Use
 from ottla.errors import KafkaError, TopicAlreadyExists, UnsupportedVersion
-from ottla.inputs.doubts import doubt
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition, format_uuid
 
 
@@ -376,9 +376,8 @@ def alter(
     name: str, configs: tuple[str, ...], unset: tuple[str, ...], force: bool, as_json: bool, bootstrap: str
 ) -> None:
     """Change settings of a topic."""
-    settings = collect_settings(map(parse_setting, configs), is_confirmed=force)
-    if (both := sorted(settings.keys() & unset)) and not force:
-        doubt(f"{both[0]} is both set and unset, so it gets its default")
+    pairs = [parse_setting(one) for one in configs]
+    settings = collect_settings(pairs, unset, is_confirmed=force)
     changes: dict[str, str | None] = {**settings, **dict.fromkeys(unset)}
     if not changes:
         raise click.UsageError("nothing to change; give -c KEY=VALUE or -u KEY")
@@ -389,7 +388,9 @@ def alter(
         async with _admin(bootstrap) as admin:
             resource = ConfigResource.topic(name)
             await check_are_set(admin, resource, unset)
-            if not force:
+            if force:
+                await check_forced_change(admin, resource, changes, find_contradictions(pairs, unset))
+            else:
                 await check_change(admin, resource, changes)
             results = await admin.alter_configs({resource: changes})
         return report_changes({row.name: result for row, result in results.items()}, "altered", as_json=as_json)

@@ -101,7 +101,10 @@ def _with_client_options(command: F, *file_flags: str) -> F:
         from ottla.config.values import ConfigError
 
         try:
-            arguments["bootstrap"] = load_properties(profile, client_files, parse_settings(client_overrides)).bootstrap
+            # With a misspelled `-X bootstrap.servers`, a forced command would delete records on the wrong cluster.
+            with strict_despite_force():
+                properties = load_properties(profile, client_files, parse_settings(client_overrides))
+            arguments["bootstrap"] = properties.bootstrap
             with client_logging(is_verbose=verbose):
                 return command(**arguments)
         except ConfigError as error:
@@ -163,7 +166,7 @@ def strict_option(command: F, kind: type[click.Option] = click.Option) -> F:
         # A program that supplies the input and captures the output often leaves standard error on its terminal.
         is_attended = sys.stderr.isatty() and (sys.stdout.isatty() or sys.stdin.isatty())
         is_strict = is_attended if strict is None else strict
-        stops = is_strict and not arguments.get("force")  # --force confirms every doubt
+        stops = is_strict and not arguments.get("force")  # but see `strict_despite_force`
         try:
             with _applying_doubts(stops=stops):
                 return command(**arguments)

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -137,18 +137,35 @@ def check_topic_settings(topic: str, changes: Mapping[str, str | None]) -> None:
             check_not_internal(topic, f"without {name}={value},")
 
 
-def collect_settings(pairs: Iterable[tuple[str, str]], *, is_confirmed: bool = False) -> dict[str, str]:
+def collect_settings(
+    pairs: Iterable[tuple[str, str]], unset: Collection[str] = (), *, is_confirmed: bool = False
+) -> dict[str, str]:
     """Return the settings that a person has typed. The last value of a name counts, so scripts can override defaults.
 
-    A second list of required groups is a doubt, because it was probably meant to add to the first.
+    `unset` has the names that the same command unsets. Each contradiction is a doubt, unless it is confirmed.
     """
-    settings: dict[str, str] = {}
-    for name, text in pairs:
-        value = stored_form(name, text)  # a broker up to 0.11.0 would take the brackets as part of the names
-        if name == REQUIRED_GROUPS and settings.get(name, value) != value and not is_confirmed:
-            doubt(f"{name} is given twice, and only the last value counts; write a list as one value, with commas")
-        settings[name] = value
-    return settings
+    pairs = list(pairs)
+    if not is_confirmed:
+        for contradiction in find_contradictions(pairs, unset):
+            doubt(contradiction)
+    # A broker up to 0.11.0 would take the brackets around a list as part of the names.
+    return {name: stored_form(name, text) for name, text in pairs}
+
+
+def find_contradictions(pairs: Sequence[tuple[str, str]], unset: Collection[str] = ()) -> list[str]:
+    """Describe the typed values that are discarded, although they were probably meant to count.
+
+    A second list of required groups was probably meant to add to the first list.
+    """
+    found = []
+    lists_of_groups = {stored_form(name, text) for name, text in pairs if name == REQUIRED_GROUPS}
+    if len(lists_of_groups) > 1:
+        found.append(
+            f"{REQUIRED_GROUPS} is given twice, and only the last value counts; write a list as one value, with commas"
+        )
+    if both := [name for name, _ in pairs if name in unset]:
+        found.append(f"{min(both)} is both set and unset, so it gets its default")
+    return found
 
 
 async def check_group_names(admin: Admin, topic: str, settings: Mapping[str, str | None]) -> None:
