@@ -60,6 +60,16 @@ def pytest_collection():
         gc.enable()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def small_heap():
+    """Exclude what earlier modules have imported or cached from garbage collection, as for the collected tests.
+
+    Each use of `caplog` makes a full collection, and those would otherwise take a sixth of a test process's time.
+    """
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture
 def caplog(caplog):
     """Keep earlier tests out of this test's log. asyncio logs a future's unseen exception when it is collected."""
