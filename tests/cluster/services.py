@@ -54,8 +54,10 @@ class Service:
             self.process.wait()
             self.process = None
 
-    def _run(self, *command, check=True):
-        done = subprocess.run(command, user=self.user, cwd=self.directory, capture_output=True, text=True, check=False)
+    def _run(self, *command, check=True, as_owner=True):
+        """Run a program. Changing the user needs a copy of this whole process, so frequent calls avoid it."""
+        user = self.user if as_owner else None
+        done = subprocess.run(command, user=user, cwd=self.directory, capture_output=True, text=True, check=False)
         if check and done.returncode:
             raise RuntimeError(f"{command[0]} failed: {done.stderr}")
         return done
@@ -85,10 +87,11 @@ class Postgres(Service):
         elif not data.exists():
             self._run(_program("initdb"), "-D", data, "-U", "ottla", "-A", "trust", "--no-sync", "--no-locale")
         options = ["-h", self.listen, "-p", str(self.port), "-k", "", "-c", f"fsync={self._fsync}"]
-        self._launch(
-            [_program("postgres"), "-D", data, *options],
-            lambda: not self._run(_program("pg_isready"), *self.login, "-d", "postgres", check=False).returncode,
-        )
+        self._launch([_program("postgres"), "-D", data, *options], self._is_ready)
+
+    def _is_ready(self):
+        probe = self._run(_program("pg_isready"), *self.login, "-d", "postgres", check=False, as_owner=False)
+        return probe.returncode == 0
 
     def clone(self):
         """Return a server that is not started yet, with a copy of this one's data. That is cheaper than a new one."""
@@ -98,7 +101,8 @@ class Postgres(Service):
 
     def sql(self, statement, database="postgres"):
         """Run a statement in a database, given by name or URL, and return its output."""
-        return self._run(_program("psql"), *self.login, "-XAtq", "-d", database, "-c", statement).stdout.strip()
+        done = self._run(_program("psql"), *self.login, "-XAtq", "-d", database, "-c", statement, as_owner=False)
+        return done.stdout.strip()
 
     def create_database(self):
         """Return the URL of a new, empty database."""
