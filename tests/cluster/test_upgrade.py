@@ -14,7 +14,7 @@ from ottla.cluster.tools.check import check_cluster
 from ottla.cluster.tools.store_move import move_store
 from tests.cluster.brokers import Cluster
 from tests.cluster.numbers import NUMBERED_PARTITIONS, TOPIC, Numbers, spawn
-from tests.released.history import LATEST, RELEASES, MissingHistory, extract, facts_of
+from tests.released.history import LATEST, RELEASES, MissingHistory, extract, facts_of, oldest_and_latest
 from tests.released.snapshot import SETTINGS, contents, unpack, without_new_fields
 from tests.support.polling import wait_until
 from tests.support.process import command, refused
@@ -30,14 +30,6 @@ UPGRADES = [
 HANGING_RELEASES = ("0.2.0", "0.3.0")
 """On Python 3.11, these sometimes hang on SIGTERM, because `asyncio.wait_for` swallows a cancellation."""
 COLLECT_AT_ONCE = {"ottla.cluster.delete.delay.ms": "0", "log.initial.task.delay.ms": "1000"}
-
-
-def oldest_and_latest(releases):
-    """Parametrize a test by release, and leave those between the oldest and the latest to the soak."""
-    marks = {one: pytest.mark.soak for one in releases[1:-1]}
-    return pytest.mark.parametrize(
-        "release", [pytest.param(one, id=one.name, marks=marks.get(one, ())) for one in releases]
-    )
 
 
 def findings(database_url, store_url):

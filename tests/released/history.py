@@ -4,6 +4,8 @@ import json
 import subprocess
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 COMMITS = {  # newest first
     "0.12.0": "a3c657b6cc67d775d4ed78570013b518fde2cdac",
@@ -32,6 +34,14 @@ class MissingHistory(Exception):
 
 def releases_since(version):
     return RELEASES[[folder.name for folder in RELEASES].index(version) :]
+
+
+def oldest_and_latest(releases):
+    """Parametrize a test by release, and leave those between the oldest and the latest to the soak."""
+    marks = {one: pytest.mark.soak for one in releases[1:-1]}
+    return pytest.mark.parametrize(
+        "release", [pytest.param(one, id=one.name, marks=marks.get(one, ())) for one in releases]
+    )
 
 
 def facts_of(release):

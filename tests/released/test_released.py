@@ -8,7 +8,7 @@ import pytest
 
 from ottla.client import sync
 from ottla.errors import PolicyViolation
-from tests.released.history import RELEASES, facts_of
+from tests.released.history import RELEASES, facts_of, oldest_and_latest, releases_since
 from tests.released.snapshot import (
     COMMIT_LOG_VALUES,
     KEEP_RECORDS,
@@ -30,13 +30,8 @@ from tests.support.web import serve_with_http
 
 pytestmark = pytest.mark.slow
 
-since_0_3 = pytest.mark.parametrize(
-    "release", [release for release in RELEASES if "extras" in facts_of(release)], ids=lambda path: path.name
-)
-
-since_0_11 = pytest.mark.parametrize(
-    "release", [one for one in RELEASES if "erasure" in facts_of(one).get("extras", ())], ids=lambda path: path.name
-)
+since_0_3 = oldest_and_latest(releases_since("0.3.0"))
+since_0_11 = oldest_and_latest(releases_since("0.11.0"))
 
 
 @pytest.fixture(params=RELEASES, ids=lambda path: path.name)
@@ -93,13 +88,22 @@ def test_commands_keep_their_flags(release):
     assert {command: missing for command, missing in lost.items() if missing} == {}
 
 
-@pytest.mark.parametrize("stop", ["clean", "killed"])
-def test_data_directories_open_intact(release, data, stop):
+def check_opens_intact(release, data, stop):
     recorded = facts_of(release)["stored"][stop]
     with serve_with_http(data / stop, settings=SETTINGS) as broker:
         assert without_new_fields(contents(broker, recorded), recorded) == recorded
 
 
+def test_the_directory_of_a_killed_broker_opens_intact(release, data):
+    check_opens_intact(release, data, "killed")
+
+
+@oldest_and_latest(RELEASES)
+def test_the_directory_of_a_stopped_broker_opens_intact(release, data):
+    check_opens_intact(release, data, "clean")
+
+
+@oldest_and_latest(RELEASES)
 def test_commit_log_files_read_the_same(data):
     assert ottla("commitlog", "read", data / "values.log").splitlines() == list(COMMIT_LOG_VALUES)
 
