@@ -77,11 +77,10 @@ $(RUNTIME): requirements/schemas.lock
 	@$(PIP) install -q --no-deps --require-hashes -r $<
 	@touch $@
 
-# pip would spend most of its time on writing bytecode, with one core. Like pip, skip the files that do not compile.
+# pip would spend most of its time on the bytecode of modules that no test imports. Python writes what it needs later.
 $(DEPENDENCIES): requirements/dev.lock $(RUNTIME)
 	@echo "ottla: installing the development tools into $(VENV)"
 	@$(PIP) install -q --no-compile --no-deps --require-hashes -r $<
-	@$(BIN)/python -W ignore -m compileall -qq -j 0 $(VENV)/lib || true
 	@touch $@
 
 # An isolated build, as with `pip install`. Unchanged libraries are reused from build/.
