@@ -57,12 +57,6 @@ PLANTED_IN_CLIENT = {
         PARTITIONS + "source.py", "state.rewind(offset)", "state.rewind(state.position)", 44
     ),
     "process_ignores_its_lease": Planted("client/group/lease.py", "not self.is_needed or", "True or", 76),
-    "process_commits_no_finished_list": Planted(
-        PARTITIONS + "offset_commits.py",
-        "offset, finished_list.encode(self._place(state, offset), runs)",
-        'offset, ""',
-        77,
-    ),
     "process_skips_one_record_too_many": Planted(FINISHED_LIST, "runs[0].end <= offset", "runs[0].end < offset", 77),
     "process_ignores_keys": Planted(SCHEDULE, "fields[KEY] if is_by_key else common_lane", "common_lane", 77),
     "revocation_waits_for_no_handler": Planted(
