@@ -28,6 +28,11 @@ _FORM: Final = re.compile(
 )
 
 
+def format_host_and_port(host: str, port: int) -> str:
+    """Return `HOST:PORT`, with brackets around an IPv6 address."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
 class Listener(NamedTuple):
     """A bound or advertised endpoint. `name` is upper case and `host` has no brackets."""
 
@@ -37,8 +42,7 @@ class Listener(NamedTuple):
     security_protocol: str
 
     def __str__(self) -> str:
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{self.name}://{host}:{self.port}"
+        return f"{self.name}://{format_host_and_port(self.host, self.port)}"
 
     @property
     def speaks_kafka(self) -> bool:

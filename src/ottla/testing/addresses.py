@@ -7,7 +7,7 @@ from collections.abc import Collection
 from typing import Final
 
 from ottla.config.broker_config import BrokerConfig
-from ottla.config.listeners import ANY_ADDRESS, Listener
+from ottla.config.listeners import ANY_ADDRESS, Listener, format_host_and_port
 
 IPV4_LOOPBACK: Final = "127.0.0.1"
 IPV6_LOOPBACK: Final = "::1"
@@ -48,4 +48,4 @@ def client_address(bound_host: str, port: int) -> str:
     if bound_host in ANY_ADDRESS:
         accepts_ipv4 = bound_host != "::" or socket.has_dualstack_ipv6()
         host = IPV4_LOOPBACK if accepts_ipv4 else IPV6_LOOPBACK
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return format_host_and_port(host, port)

@@ -13,6 +13,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from ottla.broker.metadata.image import BrokerImage
+from ottla.config.listeners import format_host_and_port
 from ottla.security.tls.certificates import LOCAL_HOSTS
 
 
@@ -34,7 +35,7 @@ def describe_shared_addresses(brokers: Iterable[BrokerImage]) -> list[str]:
 
 def _describe(host: str, port: int, node_ids: list[int]) -> str:
     *others, last = map(str, node_ids)
-    address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    address = format_host_and_port(host, port)
     return (
         f"brokers {', '.join(others)} and {last} advertise the same address, {address}, so clients cannot reach all "
         "partitions; give each broker its own advertised.listeners, and restart it"
