@@ -38,7 +38,7 @@ source has received more since, the run is refused until the operator excludes t
 | Step 3 cannot copy the offsets | `Incomplete`; the marks stay `promoting` | Reported |
 | The source gets records or topics during steps 2 and 3 | Reported | Reported |
 
-*Reported* means that the promotion is completed, and that the operator is told what may be lost. The last row cannot be
+*Reported* means that the promotion is completed, and that the command says what may be lost. The last row cannot be
 prevented, because Ottla only reads the source, and so cannot stop its producers. What they write after step 3 is not
 even noticed. The function `_rules` decides everything that `--force` changes in the five steps.
 

@@ -50,7 +50,7 @@ class ControlledServer(Server):
         self._ports = ports
         self.nodes: NodeSet | None = None
         self.error_log: ErrorLog | None = None
-        """Is told about refused logins, which no interceptor sees. Set it before `start`."""
+        """Records refused logins, which no interceptor sees. Set it before `start`."""
         self.localhost_listener: str | None = None
         """The name of an IPv4 listener that clients know as `localhost`. Set it before `start`."""
 

@@ -36,7 +36,7 @@ _REASONS: Final = {
     "InvalidCertificate": _UNTRUSTED,
     "TimedOut": "timed out",
 }
-"""Fragments of obstore's messages, with what the operator is told instead. The first that matches counts."""
+"""Fragments of obstore's messages, with the text that the operator sees instead. The first that matches counts."""
 _BEYOND_END: Final = re.compile(r"status code: 416|InvalidRange|StartTooLarge|NotPartial")
 """`NotPartial` is here because some servers respond with the whole object if it is empty."""
 _NO_SUCH: Final = re.compile(r"NoSuchKey|NoSuchBucket")
