@@ -2,14 +2,18 @@
 
 import asyncio
 import time
+from contextlib import ExitStack
 from types import SimpleNamespace
 from unittest.mock import patch
+from uuid import UUID
 
 import pytest
 
 from ottla._version import __version__
 from ottla.client.errors import ConnectionLost
+from ottla.cluster.control.fitness import Check
 from ottla.cluster.control.reports import can_another_lead
+from ottla.cluster.errors import DatabaseError
 from ottla.cluster.tools.health import read_health
 from ottla.cluster.tools.removal import remove_broker
 from ottla.dialects.rejections import MIN_HANG_UPS
@@ -66,17 +70,28 @@ async def test_a_replaced_broker_exits_when_it_returns(nodes):
     assert new.control.is_member
 
 
+@pytest.mark.parametrize("write_recovers", [True, False], ids=["fit", "as the last resort"])
 @clustered
-async def test_a_broker_joins_again_if_its_successor_has_died(nodes):
+async def test_a_broker_joins_again_if_its_successor_has_died(nodes, write_recovers):
     nodes.limits["absences_seconds"] = (0,)
+    if write_recovers:
+        nodes.limits["tolerated_seconds"] = 600  # so that the broker does not return as the last resort
     old = await nodes.start(1)
+    first_membership = old.lease.incarnation_id
     old.proxy.cut()
     await nodes.expire(old)
     await nodes.crash(await nodes.start(1))
-    await nodes.sql("update ottla.lease set timeout_ms = 500")
-    first_membership = old.lease.incarnation_id
-    old.proxy.restore()
-    await until(lambda: old.lease.incarnation_id not in (None, first_membership))
+
+    with ExitStack() as failing_write:
+        note_failure = failing_write.enter_context(old.control._services.database.retrying("a commit"))
+        note_failure(DatabaseError("cut off"))
+        await until(lambda: old.control._monitor.fitness.is_failing(Check.COMMITS))
+        old.proxy.restore()
+        successor = await until(lambda: old.control.successor)
+        if write_recovers:
+            failing_write.close()
+        await nodes.sql(f"update ottla.lease set timeout_ms = 500 where id = '{UUID(bytes=successor.incarnation_id)}'")
+        await until(lambda: old.lease.incarnation_id not in (None, first_membership))
     assert not old.control.failure.done()
 
 

@@ -265,21 +265,15 @@ class Monitor:
             await self.report()
 
     async def report(self) -> None:
-        """Publish this broker's state and ask whether a peer can lead, if the database is available."""
-        if self._member.successor is not None:  # there is one report for each node id, and it is now the successor's
-            return
+        """Publish this broker's state and ask whether a peer can lead, if the database is available.
+
+        There is one report for each node id, so a broker that has a successor publishes none. It still checks its
+        writes and asks about its peers. If the successor has died, `Fitness` needs both facts to let it join again.
+        """
         self._check_writes()
-        report = self._new_report()
-        self._has_reported = True
-        # A report shows only when it has committed, and must last until the next one has.
-        valid_seconds = self._limits.report_seconds + 2 * self._report_seconds
-        started_at = time.monotonic()
         try:
-            async with self._session.use_briefly() as connection:
-                sent_at = time.time()
-                published_at = await publish_report(connection, self._node_id, report, valid_seconds)
-            self._report_seconds = time.monotonic() - started_at
-            self._check_clock(sent_at - published_at, time.time() - published_at)
+            if self._member.successor is None:
+                await self._publish_report()
             async with self._session.use_briefly() as connection:
                 can_peer_lead = await can_another_lead(connection, self._node_id)
         except DatabaseError as error:
@@ -288,6 +282,19 @@ class Monitor:
         else:
             self._health.resolve(*_NO_REPORT)
         self.fitness.note_peers(can_peer_lead, time.monotonic())
+
+    async def _publish_report(self) -> None:
+        """Raises `DatabaseError`."""
+        report = self._new_report()
+        self._has_reported = True
+        # A report shows only when it has committed, and must last until the next one has.
+        valid_seconds = self._limits.report_seconds + 2 * self._report_seconds
+        started_at = time.monotonic()
+        async with self._session.use_briefly() as connection:
+            sent_at = time.time()
+            published_at = await publish_report(connection, self._node_id, report, valid_seconds)
+        self._report_seconds = time.monotonic() - started_at
+        self._check_clock(sent_at - published_at, time.time() - published_at)
 
     def _new_report(self) -> Report:
         problems, settings = self._problems_to_report(), self._access_settings
