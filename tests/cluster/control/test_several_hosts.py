@@ -86,8 +86,12 @@ async def test_a_broker_joins_again_if_its_successor_has_died(nodes, write_recov
         note_failure = failing_write.enter_context(old.control._services.database.retrying("a commit"))
         note_failure(DatabaseError("cut off"))
         await until(lambda: old.control._monitor.fitness.is_failing(Check.COMMITS))
-        old.proxy.restore()
-        successor = await until(lambda: old.control.successor)
+        # The broker must not learn that no peer can lead before it sees its successor.
+        with patch("ottla.cluster.control.monitor.can_another_lead", side_effect=DatabaseError("cut off")) as ask:
+            old.proxy.restore()
+            successor = await until(lambda: old.control.successor)
+            ask.reset_mock()
+            await until(lambda: ask.call_count >= 2)  # the first call may belong to an earlier report
         if write_recovers:
             failing_write.close()
         await nodes.sql(f"update ottla.lease set timeout_ms = 500 where id = '{UUID(bytes=successor.incarnation_id)}'")
