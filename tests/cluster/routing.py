@@ -4,7 +4,7 @@ import asyncio
 import random
 from contextlib import suppress
 
-from ottla.errors import NotLeaderOrFollower
+from ottla.errors import KafkaStorageError, NotLeaderOrFollower
 from ottla.protocol.messages.fetch import FetchRequest
 from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic
@@ -32,7 +32,7 @@ class RoutedConnection:
                     response = await self._send(address, request, version)
                     if response is None:
                         self._on_lost()
-                    elif not _is_misdirected_fetch(request, response):
+                    elif not _must_repeat_fetch(request, response):
                         return response
                 await asyncio.sleep(0.05)
 
@@ -74,7 +74,7 @@ class RoutedConnection:
         return None if found is None or found.error_code else f"{found.host}:{found.port}"
 
 
-def _is_misdirected_fetch(request, response):
-    return (
-        isinstance(request, FetchRequest) and response.responses[0].partitions[0].error_code == NotLeaderOrFollower.code
-    )
+def _must_repeat_fetch(request, response):
+    """A consumer repeats a fetch if the partition has moved, or if its leader could not load the partition yet."""
+    passing_errors = (NotLeaderOrFollower.code, KafkaStorageError.code)
+    return isinstance(request, FetchRequest) and response.responses[0].partitions[0].error_code in passing_errors
