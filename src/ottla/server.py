@@ -19,7 +19,7 @@ from ottla.broker.runtime.loop import LoopOffload, LoopTimers, run_steps
 from ottla.broker.security.review import review_security
 from ottla.clock import Clock, SystemClock
 from ottla.config.broker_config import BrokerConfig
-from ottla.config.listeners import SECURITY_PROTOCOLS, format_host_and_port
+from ottla.config.listeners import SECURITY_PROTOCOLS
 from ottla.config.values import ConfigError
 from ottla.dialects.choice import Dialects
 from ottla.dialects.connection_gate import ConnectionGate, check_descriptors
@@ -33,6 +33,7 @@ from ottla.errors import KafkaStorageError
 from ottla.health.health import Problem, ProblemKind
 from ottla.health.waits import TICK_SECONDS
 from ottla.storage.fs.files import FileSystem
+from ottla.system.addresses import format_address
 
 __all__ = ["DRAIN_SECONDS", "METADATA_FORMAT_LEVEL", "Server", "StartError"]
 
@@ -114,7 +115,7 @@ class Server:
     def address(self) -> str:
         """The bound `host:port` of the first listener."""
         listener = self.listeners[0]
-        return format_host_and_port(listener.host, listener.port)
+        return format_address(listener.host, listener.port)
 
     def own_listeners(self) -> OwnListeners:
         """Return the listeners through which the broker's console and registry can reach it. Call it after `start`."""

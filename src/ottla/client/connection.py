@@ -3,6 +3,6 @@
 from ottla.client.network.connection import Connection
 from ottla.client.network.connection_settings import ConnectionSettings
 from ottla.client.network.dialer import open_connection
-from ottla.client.network.metadata import format_address
+from ottla.system.addresses import format_address
 
 __all__ = ["Connection", "ConnectionSettings", "format_address", "open_connection"]

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from ottla.config.values import ConfigError
+from ottla.system.addresses import format_address
 
 SECURITY_PROTOCOLS: Final = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 """Kafka's security protocols, indexed by their ids in the metadata log."""
@@ -28,11 +29,6 @@ _FORM: Final = re.compile(
 )
 
 
-def format_host_and_port(host: str, port: int) -> str:
-    """Return `HOST:PORT`, with brackets around an IPv6 address."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
 class Listener(NamedTuple):
     """A bound or advertised endpoint. `name` is upper case and `host` has no brackets."""
 
@@ -42,7 +38,7 @@ class Listener(NamedTuple):
     security_protocol: str
 
     def __str__(self) -> str:
-        return f"{self.name}://{format_host_and_port(self.host, self.port)}"
+        return f"{self.name}://{format_address(self.host, self.port)}"
 
     @property
     def speaks_kafka(self) -> bool:

@@ -36,8 +36,9 @@ from ottla.protocol.apis import ApiKey
 from ottla.protocol.connection import ReceiveBuffers
 from ottla.security.sasl.scram import CredentialStore, ScramServer
 from ottla.security.sasl.server import ServerMechanism
-from ottla.security.tls.certificates import LOCAL_HOSTS, KeyPair
+from ottla.security.tls.certificates import KeyPair
 from ottla.security.tls.server import ServerTls
+from ottla.system.addresses import LOCAL_HOSTS
 
 MAX_CONNECTIONS: Final = 4096
 

@@ -13,10 +13,10 @@ from __future__ import annotations
 
 import math
 import ssl
-from ipaddress import ip_address
 from typing import Final
 
 from ottla.clock import Clock
+from ottla.system.addresses import is_ip_address
 
 MEMORY_SECONDS: Final = 300.0
 """Long enough for an operator whose client has failed to look at the cluster's health."""
@@ -31,13 +31,11 @@ def asks_for(client_hello: memoryview, host: str) -> bool:
     This searches for the entry of the server name extension (RFC 6066). Python reveals that name only to an
     `sni_callback`, and with such a callback it refuses every client whose server name is not ASCII.
     """
-    try:
-        ip_address(host)
-    except ValueError:
-        name = host.encode()
-        entry = len(name).to_bytes(2, "big") + name
-        return entry.lower() in bytes(client_hello).lower()
-    return True
+    if is_ip_address(host):
+        return True
+    name = host.encode()
+    entry = len(name).to_bytes(2, "big") + name
+    return entry.lower() in bytes(client_hello).lower()
 
 
 class Rejections:

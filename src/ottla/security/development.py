@@ -14,7 +14,8 @@ from ottla.config.listeners import Listener, parse_listeners
 from ottla.config.properties import format_properties
 from ottla.security.sasl.jaas import format_jaas_config
 from ottla.security.sasl.scram import HASHES
-from ottla.security.tls.certificates import LOCAL_HOSTS, KeyPair, create_authority, issue_certificate
+from ottla.security.tls.certificates import KeyPair, create_authority, issue_certificate
+from ottla.system.addresses import LOCAL_HOSTS
 
 ADMIN: Final = "admin"
 MECHANISM: Final = "SCRAM-SHA-512"

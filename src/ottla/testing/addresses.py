@@ -7,11 +7,11 @@ from collections.abc import Collection
 from typing import Final
 
 from ottla.config.broker_config import BrokerConfig
-from ottla.config.listeners import ANY_ADDRESS, Listener, format_host_and_port
+from ottla.config.listeners import ANY_ADDRESS, Listener
+from ottla.system.addresses import LOCAL_HOSTS, format_address
 
 IPV4_LOOPBACK: Final = "127.0.0.1"
 IPV6_LOOPBACK: Final = "::1"
-_LOCAL_HOSTS: Final = ("localhost", IPV4_LOOPBACK, IPV6_LOOPBACK)
 
 
 def client_listener(config: BrokerConfig, *, has_fixed_port: bool = False) -> Listener:
@@ -28,7 +28,7 @@ def client_listener(config: BrokerConfig, *, has_fixed_port: bool = False) -> Li
         return first
     if first.binds_any_address and config.advertised_listeners[0].host:
         for listener, advertised in zip(config.listeners, config.advertised_listeners, strict=True):
-            if listener.security_protocol == first.security_protocol and advertised.host in _LOCAL_HOSTS:
+            if listener.security_protocol == first.security_protocol and advertised.host in LOCAL_HOSTS:
                 return listener
     return first
 
@@ -48,4 +48,4 @@ def client_address(bound_host: str, port: int) -> str:
     if bound_host in ANY_ADDRESS:
         accepts_ipv4 = bound_host != "::" or socket.has_dualstack_ipv6()
         host = IPV4_LOOPBACK if accepts_ipv4 else IPV6_LOOPBACK
-    return format_host_and_port(host, port)
+    return format_address(host, port)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 from starlette.datastructures import Headers
+
+from ottla.system.addresses import is_ip_address
 
 
 class HostRules:
@@ -23,7 +24,7 @@ class HostRules:
         """Return why a request is refused, or None."""
         host, origin = headers.get("host", ""), headers.get("origin")
         name = _host_name(f"//{host}")
-        if name != "localhost" and name not in self._names and not _is_address(name):  # DNS rebinding needs a name
+        if name != "localhost" and name not in self._names and not is_ip_address(name):  # DNS rebinding needs a name
             return f"The host name {name!r} is not allowed. Pass it to {self._flags}."
         if method in ("GET", "HEAD") or origin is None:
             return None
@@ -40,11 +41,3 @@ def _host_name(url: str) -> str:
         return urlsplit(url).hostname or ""
     except ValueError:
         return ""
-
-
-def _is_address(name: str) -> bool:
-    try:
-        ip_address(name)
-    except ValueError:
-        return False
-    return True

@@ -8,6 +8,7 @@ from ipaddress import ip_address
 
 from ottla.config.listeners import parse_listeners
 from ottla.config.values import ConfigError
+from ottla.system.addresses import format_address
 
 
 class CannotListen(Exception):
@@ -62,5 +63,5 @@ def reachable_host(bound: str) -> str:
 def url_of(listener: socket.socket, *, uses_tls: bool = False) -> str:
     """Return the URL for a client on this machine."""
     bound, port = listener.getsockname()[:2]
-    scheme, host = "https" if uses_tls else "http", reachable_host(bound)
-    return f"{scheme}://[{host}]:{port}" if ":" in host else f"{scheme}://{host}:{port}"
+    scheme = "https" if uses_tls else "http"
+    return f"{scheme}://{format_address(reachable_host(bound), port)}"

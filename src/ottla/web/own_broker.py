@@ -7,7 +7,7 @@ from dataclasses import replace
 from ssl import SSLContext
 
 from ottla.client.network.cluster import ClusterSettings
-from ottla.client.network.metadata import format_address
+from ottla.system.addresses import format_address
 from ottla.web.link import ListenerTarget
 from ottla.web.logins import MECHANISMS, LoginListener
 

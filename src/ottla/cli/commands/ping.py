@@ -24,13 +24,14 @@ from ottla.cli.common.output import DONE, FAILED, UNREACHABLE, count_text, print
 from ottla.client.errors import ConnectionLost
 from ottla.client.network.connection_settings import ConnectionSettings
 from ottla.client.network.dialer import open_connection
-from ottla.client.network.metadata import format_address, parse_bootstrap
+from ottla.client.network.metadata import parse_bootstrap
 from ottla.client.network.negotiation import ExpectedBroker
 from ottla.client.network.pool import USE_BOOTSTRAP_ADVICE
 from ottla.client.network.sasl_hint import call_with_sasl_hint
 from ottla.errors import KafkaError
 from ottla.protocol.apis import API, ApiKey
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
+from ottla.system.addresses import format_address
 
 
 @click.command(epilog=examples("ottla ping", "ottla ping --count 100 --json"))

@@ -18,13 +18,13 @@ from functools import partial
 from ottla.client.errors import ConnectionLost
 from ottla.client.network.connection import Connection, describe_socket_error
 from ottla.client.network.connection_settings import ConnectionSettings
-from ottla.client.network.metadata import format_address
 from ottla.client.network.negotiation import ExpectedBroker
 from ottla.client.network.retry import Backoff
 from ottla.client.runtime.threads import ip_addresses_of
 from ottla.errors import KafkaError
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponse
+from ottla.system.addresses import format_address
 from ottla.system.system import hosts_to_try
 from ottla.system.timeouts import timeout_after
 

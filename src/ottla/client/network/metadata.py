@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from ottla.model import NO_LEADER_EPOCH, TopicId, TopicPartition
 from ottla.protocol.messages.metadata import MetadataResponse, MetadataResponseTopic
+from ottla.system.addresses import format_address as format_address  # noqa: PLC0414  (a released import path)
 
 DEFAULT_PORT: Final = 9092
 
@@ -42,11 +43,6 @@ class TopicInfo(NamedTuple):
     topic_id: TopicId
     is_internal: bool
     partitions: Sequence[PartitionInfo]
-
-
-def format_address(host: str, port: int) -> str:
-    """HOST:PORT, with brackets around an IPv6 address."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def parse_bootstrap(bootstrap: str | Iterable[str]) -> list[tuple[str, int]]:

@@ -22,12 +22,13 @@ from ottla.client.network.connection import Connection
 from ottla.client.network.connection_settings import ConnectionSettings
 from ottla.client.network.dialer import Dialer
 from ottla.client.network.lifetime import Lifetime, mark_seen
-from ottla.client.network.metadata import BrokerAddress, format_address, parse_bootstrap
+from ottla.client.network.metadata import BrokerAddress, parse_bootstrap
 from ottla.client.network.negotiation import ExpectedBroker
 from ottla.client.network.retry import REFUSED_LOGIN, Backoff
 from ottla.client.runtime.logs import client_logger
 from ottla.config.values import ConfigError
 from ottla.errors import KafkaError, LeaderNotAvailable
+from ottla.system.addresses import format_address
 
 METADATA_SOURCES: Final = 3
 """Repeated refreshes are spread over this many brokers, since one may have stale metadata."""

@@ -13,8 +13,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from ottla.broker.metadata.image import BrokerImage
-from ottla.config.listeners import format_host_and_port
-from ottla.security.tls.certificates import LOCAL_HOSTS
+from ottla.system.addresses import LOCAL_HOSTS, format_address
 
 
 def describe_shared_addresses(brokers: Iterable[BrokerImage]) -> list[str]:
@@ -35,7 +34,7 @@ def describe_shared_addresses(brokers: Iterable[BrokerImage]) -> list[str]:
 
 def _describe(host: str, port: int, node_ids: list[int]) -> str:
     *others, last = map(str, node_ids)
-    address = format_host_and_port(host, port)
+    address = format_address(host, port)
     return (
         f"brokers {', '.join(others)} and {last} advertise the same address, {address}, so clients cannot reach all "
         "partitions; give each broker its own advertised.listeners, and restart it"

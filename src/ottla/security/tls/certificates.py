@@ -6,14 +6,13 @@ import ipaddress
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from typing import Final
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
+from ottla.system.addresses import LOCAL_HOSTS as LOCAL_HOSTS  # noqa: PLC0414  (a released import path)
 
 
 @dataclass(frozen=True, slots=True)
