@@ -76,5 +76,5 @@ class RoutedConnection:
 
 def _must_repeat_fetch(request, response):
     """A consumer repeats a fetch if the partition has moved, or if its leader could not load the partition yet."""
-    passing_errors = (NotLeaderOrFollower.code, KafkaStorageError.code)
-    return isinstance(request, FetchRequest) and response.responses[0].partitions[0].error_code in passing_errors
+    retried_errors = (NotLeaderOrFollower.code, KafkaStorageError.code)
+    return isinstance(request, FetchRequest) and response.responses[0].partitions[0].error_code in retried_errors

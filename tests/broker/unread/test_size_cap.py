@@ -202,12 +202,17 @@ async def fill_the_first_partition(scene):
     return scene.topic.partitions[1]
 
 
-def make_unreadable(scene, suffix):
+async def restart_with_an_unreadable_log(scene, suffix):
+    """Make the files of `t-0` with this suffix unreadable, and let the cap's checks run for a minute."""
+
     def fail(operation, path):
         if "/t-0/" in path and path.endswith(suffix):
             raise OSError(errno.EIO, "Input/output error", path)
 
+    await scene.world.machine.stop()
     scene.world.device.on_operation = fail
+    await scene.world.machine.start()
+    await asyncio.sleep(MINUTE)
 
 
 @pytest.mark.parametrize("suffix", [".timeindex", ".log"])
@@ -215,10 +220,7 @@ def make_unreadable(scene, suffix):
 async def test_a_log_that_cannot_be_read_after_a_restart_lifts_no_block(scene, suffix):
     second = await fill_the_first_partition(scene)
     clicks = await other_topic(scene, 0)
-    await scene.world.machine.stop()
-    make_unreadable(scene, suffix)
-    await scene.world.machine.start()
-    await asyncio.sleep(MINUTE)
+    await restart_with_an_unreadable_log(scene, suffix)
     assert await scene.client.must(is_refused, scene, second)
     assert not await is_refused(scene, clicks)
     assert any("t-0" in one.message and "have to wait" in one.message for one in cap_problems(scene))
@@ -234,10 +236,7 @@ async def test_a_log_that_cannot_be_read_after_a_restart_lifts_no_block(scene, s
 async def test_an_unreadable_log_refuses_nobody_while_all_files_fit_under_the_cap(scene):
     second = await fill_the_first_partition(scene)
     await set_cap(scene.client, MIB)
-    await scene.world.machine.stop()
-    make_unreadable(scene, ".timeindex")
-    await scene.world.machine.start()
-    await asyncio.sleep(MINUTE)
+    await restart_with_an_unreadable_log(scene, ".timeindex")
     assert not await scene.client.must(is_refused, scene, second)
 
 
@@ -246,10 +245,7 @@ async def test_an_unreadable_log_refuses_nobody_while_all_files_fit_under_the_ca
 async def test_an_unreadable_backlog_does_not_keep_dead_letters_out(scene, suffix):
     second = await fill_the_first_partition(scene)
     letters = await other_topic(scene, 1, {"retention.ms": -1})
-    await scene.world.machine.stop()
-    make_unreadable(scene, suffix)
-    await scene.world.machine.start()
-    await asyncio.sleep(MINUTE)
+    await restart_with_an_unreadable_log(scene, suffix)
     assert await scene.client.must(is_refused, scene, second)
     assert not await is_refused(scene, letters)
 
@@ -261,10 +257,7 @@ async def test_an_unreadable_log_lifts_no_block_of_another_topic(scene):
     letters = await other_topic(scene, 3, {"retention.ms": -1})
     await asyncio.sleep(20)
     assert await is_refused(scene, letters)
-    await scene.world.machine.stop()
-    make_unreadable(scene, ".timeindex")
-    await scene.world.machine.start()
-    await asyncio.sleep(MINUTE)
+    await restart_with_an_unreadable_log(scene, ".timeindex")
     assert await scene.client.must(is_refused, scene, letters)
 
 

@@ -1,6 +1,7 @@
 """Measure how long clients pause when a broker's host vanishes: `python -m tests.cluster.hosts.pauses`.
 
 A host vanishes four times, and twice it is the host of the groups' coordinator. Takes ten minutes, and needs root.
+This measures the timeouts of real clients, so it has to wait in real time.
 """
 
 import re
@@ -27,7 +28,9 @@ RECOMMENDED = {
 }
 """The settings of docs/cluster/clients.md."""
 VANISHED_SECONDS = 120
+"""Longer than any client's pause, so that each client has to recover without the lost host."""
 STEADY_SECONDS = 15
+"""For this long, all clients must have worked before the next host vanishes."""
 
 
 class Client(NamedTuple):

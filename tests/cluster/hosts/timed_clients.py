@@ -16,6 +16,7 @@ from ottla.client import ClientProperties, Consumer, Producer
 from tests.cluster.hosts.programs import PARTITIONS
 
 PAUSE_SECONDS = 0.3
+"""Between two records of a producer, so that the load stays light."""
 
 
 def report(name, partition, offset):
@@ -69,9 +70,13 @@ async def ottla_consumer(name, topic, settings):
 def run(library, address, client):
     name, topic, *pairs = client.split()
     settings = {"bootstrap.servers": address} | dict(pair.split("=") for pair in pairs)
-    role = "consumer" if "group.id" in settings else "producer"
-    if coroutine := globals()[f"{library}_{role}"](name, topic, settings):
-        asyncio.run(coroutine)
+    is_consumer = "group.id" in settings
+    if library == "ottla":
+        work = ottla_consumer if is_consumer else ottla_producer
+        asyncio.run(work(name, topic, settings))
+    else:
+        work = confluent_consumer if is_consumer else confluent_producer
+        work(name, topic, settings)
 
 
 if __name__ == "__main__":
