@@ -2,6 +2,8 @@
 
 import os
 import re
+import socket
+import subprocess
 
 import pytest
 
@@ -12,7 +14,7 @@ from ottla.config import container
 from ottla.config.declared_topics import parse_declared_topics
 from ottla.config.values import ConfigError
 from tests.support.pages import ROOT
-from tests.support.process import command, refused, started
+from tests.support.process import READY, command, launched, refused, started
 
 CLUSTER_ID = "b3R0bGEtdGVzdC1jbHVzdA"
 ENTRYPOINT = re.search(r'exec ottla serve (.*) "\$@"', (ROOT / "contrib/entrypoint").read_text())[1].split()
@@ -81,6 +83,24 @@ def test_listeners_follow_the_advertised_ones(configure):
         KAFKA_LISTENER_SECURITY_PROTOCOL_MAP="IN:PLAINTEXT,OUT:PLAINTEXT",
     )
     assert addresses(config) == ("IN://0.0.0.0:19092,OUT://0.0.0.0:9094", advertised)
+
+
+@pytest.mark.parametrize("others", [{}, {"KAFKA_LISTENERS": "PLAINTEXT://0.0.0.0:9092"}])
+def test_the_advertised_listeners_may_end_with_a_comma_in_the_image(configure, others):
+    config = configure(*ENTRYPOINT, KAFKA_ADVERTISED_LISTENERS="PLAINTEXT://kafka:9092,", **others)
+    assert addresses(config) == ("PLAINTEXT://0.0.0.0:9092", "PLAINTEXT://kafka:9092")
+
+
+def test_testcontainers_finds_its_phrases_in_the_last_line_of_stdout_once_clients_can_connect(tmp_path):
+    arguments = [*command(tmp_path, "node.id=7"), "--container", tmp_path, "--http", "127.0.0.1:0"]
+    with launched(arguments, stderr=subprocess.DEVNULL) as broker:
+        broker.wait_for_output("Kafka Server started\n")
+        first, *addresses, last = broker.output.splitlines()
+        host, port = first.removeprefix(READY).split(":")
+        socket.create_connection((host, int(port))).close()
+    assert all("http://" in line for line in addresses)
+    assert "[KafkaServer id=7] started" in last
+    assert "Transitioning from RECOVERY to RUNNING" in last
 
 
 @pytest.mark.parametrize("variable", ["KAFKA_LISTENERS", "KAFKA_ADVERTISED_LISTENERS"])
@@ -311,5 +331,6 @@ def test_an_unused_volume_on_kafkas_data_path_is_reported(configure, monkeypatch
 
 def test_a_broker_without_a_console_says_how_to_get_one(tmp_path):
     with started(tmp_path) as broker:
+        assert "Testcontainers" not in broker.printed
         assert "for the web console and metrics, add --http" in broker.printed
         assert ("reinstall with OTTLA_COMPILE=1" in broker.printed) == (build_kind() == "pure" and os.name == "posix")

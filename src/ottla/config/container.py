@@ -76,11 +76,27 @@ def unused_volumes(log_dirs: Sequence[str]) -> Iterator[tuple[str, str]]:
 def container_defaults(configured: Mapping[str, str], environment: Mapping[str, str], log_dir: str) -> dict[str, str]:
     """Return the log directory and listeners of the image, as far as `configured` has none."""
     defaults = {}
+    if "advertised.listeners" in configured:
+        defaults["advertised.listeners"] = _without_final_comma(configured["advertised.listeners"])
     if not {"log.dirs", "log.dir"} & configured.keys():
         defaults["log.dirs"] = log_dir
     if "listeners" not in configured:
-        advertised = environment.get("KAFKA_ADVERTISED_LISTENERS") or "PLAINTEXT://localhost:9092"
+        advertised = _without_final_comma(environment.get("KAFKA_ADVERTISED_LISTENERS", ""))
+        advertised = advertised or "PLAINTEXT://localhost:9092"
         defaults["listeners"] = re.sub(r"://[^,]*:", "://0.0.0.0:", advertised)
         if "advertised.listeners" not in configured:
             defaults["advertised.listeners"] = advertised
     return defaults
+
+
+def _without_final_comma(listeners: str) -> str:
+    """Testcontainers for .NET ends its list with a comma, which Kafka's images accept."""
+    return listeners.strip().removesuffix(",")
+
+
+def testcontainers_line(node_id: int) -> str:
+    """Return a line with each phrase of Kafka's log for which one of the Testcontainers libraries waits."""
+    return (
+        "for Testcontainers, which waits for these words of Kafka's log: "
+        f"[KafkaServer id={node_id}] started; Transitioning from RECOVERY to RUNNING; Kafka Server started"
+    )

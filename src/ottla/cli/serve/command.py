@@ -1,7 +1,8 @@
 """`ottla serve`: run a broker until a signal stops it.
 
-Stdout gets `ottla ready on HOST:PORT` once clients can connect, then the URLs of `--http` and `--registry`; logs go to
-stderr. `--read-only` serves an Ottla or Kafka data directory under its own node id without modifying it.
+Stdout gets `ottla ready on HOST:PORT` once clients can connect, then the URLs of `--http` and `--registry`, and with
+`--container` a line for Testcontainers. Logs go to stderr. `--read-only` serves an Ottla or Kafka data directory under
+its own node id without modifying it.
 
 Startup time matters, so this module imports only what a broker needs.
 """
@@ -28,6 +29,7 @@ from ottla.cli.serve.config import adopt_web_settings, parse_read_only, read_con
 from ottla.cli.serve.supervisor import Systemd, open_health_socket
 from ottla.cli.serve.watchdog import LoopWatchdog, WatchedExecutor
 from ottla.config.broker_config import BrokerConfig, ConfigError
+from ottla.config.container import testcontainers_line
 from ottla.config.memory_budgets import SCALED_SETTINGS, memory_limit
 from ottla.config.redaction import hide_private_keys
 from ottla.health.installation import Installation
@@ -281,6 +283,8 @@ async def _report_ready_until(
     )
     systemd.report_started(server.readiness_problems)
     lines = [f"ottla ready on {server.address}", *(line for port in ports for line in port.announce())]
+    if options.container is not None:  # last, because programs find the addresses by their position
+        lines.append(testcontainers_line(server.config.node_id))
     sys.stdout.write("\n".join([*lines, ""]))
     await stopped.wait()
     _log.info("stopping")
