@@ -8,6 +8,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 COMMITS = {  # newest first
+    "0.13.0": "bc5eb5a415c8bcefbc6bb1132644f3e93fa9e96c",
     "0.12.0": "a3c657b6cc67d775d4ed78570013b518fde2cdac",
     "0.11.0": "a7eefdd85140627b0199d882be703082074e3b57",
     "0.10.0": "5b34054607b37ccb67a6ab2584c6b7fb2e6d6585",
