@@ -11,7 +11,7 @@ import pytest
 
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicId
-from ottla.records.batch import HEADER_BYTES, LEADER_EPOCH_AT, MAGIC_AT
+from ottla.records.batch import BATCH_LENGTH_AT, HEADER_BYTES, LEADER_EPOCH_AT, MAGIC_AT
 from ottla.records.jafka import GZIP, build_set
 from ottla.storage.tools.repair import repair_partition
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
@@ -41,6 +41,14 @@ def check_starts_offline(log):
         log.append(b"new")
     assert log.manager.health.offline_partitions() == {TP}
     assert log.files(".log", ".jafka") == before
+
+
+def scrubbed_message(log):
+    log.start()
+    for _ in range(20):
+        log.advance(30)
+    (problem,) = log.manager.health.problems()
+    return problem.message
 
 
 def zero(log, first, last):
@@ -477,15 +485,32 @@ def test_corruption_that_startup_does_not_read_is_reported_until_it_expires(offs
     log.stop()
     path, position, _ = log.locate(offset)
     log.flip(path, position + 70)
-    log.start()
-    for _ in range(20):
-        log.advance(30)
-    (problem,) = log.manager.health.problems()
-    assert f"{path}, byte {position}: " in problem.message
+    assert f"{path}, byte {position}: " in scrubbed_message(log)
     assert log.append(b"new") == len(VALUES)
     for _ in range(4):
         log.advance(3600)
     assert not log.problems()
+
+
+def test_the_report_of_a_segment_that_is_cut_short_says_that_consumers_skip_its_end():
+    log = filled(internal_segment_bytes=320)
+    log.stop()
+    path, position, _ = log.locate(2)
+    log.disk.open(path).truncate(position + 30)
+    message = scrubbed_message(log)
+    assert log.read_committed() == without(2, 3)
+    assert "consumers skip the missing records without an error" in message
+    assert "move the groups that have passed offset 2 back" in message
+
+
+def test_the_report_of_a_wrong_length_says_that_consumers_may_skip_records():
+    log = filled(internal_segment_bytes=320)
+    log.stop()
+    path, position, _ = log.locate(2)
+    log.flip(path, position + BATCH_LENGTH_AT + 1)
+    message = scrubbed_message(log)
+    assert "consumers may fail there, skip records or get damaged ones" in message
+    assert "move the groups that have passed offset 2 back" in message
 
 
 def test_compaction_during_a_scrub_is_not_reported_as_corruption(monkeypatch, caplog):

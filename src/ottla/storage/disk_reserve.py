@@ -222,7 +222,11 @@ class DiskReserve:
 
 
 def _release_blocks_of(log: PartitionLog) -> bool:
-    """Return whether any blocks were released. XFS itself releases those of a file that is closed."""
+    """Release the spare blocks of a log's open segments, and return whether there were any.
+
+    XFS itself releases a file's spare blocks only the first time that the file is closed. So a segment that has grown
+    after that can keep them while it is closed, even over a restart of the broker. They then count as used.
+    """
     if log.failure is not None or log.config.preallocate:  # that setting asks for the spare blocks
         return False
     has_released = False

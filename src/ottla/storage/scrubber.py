@@ -1,7 +1,7 @@
 """Slowly reads all segments in the background, and reports corruption.
 
-Fetch sends batches unread, and recovery reads only recent ones. Without this, only a consumer would notice that an
-older batch is corrupt. The scrubber changes nothing, and holds no file open between its steps.
+Fetch sends batches unread, and recovery reads only recent ones. Without the scrubber, a corrupt older batch would be
+noticed by a consumer, or by nobody. The scrubber changes nothing, and holds no file open between its steps.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from ottla.storage.fs.file_names import LOG_SUFFIX, file_offsets
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import REMEDY
-from ottla.storage.log.scan import NO_FOLLOWING, Invalid, SegmentScanner
+from ottla.storage.log.scan import NO_FOLLOWING, Defect, Invalid, SegmentScanner
 from ottla.storage.log.segment import format_offset
 
 _log = logging.getLogger(__name__)
@@ -127,8 +127,7 @@ class Scrubber:
             problem = Problem(ProblemKind.SCRUB, cursor.path, f"{cursor.path} cannot be read: {error}")
         else:
             if cursor.invalid is not None:
-                message = f"{cursor.path}, {cursor.invalid.description}; consumers fail there: {REMEDY}"
-                problem = Problem(ProblemKind.CORRUPTION, cursor.path, message)
+                problem = Problem(ProblemKind.CORRUPTION, cursor.path, _describe_damage(cursor.path, cursor.invalid))
             elif not cursor.is_done:
                 self._segments.appendleft(cursor)
                 return
@@ -154,3 +153,17 @@ class Scrubber:
         self._segments.appendleft(cursor)
         if not self._is_running:
             self._step()
+
+
+def _describe_damage(path: str, invalid: Invalid) -> str:
+    """Say what the damage does to consumers, and what the operator has to do."""
+    if invalid.defect is Defect.INCOMPLETE:
+        # A fetch goes on in the next segment. To a consumer, the gap looks like one that compaction has left.
+        effect = "the file is cut short, so consumers skip the missing records without an error"
+    else:
+        # A wrong length or base offset can hide the rest of the segment, and not every client verifies checksums.
+        effect = "consumers may fail there, skip records or get damaged ones"
+    return (
+        f"{path}, {invalid.description}; {effect}: {REMEDY}; "
+        f"afterwards, move the groups that have passed offset {invalid.first_offset} back to it"
+    )
