@@ -65,7 +65,7 @@ FILES ?=
 SAMPLE ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve cluster build test test-all test-pure test-install test-pins test-lowest test-newest test-free-threaded test-arm64 test-image test-host test-released test-cluster windows test-windows clients interop interop-ottla interop-kafka suites fuzz simulate simulate-client mutate lint lint-platforms docs golden bench gate crash soak lock clean
+.PHONY: help serve cluster build test test-all test-pure test-install test-pins test-lowest test-newest test-free-threaded test-arm64 test-image test-host test-released test-cluster windows test-windows clients interop interop-ottla interop-kafka suites fuzz simulate simulate-client coverage mutate lint lint-platforms docs golden bench gate crash soak lock clean
 
 help: ## list the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
@@ -224,6 +224,16 @@ simulate: $(INSTALLED) ## simulate months of faults on a whole broker (SEED_COUN
 
 simulate-client: $(INSTALLED) ## simulate applications of the client under faults (SEED and SEED_COUNT as above)
 	@$(BIN)/python -m tests.simulation.applications $(SEED) --count $(SEED_COUNT) --workers $(WORKERS)
+
+# Each Python process that finds COVERAGE_PROCESS_START measures itself, and writes a file of its own.
+# Measuring slows the tests, so one with a time limit may fail. The report is written all the same.
+coverage: export COVERAGE_FILE = $(CURDIR)/build/coverage/data
+coverage: $(DEPENDENCIES) $(SEAWEEDFS) ## measure what the unit tests and the cluster's tests reach, into build/coverage/html; needs what test-cluster needs
+	@rm -rf build/coverage && mkdir -p build/coverage
+	@COVERAGE_PROCESS_START=$(CURDIR)/pyproject.toml PYTHONPATH=$(CURDIR)/src:$(CURDIR)/tests/coverage_hooks \
+		$(PYTEST) -p measure_children --timeout 600 $(or $(TESTS),-m '$(IN_CI) and not $(WITH_CLIENTS)'); status=$$?; \
+		export PYTHONPATH=$(CURDIR)/src; $(BIN)/coverage combine -q && $(BIN)/coverage report && \
+		$(BIN)/coverage html -d build/coverage/html && exit $$status
 
 mutate: $(DEPENDENCIES) ## plant faults in the source FILES, and print those that their nearest tests (or TESTS) miss; SAMPLE=100 tries so many; needs bubblewrap
 	@$(BIN)/python -m tools.mutate $(FILES) --workers $(WORKERS) $(if $(TESTS),--tests $(TESTS)) $(if $(SAMPLE),--sample $(SAMPLE))
