@@ -19,7 +19,7 @@ from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.services import open_services
 from ottla.cluster.store.interface import PART_BYTES
 from ottla.cluster.store.object_store import ObjectStore
-from ottla.cluster.store.transfers import Lane
+from ottla.cluster.store.transfers import TransferQueue
 from ottla.health.waits import BACKGROUND_SECONDS
 from ottla.security.tls import certificates
 
@@ -260,18 +260,18 @@ def test_only_a_store_that_misses_small_requests_limits_the_wait_for_an_upload(i
 
 @pytest.mark.parametrize("turns", range(4))
 def test_a_cancelled_transfer_gives_up_its_place(turns):
-    async def transfer(lane):
-        async with lane.turn(4 * MIB):
+    async def transfer(queue):
+        async with queue.turn(4 * MIB):
             await asyncio.sleep(0)
 
     async def scenario():
-        lane = Lane(slow_seconds=5)
-        first, cancelled, last = (asyncio.create_task(transfer(lane)) for _ in range(3))
+        queue = TransferQueue(slow_seconds=5)
+        first, cancelled, last = (asyncio.create_task(transfer(queue)) for _ in range(3))
         for _ in range(turns):
             await asyncio.sleep(0)
         cancelled.cancel()
         await asyncio.wait([first, cancelled, last])
-        assert lane._running_bytes == 0
+        assert queue._running_bytes == 0
 
     simulated(scenario)
 

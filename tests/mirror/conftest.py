@@ -1,6 +1,6 @@
 import pytest
 
-from ottla.mirror import copier, lane
+from ottla.mirror import copier, pump
 from ottla.testing import EmbeddedBroker
 from tests.cli.harness import Ottla
 from tests.mirror.harness import UNVERIFIED, Pair
@@ -12,9 +12,9 @@ def short_intervals(monkeypatch):
     monkeypatch.setattr(copier, "TICK_SECONDS", 0.005)
     for name in ("RETRY_SECONDS", "SURVEY_SECONDS", "SETTINGS_SECONDS"):
         monkeypatch.setattr(copier, name, 0.03)
-    monkeypatch.setattr(lane, "MAX_WAIT_MS", 10)
-    monkeypatch.setattr(lane, "LINGER_SECONDS", 0.005)
-    monkeypatch.setattr(lane, "REPORT_SECONDS", 0.03)
+    monkeypatch.setattr(pump, "MAX_WAIT_MS", 10)
+    monkeypatch.setattr(pump, "LINGER_SECONDS", 0.005)
+    monkeypatch.setattr(pump, "REPORT_SECONDS", 0.03)
     monkeypatch.setattr("ottla.mirror.status.CATCH_UP_SECONDS", 0)
     monkeypatch.setattr("ottla.mirror.side.PROBE_WAIT_MS", 10)
     monkeypatch.setattr("ottla.cli.commands.mirror.LOST_SOURCE_SECONDS", 90)  # a slow source must not count as lost

@@ -9,7 +9,7 @@ import pytest
 from ottla.client import sync
 from ottla.client.admin.configs import ConfigResource
 from ottla.errors import GroupAuthorizationFailed
-from ottla.mirror import comparison, copier, groups, holes, lane, producer_ids, promotion, resume, side
+from ottla.mirror import comparison, copier, groups, holes, producer_ids, promotion, pump, resume, side
 from ottla.mirror import settings as mirror_settings
 from ottla.mirror.model import wall_ms
 from ottla.model import TopicPartition
@@ -34,7 +34,7 @@ def small_chunks(monkeypatch):
         for module in modules:
             monkeypatch.setattr(module, name, 2)
     monkeypatch.setattr(side, "FETCH_BYTES", 1)
-    monkeypatch.setattr(lane, "PARTITION_BYTES", 1)
+    monkeypatch.setattr(pump, "PARTITION_BYTES", 1)
 
 
 @pytest.fixture

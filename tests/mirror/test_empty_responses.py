@@ -6,7 +6,7 @@ import pytest
 
 from ottla.client.consumer import single_fetch as fetch
 from ottla.errors import KafkaStorageError
-from ottla.mirror import lane, side
+from ottla.mirror import pump, side
 from tests.mirror.harness import append, bounds, replace_segment, trim, values
 from tests.support.polling import wait_until
 
@@ -31,7 +31,7 @@ def withheld(orders, monkeypatch):
     def impatient(self, address, settings=None):
         create(self, address, replace(settings or side.ClusterSettings(), api_timeout_ms=4000))
 
-    for module in (side, lane):
+    for module in (side, pump):
         monkeypatch.setattr(module, "send_fetch", send_fetch)
     monkeypatch.setattr(side.Side, "next_producer_id", as_kafka)
     monkeypatch.setattr(side.Side, "__init__", impatient)

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 import pytest
 
 from ottla.client.consumer.single_fetch import send_fetch
-from ottla.mirror import copier, lane
+from ottla.mirror import copier, pump
 from ottla.testing import EmbeddedBroker
 from tests.mirror.harness import Pair, append, bounds, end_transaction, settings, transact, trim, values
 from tests.support.polling import wait_until
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 @contextmanager
 def held_after_one_batch(pair, monkeypatch):
     """Run a copier that copies one batch of `orders`. Yields it, and a function that lets it continue."""
-    fetch, state = lane.Lane._fetch, {"fetches": 0, "is_held": True}
+    fetch, state = pump.Pump._fetch, {"fetches": 0, "is_held": True}
 
     async def fetch_once(self):
         state["fetches"] += 1
@@ -27,8 +27,8 @@ def held_after_one_batch(pair, monkeypatch):
         return await fetch(self)
 
     with monkeypatch.context() as patch:
-        patch.setattr(lane, "PARTITION_BYTES", 1)
-        patch.setattr(lane.Lane, "_fetch", fetch_once)
+        patch.setattr(pump, "PARTITION_BYTES", 1)
+        patch.setattr(pump.Pump, "_fetch", fetch_once)
         with pair.following() as running:
             wait_until(lambda: "orders" in pair.target.topics() and bounds(pair.target)[1])
             yield running, lambda: state.update(is_held=False)
@@ -93,7 +93,7 @@ def test_busy_partitions_do_not_starve_a_large_batch_without_a_fetch_session(ott
             source.produce("busy", "x", partition=1)
             return await send_fetch(*arguments, **options)
 
-        monkeypatch.setattr(lane, "send_fetch", fetch_after_a_write)
+        monkeypatch.setattr(pump, "send_fetch", fetch_after_a_write)
         pair = Pair(source, target, ottla)
         with pair.following():
             pair.wait_until_identical("large")

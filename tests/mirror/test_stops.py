@@ -9,7 +9,7 @@ import pytest
 
 from ottla.client import ProducerSettings, sync
 from ottla.client.admin.configs import ConfigResource
-from ottla.mirror import copier, lane, resume
+from ottla.mirror import copier, pump, resume
 from ottla.mirror.model import MirrorError, wall_ms
 from ottla.mirror.side import Side
 from ottla.records.batch import stamp
@@ -133,7 +133,7 @@ def test_a_running_copier_notices_a_truncation(orders):
 
 def test_a_restore_between_two_fetches_is_noticed(orders, monkeypatch):
     """No request fails, and the restored source repeats its leader epochs."""
-    is_held, is_waiting, fetch = threading.Event(), threading.Event(), lane.Lane._fetch
+    is_held, is_waiting, fetch = threading.Event(), threading.Event(), pump.Pump._fetch
 
     async def fetch_unless_held(self):
         while is_held.is_set():
@@ -141,7 +141,7 @@ def test_a_restore_between_two_fetches_is_noticed(orders, monkeypatch):
             await asyncio.sleep(0.005)
         return await fetch(self)
 
-    monkeypatch.setattr(lane.Lane, "_fetch", fetch_unless_held)
+    monkeypatch.setattr(pump.Pump, "_fetch", fetch_unless_held)
     before = orders.source.snapshot()
     orders.source.produce("orders", "d")
     with orders.following() as running:
@@ -162,13 +162,13 @@ def test_each_fetch_names_the_epoch_of_the_last_copied_batch(orders, monkeypatch
     orders.source.restart()
     orders.source.produce("orders", "d")
     orders.copy()
-    add = lane.Lane.add
+    add = pump.Pump.add
 
     def add_with_an_earlier_epoch(self, copy, point):
         assert point.epoch > 0
         add(self, copy, point._replace(epoch=0))
 
-    monkeypatch.setattr(lane.Lane, "add", add_with_an_earlier_epoch)
+    monkeypatch.setattr(pump.Pump, "add", add_with_an_earlier_epoch)
     assert "the source has lost or replaced records" in orders.run().err
 
 
@@ -215,7 +215,7 @@ def late(pair, monkeypatch):
     pair.source.create_topic("orders", 1, configs=COMPACTED)
     pair.source.produce("orders", "secret", key="a")
     pair.copy()
-    for module in (copier, lane, resume):
+    for module in (copier, pump, resume):
         monkeypatch.setattr(module, "wall_ms", lambda: wall_ms() + 2 * DAY * 1000)
     return pair
 
@@ -254,7 +254,7 @@ def test_a_topic_is_as_late_as_its_slowest_partition(pair, monkeypatch):
     append(pair.source, b"a", key=b"k")
     pair.copy()
     before = settings(pair.target)["ottla.mirror"]
-    for module in (copier, lane, resume):
+    for module in (copier, pump, resume):
         monkeypatch.setattr(module, "wall_ms", lambda: wall_ms() + 2 * DAY * 1000)
     later = bytearray(batch(b"c", key=b"k"))
     stamp(later, 2, 0)

@@ -1,4 +1,4 @@
-"""`Copier`: `ottla mirror run`. It creates the mirrors, assigns partitions to lanes, and copies the metadata.
+"""`Copier`: `ottla mirror run`. It creates the mirrors, assigns partitions to pumps, and copies the metadata.
 
 It stores nothing itself, so it can be killed at any time. See `docs/design/mirror.md`.
 """
@@ -29,9 +29,9 @@ from ottla.mirror.creation import create_mirror
 from ottla.mirror.first_pass import end_open_transactions
 from ottla.mirror.groups import GroupCopier
 from ottla.mirror.holes import find_losses
-from ottla.mirror.lane import Lane, PartitionCopy
 from ottla.mirror.model import GROUPS, Messages, MirrorError, Selection, SourceUnreachable, some, wall_ms
 from ottla.mirror.producer_ids import TargetInUse, highest_id, separate_producer_ids
+from ottla.mirror.pump import PartitionCopy, Pump
 from ottla.mirror.resume import (
     DIVERGED,
     PARTITIONS_PER_CHECK,
@@ -58,7 +58,7 @@ FAILING_SECONDS: Final = 30.0
 PATIENCE_SECONDS: Final = 300.0
 """How long a run that stops at the end may make no progress."""
 BUFFER_BYTES: Final = 24 * 1024 * 1024
-"""What the lanes fetch at once, in all."""
+"""What the pumps fetch at once, in all."""
 MIN_FETCH_BYTES: Final = 1024 * 1024
 MAX_FETCH_BYTES: Final = 4 * 1024 * 1024
 MARK_INTERVAL_MS: Final = 10_000
@@ -113,7 +113,7 @@ class Copier:
         self._access = AccessCopier(source, target, selection)
         self._survey = Survey({})
         self._copies: dict[TopicPartition, PartitionCopy] = {}
-        self._lanes: dict[int, Lane] = {}
+        self._pumps: dict[int, Pump] = {}
         self._tasks: list[asyncio.Task[None]] = []
         self._followed: set[TopicId] = set()
         """The mirrors that this run has given their settings."""
@@ -324,8 +324,8 @@ class Copier:
                     if key.partition in mirror.mark.diverged:
                         self._copies[key].stop = DIVERGED
         for copy in previous.values():
-            for lane in self._lanes.values():
-                lane.remove(copy)
+            for pump in self._pumps.values():
+                pump.remove(copy)
 
     async def _update_marks(self, *, is_first: bool = False, is_last: bool = False) -> bool:
         """Grow mirrors, and store what a later run cannot find out again. Returns whether a mirror changed."""
@@ -369,7 +369,7 @@ class Copier:
     # ---- partitions
 
     def _waiting(self) -> list[PartitionCopy]:
-        return [copy for copy in self._copies.values() if not copy.is_in_lane and copy.stop is None]
+        return [copy for copy in self._copies.values() if not copy.is_in_pump and copy.stop is None]
 
     async def _assign_waiting(self) -> None:
         leader_of = self._source.cluster.leader_of
@@ -389,7 +389,7 @@ class Copier:
                         self._progressed_at = time.monotonic()
                     copy.end = point.end
                     copy.has_reached_goal |= copy.first_offset < copy.goal <= point.end  # by another copier
-                    self._lane(leader).add(copy, point)
+                    self._pump(leader).add(copy, point)
 
     async def _skip_expired(self, copy: PartitionCopy, point: CopyPosition) -> Verdict:
         verdict = await end_open_transactions(self._source, self._target, copy.pair, point)
@@ -400,15 +400,15 @@ class Copier:
             )
         return verdict
 
-    def _lane(self, node_id: int) -> Lane:
-        if node_id not in self._lanes:
-            self._lanes[node_id] = Lane(node_id, self._source, self._target, self)
-            self._tasks.append(asyncio.create_task(self._lanes[node_id].run()))
-        return self._lanes[node_id]
+    def _pump(self, node_id: int) -> Pump:
+        if node_id not in self._pumps:
+            self._pumps[node_id] = Pump(node_id, self._source, self._target, self)
+            self._tasks.append(asyncio.create_task(self._pumps[node_id].run()))
+        return self._pumps[node_id]
 
     @property
     def fetch_bytes(self) -> int:
-        return min(max(BUFFER_BYTES // len(self._lanes), MIN_FETCH_BYTES), MAX_FETCH_BYTES)
+        return min(max(BUFFER_BYTES // len(self._pumps), MIN_FETCH_BYTES), MAX_FETCH_BYTES)
 
     def on_copied(self, size_bytes: int) -> None:
         if size_bytes:

@@ -138,8 +138,8 @@ async def test_objects_that_may_be_the_only_copy_are_held(cluster):
     await node.store.put(node.services.object_key(uuid4(), 0), b"of a lease that this database never knew")
     held = await cluster.objects()
 
-    await orphans.hold_inherited_objects(cluster.session)
-    await orphans.mark_orphans(cluster.services, cluster.session, orphans.HOLD)
+    await orphans.reprieve_inherited_objects(cluster.session)
+    await orphans.mark_orphans(cluster.services, cluster.session, orphans.REPRIEVE)
     async with cluster.session.use() as connection:
         await delete_topics(connection, [topic_id(TP)])
     await node.jobs.collector.collect()

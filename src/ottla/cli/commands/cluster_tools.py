@@ -158,7 +158,7 @@ async def accept_loss(settings: Mapping[str, str], is_confirmed: bool, is_deep: 
     Fences all brokers, makes this database the store's owner, keeps every intact record and lists the rest. Refuses
     while brokers use the store with another database.
     """
-    from ottla.cluster.data.orphans import HOLD
+    from ottla.cluster.data.orphans import REPRIEVE
     from ottla.cluster.tools import recovery
 
     def show(loss: Loss) -> None:
@@ -176,7 +176,7 @@ async def accept_loss(settings: Mapping[str, str], is_confirmed: bool, is_deep: 
     else:
         if held:
             print_line(
-                f"{count_text(held, 'object')} that the database does not know will be kept for {HOLD.days} days"
+                f"{count_text(held, 'object')} that the database does not know will be kept for {REPRIEVE.days} days"
             )
         print_line(f"cluster {services.cluster_id} is active; restart all brokers and clients")
     return DONE

@@ -12,7 +12,7 @@ from ottla.broker.metadata.image import MetadataView
 from ottla.cluster.control.halt import skip_ids
 from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.reports import read_reports
-from ottla.cluster.data.orphans import HOLD, has_uncommitted_objects, hold_inherited_objects, mark_orphans
+from ottla.cluster.data.orphans import REPRIEVE, has_uncommitted_objects, mark_orphans, reprieve_inherited_objects
 from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.services import Services
@@ -59,11 +59,11 @@ async def rule_out_copy(services: Services, session: DatabaseSession) -> None:
     if is_restored and silent and await has_uncommitted_objects(services, session):
         raise not_owner(services)  # the brokers went on writing, and crashed before their next claim
     if is_restored or (claim is None and silent):  # release 0.2.0 made no claims, so its brokers may be running
-        await hold_inherited_objects(session)
+        await reprieve_inherited_objects(session)
     async with session.use() as connection:
         await connection.execute("update lease set fenced = true where id = any($1::uuid[])", silent)
-    if (claim is None or is_restored) and (count := await mark_orphans(services, session, HOLD)):
-        _log.info("keeping %d object(s) that the database does not reference for %d days", count, HOLD.days)
+    if (claim is None or is_restored) and (count := await mark_orphans(services, session, REPRIEVE)):
+        _log.info("keeping %d object(s) that the database does not reference for %d days", count, REPRIEVE.days)
 
 
 async def _adopt_possible_backup(

@@ -10,8 +10,11 @@ from typing import Final
 from ottla.cluster.database.sessions import Connection, DatabaseSession
 from ottla.cluster.services import Services
 
-HOLD: Final = timedelta(days=7)
-"""How much longer than other garbage an object is kept if it may be the only copy of acknowledged records."""
+REPRIEVE: Final = timedelta(days=7)
+"""How much longer than other garbage an object is kept if it may be the only copy of acknowledged records.
+
+Released names call such an object *held*: the column `held_until`, and the JSON field `held_objects`.
+"""
 
 _OBJECT_KEY: Final = re.compile(r"[0-9a-f]{32}/(?P<lease>[0-9a-f]{32})/(?P<number>[0-9]{1,18})")
 _UNREFERENCED: Final = """from unnest($1::text[]) as key
@@ -20,20 +23,20 @@ _UNREFERENCED: Final = """from unnest($1::text[]) as key
 _UNKNOWN: Final = f"{_UNREFERENCED} and not exists (select from garbage where object_key = key)"
 
 
-async def mark_orphans(services: Services, session: DatabaseSession, hold: timedelta = timedelta()) -> int:
-    """List the store, mark new orphans as garbage from `hold` from now, and count them. Raises `ServiceError`."""
+async def mark_orphans(services: Services, session: DatabaseSession, delay: timedelta = timedelta()) -> int:
+    """List the store, mark new orphans as garbage after `delay`, and count them. Raises `ServiceError`."""
     count = 0
     async for page in services.store.list(services.key_prefix):
         async with session.use() as connection:
             # In this order: once an object can no longer be committed, the absence of references is final.
             final, _ = await _split_by_floor(connection, [found.key for found in page])
             mark = f"insert into garbage select key, now() + $2::interval {_UNKNOWN} on conflict do nothing returning 1"
-            count += len(await connection.fetch(mark, final, hold))
+            count += len(await connection.fetch(mark, final, delay))
     return count
 
 
-async def hold_inherited_objects(session: DatabaseSession) -> None:
-    """Keep the objects of all leases so far for `HOLD`, even if they become garbage. Raises `DatabaseError`.
+async def reprieve_inherited_objects(session: DatabaseSession) -> None:
+    """Keep the objects of all leases so far for `REPRIEVE`, even if they become garbage. Raises `DatabaseError`.
 
     A copy of the database does this before it takes over the store, because its original references them too.
     """
@@ -43,7 +46,7 @@ async def hold_inherited_objects(session: DatabaseSession) -> None:
                    select replace(id::text, '-', '') from lease
                    union select distinct split_part(object_key, '/', 2) from segment) as known (lease)
                order by lease on conflict (lease) do update set held_until = excluded.held_until""",
-            HOLD,
+            REPRIEVE,
         )
 
 

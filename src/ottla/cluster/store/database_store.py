@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 from ottla.cluster.database.sessions import Connection, Database
 from ottla.cluster.errors import CorruptData, DatabaseError, DatabaseFull, MissingObject, StoreError, StoreFull
 from ottla.cluster.store.interface import Store, StoredObject
-from ottla.cluster.store.transfers import Lane
+from ottla.cluster.store.transfers import TransferQueue
 
 T = TypeVar("T")
 
@@ -129,19 +129,19 @@ class DatabaseStore(Store):
             while len(await self._run("delete", _DELETE, keys[start : start + DELETE_KEYS])) == DELETE_CHUNKS:
                 pass
 
-    async def _write(self, key: str, data: bytes | AsyncIterator[bytes], lane: Lane) -> None:
+    async def _write(self, key: str, data: bytes | AsyncIterator[bytes], queue: TransferQueue) -> None:
         """Any statement may safely arrive again or late, because a repeated upload has the same content."""
         self.requests["put"] += 1
         number, rest = 0, memoryview(data if isinstance(data, bytes) else b"")
         while True:
             while len(rest) > CHUNK_BYTES:
-                async with lane.turn(CHUNK_BYTES):
+                async with queue.turn(CHUNK_BYTES):
                     await self._run("put", _PUT, key, number, rest[:CHUNK_BYTES])
                 number, rest = number + 1, rest[CHUNK_BYTES:]
             if isinstance(data, bytes) or (part := await anext(data, None)) is None:
                 break
             rest = memoryview(b"".join((rest, part)))
-        async with lane.turn(len(rest)):
+        async with queue.turn(len(rest)):
             ((earlier_chunks,),) = await self._run("put", _PUT_LAST, key, number, rest)
         if earlier_chunks != number:  # the promotion of an asynchronous standby took some back
             self.failure_count += 1

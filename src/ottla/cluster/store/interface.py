@@ -15,7 +15,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from ottla.cluster.errors import StoreSilent
 from ottla.cluster.limits import Limits
-from ottla.cluster.store.transfers import Lane
+from ottla.cluster.store.transfers import TransferQueue
 from ottla.health.waits import Waits
 from ottla.system.timeouts import timeout_after
 
@@ -49,10 +49,10 @@ class Store(ABC):
         """Rises whenever a request fails. The broker's probes then test the store with more bytes."""
         self.record_upload_count = 0
         """The number of successful uploads that producers waited for."""
-        self.downloads = Lane(limits.slow_transfer_seconds)
+        self.downloads = TransferQueue(limits.slow_transfer_seconds)
         self._limits = limits
-        self._awaited_uploads = Lane(limits.slow_transfer_seconds)
-        self._other_uploads = Lane(limits.slow_transfer_seconds)
+        self._awaited_uploads = TransferQueue(limits.slow_transfer_seconds)
+        self._other_uploads = TransferQueue(limits.slow_transfer_seconds)
         self.waits = Waits()
         """Shows an operator what hangs. A broker replaces this with the `Waits` that its health checks read."""
         self._limits_if_silent: dict[asyncio.Timeout, float] = {}
@@ -61,10 +61,10 @@ class Store(ABC):
     @property
     def is_slow(self) -> bool:
         """Whether a transfer has been running for some seconds."""
-        return any(lane.is_slow for lane in self._lanes)
+        return any(queue.is_slow for queue in self._queues)
 
     @property
-    def _lanes(self) -> tuple[Lane, ...]:
+    def _queues(self) -> tuple[TransferQueue, ...]:
         return self.downloads, self._awaited_uploads, self._other_uploads
 
     @asynccontextmanager

@@ -82,7 +82,7 @@ from ottla.cluster.store.client_errors import (
 from ottla.cluster.store.folder import Folder
 from ottla.cluster.store.hedging import hedged, sample_link
 from ottla.cluster.store.interface import PART_BYTES, Store, StoredObject
-from ottla.cluster.store.transfers import Lane, Patience
+from ottla.cluster.store.transfers import TransferQueue, TransferTimeouts
 from ottla.health.waits import OutsideWait
 from ottla.system.timeouts import timeout_after
 
@@ -124,7 +124,7 @@ class ObjectStore(Store):
             )
         self._request_seconds = limits.request_seconds if self._folder is None else None
         transfer_seconds = limits.transfer_seconds if self._folder is None else None
-        self._patience = {lane: Patience(transfer_seconds, limits.slow_transfer_seconds) for lane in self._lanes}
+        self._timeouts = {one: TransferTimeouts(transfer_seconds, limits.slow_transfer_seconds) for one in self._queues}
         self._timed_out_keys: set[str] = set()  # see `_download`
         process_name = os.urandom(4).hex()
         self._sample_keys = cycle(f"probe-{process_name}-{number}" for number in range(SAMPLE_KEYS))
@@ -143,8 +143,8 @@ class ObjectStore(Store):
         except TimeoutError:
             self.failure_count += 1
             # The store is silent, not slow. So transfers lose the extra time that a slow link has earned them.
-            for patience in self._patience.values():
-                patience.note_outage()
+            for timeouts in self._timeouts.values():
+                timeouts.note_outage()
             self._apply_limits_if_silent()
             raise StoreError(f"{self.name} did not respond within {seconds:g} s") from None
 
@@ -222,9 +222,9 @@ class ObjectStore(Store):
 
     async def put(self, key: str, data: bytes | AsyncIterator[bytes], *, is_awaited: bool = False) -> None:
         started_at = perf_counter()
-        lane = self._awaited_uploads if is_awaited else self._other_uploads
+        queue = self._awaited_uploads if is_awaited else self._other_uploads
         size_bytes = len(data) if isinstance(data, bytes) else CONCURRENT_PARTS * PART_BYTES
-        async with self._request("put", key) as wait, self._transfer(lane, size_bytes, wait) as advance:
+        async with self._request("put", key) as wait, self._transfer(queue, size_bytes, wait) as advance:
             if not isinstance(data, bytes):
                 parts = _noting_progress(data, advance)
                 await self._store.put_async(
@@ -315,12 +315,14 @@ class ObjectStore(Store):
         raise StoreError(f"cannot get objects in {self.name}: {reason}")
 
     @asynccontextmanager
-    async def _transfer(self, lane: Lane, size_bytes: int, wait: OutsideWait) -> AsyncIterator[Callable[[], None]]:
-        """Wait for a turn in the lane, and then give the block a transfer's time limit.
+    async def _transfer(
+        self, queue: TransferQueue, size_bytes: int, wait: OutsideWait
+    ) -> AsyncIterator[Callable[[], None]]:
+        """Wait for a turn in the queue, and then give the block a transfer's time limit.
 
         Yields a function to call whenever a transfer in several parts has advanced, which restarts the limit.
         """
-        async with lane.turn(size_bytes), self._patience[lane].limit(size_bytes) as extend_limit:
+        async with queue.turn(size_bytes), self._timeouts[queue].limit(size_bytes) as extend_limit:
 
             def advance() -> None:
                 extend_limit()

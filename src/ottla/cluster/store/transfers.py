@@ -26,10 +26,10 @@ _LATENCY_BYTES: Final = 1 << 20
 """Below this size, a slow transfer may owe its time to latency, so that twice the size need not take twice as long."""
 
 
-class Lane:
+class TransferQueue:
     """Starts transfers in order, as many at a time as the link has recently carried within `WINDOW_SECONDS`.
 
-    One always runs. So transfers that must not wait for each other use separate lanes.
+    One always runs. So transfers that must not wait for each other use separate queues.
     """
 
     def __init__(self, slow_seconds: float) -> None:
@@ -100,7 +100,7 @@ class _SlowTransfer(NamedTuple):
     seconds: float
 
 
-class Patience:
+class TransferTimeouts:
     """The time limits of transfers whose progress cannot be seen, such as a PUT.
 
     Each slow transfer, whether it completed or not, raises the limit of the next. So a link that works at all soon

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from ottla.cluster.control.halt import check_active, halt, resume
 from ottla.cluster.control.startup import rule_out_store_copy
-from ottla.cluster.data.orphans import HOLD, hold_inherited_objects, mark_orphans
+from ottla.cluster.data.orphans import REPRIEVE, mark_orphans, reprieve_inherited_objects
 from ottla.cluster.database.schema import HALTED
 from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import ClusterError
@@ -27,7 +27,7 @@ _POLL_SECONDS: Final = 0.25
 
 
 class Recovered(NamedTuple):
-    """`held_objects` counts objects that the database does not know, which are kept for `orphans.HOLD`."""
+    """`held_objects` counts objects that the database does not know, which are kept for `orphans.REPRIEVE`."""
 
     losses: list[Loss]
     held_objects: int
@@ -59,8 +59,8 @@ async def accept_loss(
     if not is_owner or services.state == HALTED or (await inspect()).problems:  # a healthy cluster keeps its brokers
         await halt(session)
         if not is_owner:
-            await hold_inherited_objects(session)
-        held_objects = await mark_orphans(services, session, HOLD)
+            await reprieve_inherited_objects(session)
+        held_objects = await mark_orphans(services, session, REPRIEVE)
         await Claimant(services, session, valid_ms=0).claim()
         async for loss in salvage_cluster(services, session, await inspect()):
             losses.append(loss)

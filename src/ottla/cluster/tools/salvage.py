@@ -9,7 +9,7 @@ from uuid import uuid4
 
 from ottla.clock import SystemClock
 from ottla.cluster.data.manifest import Manifest, StoredRun
-from ottla.cluster.data.orphans import HOLD
+from ottla.cluster.data.orphans import REPRIEVE
 from ottla.cluster.data.segments import delete_segments, insert_segment, upload_segment
 from ottla.cluster.database.sessions import Connection, DatabaseSession
 from ottla.cluster.errors import ClusterError, CorruptData
@@ -87,8 +87,8 @@ class _Salvage:
 
     async def commit(self, connection: Connection) -> None:
         manifest = self._manifest
-        hold = "insert into garbage select unnest($1::text[]), now() + $2::interval on conflict do nothing"
-        await connection.execute(hold, [sealed.object_key for sealed in self._removed], HOLD)
+        mark = "insert into garbage select unnest($1::text[]), now() + $2::interval on conflict do nothing"
+        await connection.execute(mark, [sealed.object_key for sealed in self._removed], REPRIEVE)
         await delete_segments(connection, self._removed)
         for sealed in self._added:
             await insert_segment(connection, manifest.key, sealed)

@@ -27,7 +27,7 @@ Waiting: TypeAlias = Generator[Wait, None, T]
 """A part of a check that may wait, and then returns a `T`."""
 
 
-class Waits:
+class CapWaits:
     """Each wait counts as a background task, so that a shutdown closes no file while a check may still use it."""
 
     def __init__(self, context: LogContext, background: BackgroundTasks) -> None:

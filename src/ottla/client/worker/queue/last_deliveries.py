@@ -4,34 +4,40 @@ The broker delivers a job only a limited number of times, five by default. If th
 acceptance, the broker gives the job up. A crash, a lost lock and a stop all end a delivery in that way, and a worker
 that has crashed can store nothing. So the worker stores the job first:
 
-1. A job arrives that has been delivered before. The worker begins a *hold*: it starts no job and no retry, because any
-   of them might kill the process. It also stops fetching, because a fetch might bring another last delivery.
-2. The worker reads the group's delivery limit. If the job has deliveries left, the hold ends and nothing is stored. If
-   the limit cannot be read, this delivery may be the last, and is treated as such.
-3. The worker stores a *provisional letter*: a dead letter with a header that marks it. Then the hold ends.
+1. A job arrives that has been delivered before. The worker begins a *standstill*: it starts no job and no retry,
+   because any of them might kill the process. It also stops fetching, since a fetch might bring another last delivery.
+2. The worker reads the group's delivery limit. If the job has deliveries left, the standstill ends and nothing is
+   stored. A delivery beyond the limit is a last one too, because an operator may have lowered the limit. If the limit
+   cannot be read, it may be lower than the default, so this delivery is treated as the last.
+3. The worker stores a *provisional letter*: a dead letter with a header that marks it. Then the standstill ends.
 4. The job runs, and its delivery ends in one of the ways in this table.
 
 | The job | The worker then | `replay` |
 |---|---|---|
-| Succeeds | Stores a receipt, under a second hold | Leaves the job out |
+| Succeeds | Stores a receipt, during a second standstill | Leaves the job out |
 | Is bad | Stores an ordinary letter, as for any bad job | Runs the job once, since both letters have one id |
 | Is unfinished at a stop | Stores an ordinary letter, and accepts the job | Runs the job once |
 | Is unfinished and loses its lock | Counts and logs the provisional letter | Runs the job |
 | Dies with the worker | | Runs the job |
 
+A stop stores the ordinary letter because a subscriber of the topic may skip provisional ones. It accepts the job only
+if the delivery is known to be the last and the provisional letter is stored. Otherwise it releases the job, which the
+broker may yet deliver again. For example, take a stop while the limit cannot be read. In a job's second delivery, the
+worker only releases the job. From the fifth delivery on, which is the default limit, it also stores an ordinary letter.
+
 A receipt is stored only after the handler has returned, so a crash at any later step can only make a job run twice.
 
-A lock that is lost during step 3 neither ends the hold nor stops the write, because the worker may now have the job's
-only copy. In step 4 the job then counts as unfinished, and the handler does not get it.
+A lock that is lost during step 3 neither ends the standstill nor stops the write, because the worker may now have the
+job's only copy. In step 4 the job then counts as unfinished: the handler does not get it, and it earns no receipt.
 
 The time from the broker's delivery to step 3 remains unprotected, since a handler that is already running may kill the
 worker. Only the broker's own dead-letter topic covers that gap.
 
-If step 3 fails, the worker keeps trying until the letter is stored or the job has finished. `holds.py` decides how long
-the jobs wait meanwhile: for ever if the broker is unreachable or out of space, but only until the first error if the
-topic is missing or forbidden. For a missing topic, that error takes five seconds (`letters/sender.py`). When the hold
-ends without a letter, the worker logs an error and runs the job, which a crash would now lose. A stop keeps trying for
-`STOP_STORE_SECONDS`, and then logs each job that has no letter.
+If step 3 fails, the worker keeps trying until the letter is stored or the job has finished. `standstills.py` decides
+how long the jobs wait meanwhile: for ever if the broker is unreachable or out of space, but only until the first error
+if the topic is missing or forbidden. For a missing topic, that error takes five seconds (`letters/sender.py`). When the
+standstill ends without a letter, the worker logs an error and runs the job, which a crash would now lose. A stop keeps
+trying for `STOP_STORE_SECONDS`, and then logs each job that has no letter.
 """
 
 from __future__ import annotations
@@ -49,7 +55,7 @@ from ottla.client.worker.letters.letter_format import place_of
 from ottla.client.worker.letters.writer import DeadLetterWriter, retry_delay_seconds
 from ottla.client.worker.queue.acknowledgements import Acknowledgements
 from ottla.client.worker.queue.delivery_limit import LOWEST_LIMIT, DeliveryLimit
-from ottla.client.worker.queue.holds import Delivery, Holds
+from ottla.client.worker.queue.standstills import Delivery, Standstills
 from ottla.client.worker.worker import Worker
 from ottla.errors import KafkaError
 from ottla.model import AcknowledgeType
@@ -59,7 +65,7 @@ _log = client_logger("ottla.client.share.consumer")
 MAX_RETRY_SECONDS: Final = 2.0
 """The longest delay before a letter or a receipt is sent again. It is short, because all jobs may be waiting."""
 REVIEW_SECONDS: Final = 0.25
-"""How often the holds are reviewed, while there are any."""
+"""How often the standstills are reviewed, while there are any."""
 STOP_STORE_SECONDS: Final = 13.0
 """How long a stop waits for letters and receipts. The rest of `STOP_SECONDS` is left for the acknowledgements."""
 NO_FAILURE: Final = "Unfinished: no attempt has failed in this delivery"
@@ -70,7 +76,7 @@ NO_ANSWER: Final = "the topic has not answered before the end of the stop"
 class LastDeliveries:
     """Follows each delivery that may be the last with a task, from `add` until its letter or receipt is stored.
 
-    `patience_seconds` is that of `Holds`. Without `DeadLetters`, no delivery is followed.
+    `patience_seconds` is that of `Standstills`. Without `DeadLetters`, no delivery is followed.
     """
 
     def __init__(
@@ -88,14 +94,14 @@ class LastDeliveries:
         self._loop = asyncio.get_running_loop()
         self._deliveries: dict[RecordLock, Delivery] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._holds = Holds(patience_seconds)
+        self._standstills = Standstills(patience_seconds)
         self._review_timer: asyncio.TimerHandle | None = None
 
     # ---- called by the source
 
     def may_start_jobs(self) -> bool:
         """Return False while the worker must neither start nor fetch a job. Any thread may call this."""
-        return self._holds.is_empty
+        return self._standstills.is_empty
 
     def is_followed(self, lock: RecordLock) -> bool:
         """Return whether a delivery is the last, or may be."""
@@ -107,8 +113,8 @@ class LastDeliveries:
         if letters is None or lock.record.delivery_count < LOWEST_LIMIT:
             return
         delivery = self._deliveries[lock] = Delivery(lock)
-        self._holds.begin_for_letter(delivery, self._loop.time())
-        self._review_holds_soon()
+        self._standstills.begin_for_letter(delivery, self._loop.time())
+        self._review_standstills_soon()
         task = asyncio.create_task(self._follow(letters, delivery))
         self._tasks.add(task)
         task.add_done_callback(partial(self._forget, delivery))
@@ -120,9 +126,9 @@ class LastDeliveries:
         delivery.ending, delivery.job = ending, job
         delivery.ended.set()
         if ending is Ending.SUCCEEDED and delivery.letter is not None:
-            # The delivery's task could begin this hold only in a later turn of the loop, when the next job has started.
-            self._holds.begin_for_receipt(delivery, self._loop.time())
-            self._review_holds_soon()
+            # The delivery's task could begin this only in a later turn of the loop, when the next job has started.
+            self._standstills.begin_for_receipt(delivery, self._loop.time())
+            self._review_standstills_soon()
 
     def give_back(self, jobs: dict[RecordLock, Job | None]) -> None:
         """Give unfinished jobs back at a stop. Those that may be in their last delivery are stored first."""
@@ -169,10 +175,10 @@ class LastDeliveries:
         await self._store_letter(letters, delivery)
         # A fetch that is in flight at another broker may bring a last delivery too, and this job may kill the worker.
         await self._member.wait_for_fetches()
-        # If the job has already run and succeeded, `end` may have begun the hold for its receipt, which must go on.
-        # `_forget` ends any hold that is left when this task returns.
+        # If the job has already run and succeeded, `end` may have begun the standstill for its receipt, which must go
+        # on. `_forget` ends any standstill that is left when this task returns.
         if not delivery.ended.is_set():
-            self._end_hold(delivery)
+            self._end_standstill(delivery)
 
         await delivery.ended.wait()
         if delivery.letter is None:  # the job has finished before the topic took its letter
@@ -191,7 +197,7 @@ class LastDeliveries:
 
         failures = 0
         while delivery.needs_letter and not await self._try(delivery, store):
-            self._review_holds()  # this error may be one that is not worth a wait
+            self._review_standstills()  # this error may be one that is not worth a wait
             failures += 1
             await asyncio.sleep(min(retry_delay_seconds(failures), MAX_RETRY_SECONDS))
 
@@ -205,7 +211,7 @@ class LastDeliveries:
             self._worker.throttle.remind(_log, message, place_of(delivery.record), str(error), kind=type(error))
             return False
         delivery.error = None
-        self._holds.note_topic_works()
+        self._standstills.note_topic_works()
         return True
 
     async def _leave_to_replay(self, letters: DeadLetterWriter, delivery: Delivery) -> None:
@@ -239,7 +245,7 @@ class LastDeliveries:
         """Clean up after a delivery's task, and acknowledge a job that a stop has given back."""
         self._tasks.remove(task)
         del self._deliveries[delivery.lock]
-        self._end_hold(delivery)
+        self._end_standstill(delivery)
         if task.cancelled():
             _report_unstored(delivery)
         elif (error := task.exception()) is not None:
@@ -253,27 +259,27 @@ class LastDeliveries:
     def _acknowledge_if_held(self, kind: AcknowledgeType, locks: list[RecordLock]) -> None:
         self._acknowledgements.send(kind, list(filter(self._member.locks.is_held, locks)))
 
-    # ---- holding other jobs back
+    # ---- standstills
 
-    def _end_hold(self, delivery: Delivery) -> None:
-        self._holds.end(delivery)
+    def _end_standstill(self, delivery: Delivery) -> None:
+        self._standstills.end(delivery)
         self._wake_source_if_free()
 
-    def _review_holds_soon(self) -> None:
+    def _review_standstills_soon(self) -> None:
         if self._review_timer is None:
             self._review_timer = self._loop.call_later(REVIEW_SECONDS, self._on_review_timer)
 
     def _on_review_timer(self) -> None:
         self._review_timer = None
-        self._review_holds()
-        if not self._holds.is_empty:
-            self._review_holds_soon()
+        self._review_standstills()
+        if not self._standstills.is_empty:
+            self._review_standstills_soon()
 
-    def _review_holds(self) -> None:
-        """End the holds that have lasted long enough, and log what an operator should know."""
-        if self._holds.is_empty:
+    def _review_standstills(self) -> None:
+        """End the standstills that have lasted long enough, and log what an operator should know."""
+        if self._standstills.is_empty:
             return
-        review = self._holds.review(self._loop.time())
+        review = self._standstills.review(self._loop.time())
         for delivery in review.overdue:
             message = (
                 "no job runs until job %s is stored in the dead-letter topic, and stopping this worker may lose that "
@@ -286,8 +292,8 @@ class LastDeliveries:
         self._wake_source_if_free()
 
     def _wake_source_if_free(self) -> None:
-        """Have the source start and fetch jobs again, unless a hold remains."""
-        if self._holds.is_empty:
+        """Have the source start and fetch jobs again, unless a standstill remains."""
+        if self._standstills.is_empty:
             self._member.locks.changed.set()
 
 

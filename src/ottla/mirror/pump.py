@@ -1,7 +1,7 @@
-"""`Lane`: copies the partitions that one broker of the source leads.
+"""`Pump`: copies the partitions that one broker of the source leads.
 
 It fetches them in one session and passes the batches to the target's leaders undecoded. The next fetch overlaps that
-write, so a lane holds at most two responses. After any error or reconnection it releases the partition, and the copier
+write, so a pump holds at most two responses. After any error or reconnection it releases the partition, and the copier
 finds its resume point again.
 """
 
@@ -62,7 +62,7 @@ class PartitionCopy:
         has_reached_goal: Whether the target has confirmed that offset.
         began_empty: Whether the target had no record of it when this run began.
         was_complete: Whether it has had all the source's records at some time in this run.
-        is_in_lane: False while the resume point has to be found.
+        is_in_pump: False while the resume point has to be found.
         is_refused: Whether the target has refused a copy as not allowed.
         obstacle: The missing permission or lasting error that it is waiting out.
         failing_since: When its errors began, in monotonic seconds.
@@ -78,7 +78,7 @@ class PartitionCopy:
     has_reached_goal: bool = False
     began_empty: bool = False
     was_complete: bool = False
-    is_in_lane: bool = False
+    is_in_pump: bool = False
     is_refused: bool = False
     obstacle: str | None = None
     failing_since: float | None = None
@@ -91,11 +91,11 @@ class PartitionCopy:
 
 
 class Supervisor(Protocol):
-    """What a lane needs from the copier."""
+    """What a pump needs from the copier."""
 
     @property
     def fetch_bytes(self) -> int:
-        """The lane's share of the memory, for one response."""
+        """The pump's share of the memory, for one response."""
 
     def on_released(self, copy: PartitionCopy, cause: Stop | KafkaError, side: Side) -> None: ...
 
@@ -107,7 +107,7 @@ class Supervisor(Protocol):
 
 @dataclass(slots=True, eq=False)
 class _Cursor:
-    """A partition while it is in the lane. `end` includes the batches that are being written."""
+    """A partition while it is in the pump. `end` includes the batches that are being written."""
 
     copy: PartitionCopy
     end: int
@@ -130,7 +130,7 @@ class _Shipment(NamedTuple):
 _Shipments = dict[TopicPartition, _Shipment]
 
 
-class Lane:
+class Pump:
     """Call `run` once, and cancel it to stop."""
 
     def __init__(self, node_id: int, source: Side, target: Side, supervisor: Supervisor) -> None:
@@ -158,7 +158,7 @@ class Lane:
         self._cursors[key] = _Cursor(copy, point.end, point.source_start, point.source_end, point.is_empty)
         self._positions[key] = self._source.position(key, copy.pair.source_id, offset, PARTITION_BYTES)
         self._epochs[key] = point.epoch
-        copy.is_in_lane = self._has_new_partitions = True
+        copy.is_in_pump = self._has_new_partitions = True
         self._has_partitions.set()
 
     def remove(self, copy: PartitionCopy) -> None:
@@ -167,7 +167,7 @@ class Lane:
         if key in self._cursors and self._cursors[key].copy is copy:
             del self._cursors[key], self._positions[key], self._epochs[key]
             self._passed_over.pop(key, None)
-            copy.is_in_lane = False
+            copy.is_in_pump = False
 
     def _release(self, cursor: _Cursor, cause: Stop | KafkaError, side: Side) -> None:
         if self._is_current(cursor):
@@ -331,7 +331,7 @@ class Lane:
                 copy.has_reached_goal = copy.end >= copy.goal
                 copy.obstacle = copy.failing_since = None
                 self._supervisor.on_copied(len(sent.records or b""))
-        shipments.clear()  # frees the response while the lane waits for the next
+        shipments.clear()  # frees the response while the pump waits for the next
 
     def _fail(self, cursor: _Cursor, sent: Copy, error: KafkaError) -> None:
         cause: Stop | KafkaError = error

@@ -2,24 +2,23 @@
 
 Any job might kill the worker. That does harm at two moments of a last delivery (`last_deliveries.py`). Before the
 provisional letter is stored, it would lose the job. Between the job's success and its receipt, it would make a replay
-repeat the job. At those moments the delivery has a *hold*, and while any hold exists, the worker neither starts nor
-fetches a job.
+repeat the job. At those moments the delivery causes a *standstill*: the worker neither starts nor fetches a job.
 
-A hold normally ends within milliseconds, when the write has succeeded or has turned out to be unnecessary. If the write
-does not succeed, the first row that fits says when the worker goes on without it:
+A standstill normally ends within milliseconds, when the write has succeeded or has turned out to be unnecessary. If the
+write does not succeed, the first row that fits says when the worker goes on without it:
 
-| The hold is for | The topic | The hold ends | Because |
+| The write is of | The topic | The standstill ends | Because |
 |---|---|---|---|
 | A receipt | | After `RECEIPT_SECONDS` | A missing receipt only repeats a job |
 | A letter | Is missing or forbidden | At that error | Waiting does not cure that |
 | A letter | Is unreachable or out of space | Never | The job may have killed its earlier workers |
-| A letter | Refuses it for another reason | After the *patience* | The job must get to run, or a stop would lose it |
+| A letter | Refuses it for another reason | After `api_timeout_ms` | The job must get to run, or a stop would lose it |
 
-The patience is `api_timeout_ms`. The third row has one exception: if the delivery limit is unknown, an early delivery
-is probably not the last, so its hold also ends after the patience.
+The third row has one exception: if the delivery limit is unknown, an early delivery is probably not the last, so its
+standstill also ends after `api_timeout_ms`.
 
 Once the worker has gone on without a letter, the topic counts as *broken* until it takes a record again. While it is
-broken, a refusal ends a hold without the patience. Otherwise each further last delivery would stop the worker as long.
+broken, a refusal ends a standstill at once. Otherwise each further last delivery would stop the worker as long.
 """
 
 from __future__ import annotations
@@ -95,13 +94,16 @@ class Review(NamedTuple):
     """The deliveries of which an operator should hear."""
 
     overdue: list[Delivery]
-    """Their holds go on, although another patience has passed."""
+    """Their standstills go on, although `api_timeout_ms` has passed once more."""
     unprotected: list[Delivery]
-    """Their holds have ended without a letter."""
+    """Their standstills have ended without a letter."""
 
 
-class Holds:
-    """The deliveries for which all jobs wait. The caller passes the time, and calls `review` while any hold exists."""
+class Standstills:
+    """The deliveries for which all jobs wait. The caller passes the time, and calls `review` while there are any.
+
+    `patience_seconds` is the client's `api_timeout_ms`.
+    """
 
     def __init__(self, patience_seconds: float) -> None:
         self._patience_seconds = patience_seconds
@@ -120,14 +122,14 @@ class Holds:
         self._deadlines[delivery] = now + RECEIPT_SECONDS
 
     def end(self, delivery: Delivery) -> None:
-        """End a delivery's hold, if it has one, because nothing is left to wait for."""
+        """End a delivery's standstill, if it has one, because nothing is left to wait for."""
         self._deadlines.pop(delivery, None)
 
     def note_topic_works(self) -> None:
         self._is_topic_broken = False
 
     def review(self, now: float) -> Review:
-        """End the holds that the table no longer allows."""
+        """End the standstills that the table no longer allows."""
         review = Review([], [])
         for delivery, deadline in list(self._deadlines.items()):
             verdict = self._judge(delivery, is_overdue=now >= deadline)
