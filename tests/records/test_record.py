@@ -13,10 +13,10 @@ from ottla.records.record import (
     Headers,
     Record,
     add_sequence,
-    add_timestamps,
     decode_records,
     record_body_size,
     walk_records,
+    wrapping_add,
     write_record,
 )
 from ottla.records.varint import varint_size
@@ -95,7 +95,7 @@ def test_sizes_are_known_before_writing(rows: list[Row]) -> None:
 
 @given(INT64, INT64)
 def test_timestamps_wrap_as_java_wraps_them(base: int, delta: int) -> None:
-    wrapped = add_timestamps(base, delta)
+    wrapped = wrapping_add(base, delta)
 
     assert -(1 << 63) <= wrapped < 1 << 63
     assert (wrapped - base - delta) % (1 << 64) == 0

@@ -116,15 +116,24 @@ async def compare(
                 else:
                     pairs.append(pair)
     busy = [pair for pair in pairs if pair.key.topic in attended]
+    idle = [pair for pair in pairs if pair.key.topic not in attended]
+    # Each partition gets its verdict from one of the next two lines. The two after them can only turn it into a `Stop`.
     found.verdicts |= await _judge(source, target, busy, attempts, reads_batches=False)
-    found.verdicts |= await _judge(source, target, [one for one in pairs if one.key.topic not in attended], attempts)
+    found.verdicts |= await _judge(source, target, idle, attempts)
+    found.verdicts |= await _find_stops_in_time(source, target, busy)
+    await _look_ahead(source, found, idle)
+    return found
+
+
+async def _find_stops_in_time(source: Side, target: Side, pairs: Sequence[Pair]) -> dict[TopicPartition, Stop]:
+    """Compare the batches of as many partitions as `ATTENDED_SECONDS` allow, and return those that cannot continue."""
+    stops: dict[TopicPartition, Stop] = {}
     with suppress(TimeoutError):
         async with timeout_after(ATTENDED_SECONDS):
-            for chunk in chunks(busy, PARTITIONS_PER_CHECK):
+            for chunk in chunks(pairs, PARTITIONS_PER_CHECK):
                 verdicts = await _judge(source, target, chunk, 1)
-                found.verdicts |= {key: one for key, one in verdicts.items() if isinstance(one, Stop)}
-    await _look_ahead(source, found, [pair for pair in pairs if pair.key.topic not in attended])
-    return found
+                stops |= {key: one for key, one in verdicts.items() if isinstance(one, Stop)}
+    return stops
 
 
 async def compare_promoting(

@@ -6,23 +6,24 @@ setting `ottla.mirror`, which makes the broker refuse all writes except those of
 A promotion cannot be undone. Once a client has written offset 100 on the target, the source's offset 100 can never be
 copied. So `Promotion.run` takes five steps, in this order:
 
-1. Check that the source is quiet and the copy complete, and copy the latest settings, ACLs and group offsets. If this
-   step finds a problem, the mirrors are still mirrors, and the copier can go on.
-2. Change the marks from `copying` to `promoting`, and wait until every leader refuses copies. Otherwise a copier that
-   still runs could append more of a transaction after step 4 has looked for open ones. Such a copier exits by
-   itself once it sees that none of its mirrors is `copying` any more.
+1. Check that the copy is complete and has no holes, and that the source is quiet throughout. Copy the latest settings,
+   ACLs and group offsets. If this step finds a problem, the mirrors are still mirrors, and the copier can go on.
+2. Change the marks from `copying` to `promoting`, and wait until every leader refuses copies and has flushed. Otherwise
+   a copier that still runs could append more of a transaction after step 4 has looked for open ones. Such a copier
+   exits by itself once it sees that none of its mirrors is `copying` any more.
 3. Copy the final group offsets, so that consumers continue on the target where they stopped on the source. The check
    may have taken long, and groups may have committed since step 1 read their offsets.
-4. Abort the transactions that are still open. No coordinator of the target knows them, so nothing else would end them,
-   and they would block `read_committed` consumers for good. Step 1 refuses a source with an open transaction, so this
-   step matters mainly with `--force`, or if the source is a backup.
+4. Abort the open transactions, with their producers' epochs. No coordinator of the target knows them, so nothing else
+   would end them, and they would block `read_committed` consumers for good. Step 1 refuses a source with an open
+   transaction, so this step matters mainly with `--force`, or if the source is a backup.
 5. Remove the marks, and wait until every leader accepts writes.
 
 ## If the command is killed or fails
 
 The operator runs it again, and it starts at step 1. The marks are removed last, so the second run still finds the
-unfinished mirrors, and each step is safe to repeat. After step 2, though, such a mirror can no longer be completed. So
-a second run does not refuse it for records that it lacks, but reports them.
+unfinished mirrors, and each step is safe to repeat. After step 2, though, such a mirror can no longer be completed,
+because an abort marker may have taken an offset that the source uses for something else. So a second run does not
+refuse the mirror for records that it lacks, but reports them.
 
 If the command was killed in step 5, some topics may be writable already. The second run does not change them. It only
 checks that each has the source's last records (`judge_conflicts` in `comparison.py`). If one does not, because the
@@ -40,12 +41,15 @@ source has received more since, the run is refused until the operator excludes t
 
 *Reported* means that the promotion is completed, and that the command says what may be lost. The last row cannot be
 prevented, because Ottla only reads the source, and so cannot stop its producers. What they write after step 3 is not
-even noticed. The function `_rules` decides everything that `--force` changes in the five steps.
+even noticed. With `--force`, step 1 also does not wait for the source to become quiet. The function `_rules` decides
+everything that `--force` changes in the five steps.
 
 ## A partition that has diverged
 
 A partition has *diverged* if the clusters have different records at one offset, for example after the source was
 restored from a backup. The source's group offsets then point at other records, so they are never copied into it.
+Step 2 lists such partitions in the mark. A second run also compares each partition again, at the last batch before any
+trailing abort markers, because those may be the first run's.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ from mypy_extensions import i64
 
 from ottla.errors import InvalidRecord
 from ottla.records.batch import TIMESTAMP_TYPE_BIT, RecordBatch
-from ottla.records.record import Record, add_timestamps, decode_records
+from ottla.records.record import Record, decode_records, wrapping_add
 from ottla.records.varint import VarintError, read_varint, read_varlong
 
 
@@ -67,8 +67,8 @@ class RecordCursor:
         self._start = self.end
         self._key_at = position
         self.end = end
-        self.offset = add_timestamps(self._base_offset, offset_delta)  # wraps if the base offset is corrupt
-        self.timestamp = add_timestamps(self._base_timestamp, 0 if self._has_one_time else timestamp_delta)
+        self.offset = wrapping_add(self._base_offset, offset_delta)  # a corrupt base offset can overflow
+        self.timestamp = wrapping_add(self._base_timestamp, 0 if self._has_one_time else timestamp_delta)
         return True
 
     def seek(self, offset: i64, timestamp: i64) -> bool:

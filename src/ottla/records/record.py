@@ -78,7 +78,7 @@ class Record:
         )
 
 
-def add_timestamps(base: i64, delta: i64) -> i64:
+def wrapping_add(base: i64, delta: i64) -> i64:
     """Add with 64-bit wraparound, as Java does."""
     if -_SAFE_DELTA < delta < _SAFE_DELTA and -_SAFE_DELTA < base < _SAFE_DELTA:
         return base + delta
@@ -159,7 +159,7 @@ def walk_records(payload: bytes, count: i64, base_timestamp: i64, position: i64 
                 position = _skip_headers(payload, position, header_count, index)
             if position != record_end:
                 _reject(index, f"differs from its declared length by {position - record_end} bytes")
-            timestamp = add_timestamps(base_timestamp, timestamp_delta)
+            timestamp = wrapping_add(base_timestamp, timestamp_delta)
             if index == 0:
                 first_offset_delta = offset_delta
             if timestamp > max_timestamp:
@@ -245,7 +245,7 @@ def decode_records(
                 headers, position = _decode_headers(payload, position, header_count, index)
             if position != record_end:
                 _reject(index, f"differs from its declared length by {position - record_end} bytes")
-            timestamp = base_timestamp if has_one_time else add_timestamps(base_timestamp, timestamp_delta)
+            timestamp = base_timestamp if has_one_time else wrapping_add(base_timestamp, timestamp_delta)
             sequence = NO_SEQUENCE if base_sequence < 0 else add_sequence(base_sequence, offset_delta)
             records.append(Record(base_offset + offset_delta, timestamp, key, value, headers, sequence))
             index += 1

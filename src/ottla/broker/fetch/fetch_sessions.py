@@ -22,6 +22,8 @@ FINAL_EPOCH: Final = -1
 """The epoch of a full request that uses no session."""
 LAST_EPOCH: Final = 2**31 - 1
 MAX_SESSION_ID: Final = 2**31 - 1
+_LARGE_PEAK_DIVISOR: Final = 16
+"""A peak is large once the sessions have held more than this fraction of the partitions that they may hold."""
 
 PartitionKey = tuple[TopicId | str, int]
 """A partition as the client identifies it: topic id (from Fetch v13) or topic name, and partition number."""
@@ -120,6 +122,8 @@ class FetchContext:
             entry.sent_high_watermark = NOT_SENT
             entry.pending = None  # the next request retries a failed load
         elif entry.idle_read is read:
+            # The consumer has caught up, and the partition has not changed since this read. So the session's later
+            # requests skip it, until `ChangeTracker.mark_changed` makes it active again (see `watches.py`).
             session.tracker.active.pop(entry, None)
         elif read.size_bytes > 0 and self.is_incremental:
             session.move_to_end(entry)  # so that a busy partition cannot starve the others
@@ -212,10 +216,12 @@ class FetchSessions:
     def abandon(self, session_id: int) -> None:
         """Note that a session's connection has closed. Its client rarely resumes it, so it goes if memory matters.
 
-        That includes the last sessions of a peak, whose scattered objects would keep all of its pages in use.
+        Memory matters from a large peak until the cache is empty. For example, if 160,000 partitions fit, abandoned
+        sessions stay as long as there have never been more than 10,000. After that even the last ones go, because their
+        scattered objects would keep all the memory pages of the peak in use.
         """
         self._peak_entries = max(self._peak_entries, self.entry_count)
-        if self._peak_entries > self._max_entries // 16:
+        if self._peak_entries > self._max_entries // _LARGE_PEAK_DIVISOR:
             self._remove(session_id)
         if not self.entry_count:
             self._peak_entries = 0

@@ -204,4 +204,6 @@ async def _harms_of_limits(inquiry: _Inquiry, limits: SizeLimits) -> list[Harm]:
     harms = await _gather(inquiry.loss(*reader, "the new size limit may delete", whole) for reader in readers)
     if limits.cap is not None and limits.has_sizes:
         return harms
+    # Two cases are only warnings. Without a lower cap, the change lowers `retention.bytes`, which strict scripts do in
+    # order to delete records. Without the logs' sizes, the harms are a guess: every backlog has counted as too large.
     return [harm._replace(may_stop=False) for harm in harms]

@@ -77,21 +77,40 @@ async def plan_reset(
     if to.kind is Anchor.SHIFT and (lacking := rows.keys() - committed):
         raise ResetRefused(f"the group has no offset in {min(lacking)} to shift from; specify an absolute offset")
     resolved = await resolve(to, logs, admin.list_offsets, committed)
-    moves = {key: range(max(committed.get(key, 0), logs[key].start), one.offset) for key, one in resolved.items()}
-    for key, (offset, remark) in resolved.items():
-        if remark and to.kind is not Anchor.TIME and offset == logs[key].stop and moves[key]:
-            doubt(f"{key} {remark}, so {RESET.harm}", RESET.harm, option=RESET.option)
-    check_one_offset(to, moves, names_topics=bool(topics), names_partitions=bool(partitions))
-    if to.kind is Anchor.TIME and (skipping := [key for key in committed if moves[key]]):
+    changes = [PlannedOffset(rows[key], *one) for key, one in resolved.items()]
+
+    _doubt_offsets_beyond_the_end(to, changes)
+    skipped = {change.row.partition: _skipped_by(change) for change in changes}
+    check_one_offset(to, skipped, names_topics=bool(topics), names_partitions=bool(partitions))
+    _warn_of_skips_to_a_time(to, changes)
+    _report_repeated_jobs(changes, progress, inform if to.kind is Anchor.START else doubt)
+    return ResetPlan(changes, is_new=group is None)
+
+
+def _skipped_by(change: PlannedOffset) -> range:
+    """Return the offsets from the group's first unread record to its new offset. A move backward skips none."""
+    first_unread = max(change.row.committed or 0, change.row.beginning or 0)
+    return range(first_unread, change.offset)
+
+
+def _doubt_offsets_beyond_the_end(to: Position, changes: Sequence[PlannedOffset]) -> None:
+    """Doubt an offset or a shift that was clamped to the end of a log, if that skips records."""
+    for change in changes:
+        is_clamped_to_end = change.remark is not None and change.offset == (change.row.high_watermark or 0)
+        if to.kind is not Anchor.TIME and is_clamped_to_end and _skipped_by(change):
+            doubt(f"{change.row.partition} {change.remark}, so {RESET.harm}", RESET.harm, option=RESET.option)
+
+
+def _warn_of_skips_to_a_time(to: Position, changes: Sequence[PlannedOffset]) -> None:
+    """Warn if a reset to a time, which is usually meant to go back, moves a committed offset forward."""
+    skipping = [one.row.partition for one in changes if one.row.committed is not None and _skipped_by(one)]
+    if to.kind is Anchor.TIME and skipping:
         with only_warning():  # released scripts may skip to a time on purpose
             doubt(
                 f"the group has not reached that time in {', '.join(map(str, skipping))}, so the reset moves it "
                 "forward there and skips unread records",
                 RESET.harm,
             )
-    changes = [PlannedOffset(rows[key], *one) for key, one in resolved.items()]
-    _report_repeated_jobs(changes, progress, inform if to.kind is Anchor.START else doubt)
-    return ResetPlan(changes, is_new=group is None)
 
 
 def count_repeated_jobs(progress: ShareOffset, new_offset: int, end_offset: int) -> int:

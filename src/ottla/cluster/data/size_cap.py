@@ -3,6 +3,7 @@
 Every broker measures the whole cluster, chooses by the same rules, and carries out the part that concerns its own
 partitions. Brokers need no agreement, because each measurement shows what the other brokers have already deleted.
 Under `block`, every broker refuses the same topics, also those that it does not lead, so a handover lifts no block.
+When a broker joins, all its producers wait for its first check.
 
 A check has four phases, as on a single broker (`storage/cleanup/size_cap.py`):
 
@@ -14,6 +15,15 @@ A check has four phases, as on a single broker (`storage/cleanup/size_cap.py`):
    the database until they are collected and vacuumed. This broker gets a *share* of the room that is left. Once its
    producers have used the share, they wait for the next check, and get no error.
 4. `_delete` asks the groups once more, and deletes from the partitions that this broker leads.
+
+For example, take a cap of 100 MB and two brokers. The *headroom* is as large as the cap, so 200 MB may be occupied. If
+120 MB are, the room is 80 MB. Each record is written twice, to the WAL and then to its segment, so each broker gets a
+share of 20 MB. Its next check is due after `CHECK_SECONDS`, or when its producers have used half of the share. Under
+`block`, a twentieth of the cap is enough. Once more than 150 MB are occupied, which leaves less than half of the
+headroom, the brokers collect and vacuum without a pause.
+
+Kept records above the cap add to the room. Otherwise a cap that is set below an existing backlog would make all
+producers wait, including the worker that drains the backlog and has to write its outputs.
 
 If the database fails, the check raises, and `maintenance.py` repeats it. The refusals and the share of the last
 successful measurement stay in force meanwhile, so a failed check lets no producer in. If the cap's settings change
@@ -89,6 +99,17 @@ class _Measurement(NamedTuple):
     """The database session that may be the reason why producers have been waiting."""
 
 
+class _Share(NamedTuple):
+    """How many bytes of records this broker may accept until its next check."""
+
+    counted_from: int
+    """The value of `Committer.accepted_bytes` at which the share begins."""
+    size_bytes: int
+
+
+_NO_SHARE: Final = _Share(counted_from=0, size_bytes=0)
+
+
 class ClusterCap:
     """Its coroutines raise `DatabaseError`, or as the commits of `LeaseWriter` do."""
 
@@ -118,8 +139,7 @@ class ClusterCap:
         self._patience = Patience()
         self._checked_cap: CapSettings | None = None
         self._checked_at = self._paused_until = -math.inf
-        self._share = range(0)
-        """The part of `Committer.accepted_bytes` that the last check allotted."""
+        self._share = _NO_SHARE
         self._full_since = math.inf
         """Since when the checks have found no room for a share."""
         self._snapshot_holders = SnapshotHolders(self._clock.monotonic)
@@ -136,15 +156,15 @@ class ClusterCap:
         yield from self._health.problems()
 
     async def check_if_due(self) -> None:
-        now, accepted_bytes = self._clock.monotonic(), self._committer.accepted_bytes
-        cap = self._resources.context.cap
+        now, cap, share = self._clock.monotonic(), self._resources.context.cap, self._share
+        used_bytes = self._committer.accepted_bytes - share.counted_from
         is_wanted = (
             self.needs_space
             or now - self._checked_at >= CHECK_SECONDS
-            or 2 * (accepted_bytes - self._share.start) >= len(self._share)
-            or (cap.blocks and accepted_bytes - self._share.start >= cap.step_bytes)
+            or 2 * used_bytes >= share.size_bytes
+            or (cap.blocks and used_bytes >= cap.step_bytes)
         )
-        has_run_out = bool(self._share) and accepted_bytes >= self._share.stop
+        has_run_out = share.size_bytes > 0 and used_bytes >= share.size_bytes
         has_changed = cap != self._checked_cap
         if has_changed or has_run_out or (is_wanted and now >= self._paused_until):
             await self.check()
@@ -214,24 +234,24 @@ class ClusterCap:
     # -- 3. admit
 
     def _admit(self, measured: _Measurement, choice: Choice) -> None:
-        """Refuse the chosen topics, and give the producers of the other topics a new share."""
+        """Refuse the chosen topics, and give the other producers a new share. The top of the module has an example."""
         self._blocked.update(choice.holders)
         usage, limit_bytes = measured.usage, measured.cap.limit_bytes
         headroom_bytes = max(limit_bytes, MIN_HEADROOM_BYTES)
-        # Kept records above the cap take no headroom, or the worker that drains them could not write its outputs.
         room_bytes = limit_bytes + choice.overshoot_bytes + headroom_bytes - usage.occupied_bytes
         self.needs_space = 2 * room_bytes < headroom_bytes
         self.is_exceeded = choice.exempt_bytes > limit_bytes
         share_bytes = 0 if self.is_exceeded else max(room_bytes, 0) // (COPIES * max(usage.brokers, 1))
-        self._share = range(measured.committed_bytes, measured.committed_bytes + share_bytes)
-        self._committer.accept_up_to(self._share.stop)
+        # Records that were accepted but not yet committed are missing from the measurement, so they use up the share.
+        self._share = _Share(measured.committed_bytes, share_bytes)
+        self._committer.accept_up_to(measured.committed_bytes + share_bytes)
         self._full_since = math.inf if share_bytes else min(self._full_since, self._clock.monotonic())
         self._report(self._explain_wait(measured, choice))
 
     def _admit_everything(self, no_cap: CapSettings) -> None:
         self._checked_cap = no_cap
         self._usage.limit_bytes = no_cap.limit_bytes
-        self._share = range(0)
+        self._share = _NO_SHARE
         self.needs_space = self.is_exceeded = False
         self._committer.accept_up_to(math.inf)
         self._report(None)
@@ -294,15 +314,21 @@ class ClusterCap:
         review: DeletionReview,
         must_roll: bool,
     ) -> None:
-        """Delete the chosen segments. The active one is only rolled, which leaves consumers until the next check."""
+        """Delete the chosen segments. The active one is only rolled, which leaves consumers until the next check.
+
+        Suppose that the chosen segments end at the offsets 100, 200 and 250, and that the active one begins at 200. The
+        log then starts at 200, and a new segment at 250. `stored` is the log as it was measured.
+        """
         log = partition.log
         if not partition.is_serving:
             return
         active_base = log.active.base_offset
-        was_rolled = bool(stored.tail) and stored.tail[-1].end_offset <= active_base
-        if (must_roll and not was_rolled) or any(active_base < one.end_offset for one in chosen):
+        was_rolled_since_measurement = bool(stored.tail) and stored.tail[-1].end_offset <= active_base
+        is_active_chosen = any(active_base < one.end_offset for one in chosen)
+        if (must_roll and not was_rolled_since_measurement) or is_active_chosen:
             log.roll()
-        start_offset, end_offset = log.log_start_offset, min(active_base, log.high_watermark)
+        start_offset = log.log_start_offset  # retention may have deleted some of the chosen segments already
+        end_offset = min(active_base, log.high_watermark)
         if doomed := [one for one in chosen if start_offset < one.end_offset <= end_offset]:
             await advance_log_start(self._writer, self._pager, partition, doomed[-1].end_offset)
             if log.log_start_offset > start_offset:

@@ -73,6 +73,23 @@ That block ends before the queue is empty: as soon as the steps have appended al
 A queue that holds at most `ResponseMemory.exempt_bytes` never waits for memory. So a client with small requests is
 served even while other clients have filled the broker's memory for responses.
 
+## When the socket is read
+
+A session that has handled all its frames reads the socket. A session that must wait has to choose, because only by
+reading does it notice a disconnect, upon which it cancels the waiting request and drops the buffered ones. That is
+wanted while a Fetch waits for records. It is harmful if the session is only behind with its work: a producer with
+acks=0 may send its last requests and disconnect at once. So `_pause_or_resume_reading` applies the first row that fits:
+
+| While the session waits | The socket is |
+| --- | --- |
+| Its time slice is used up, it is throttled, or more than `HELD_BYTES` are buffered | Paused |
+| Steps are doing long work | Paused |
+| Steps only wait, and their request is large or further bytes are buffered | Paused |
+| A request blocks later ones, and nothing is buffered that a disconnect would lose | Read |
+| Anything else | Left as it is |
+
+`RequestMemory` may also pause the socket, for its own reasons.
+
 ## What a pipelined handler must promise
 
 `served_apis.py` says which APIs are pipelined. On the listener for a cluster's other brokers, all of them are. Such a
@@ -212,7 +229,7 @@ class KafkaSession:
 
         # The request that is being handled in steps, if there is one
         self._place_of_steps: Place | None = None
-        """That request's place in the queue. It is set only once the steps have had to wait or pause."""
+        """That request's place in the queue. Steps get one only when they first wait or pause."""
         self._request_bytes_in_steps = 0
         self._steps_only_wait = False
         """True while the steps have yielded only to wait, as for a flush, and never to pause in long work."""
@@ -338,18 +355,14 @@ class KafkaSession:
                     self._awaits_time_slice = True
                     self._time_slices.wait(self._next_slice)
 
-        # The session must wait, and has to decide whether it reads the socket meanwhile. Only by reading does it notice
-        # a disconnect, upon which it cancels the waiting request and drops the buffered ones.
-        #
-        # * That is wanted in a wait for something else. A Fetch should not wait on for a client that has gone.
-        # * It is harmful if the session is only behind with its work. A producer with acks=0 may send its last requests
-        #   and disconnect at once. Those requests must be handled before the disconnect is noticed.
-        #
-        # If no branch below applies, the socket stays as it is. `RequestMemory` may also pause it, for its own reasons.
-        reader = self._reader
         self._write_output()
-        reader.hold()  # keeps the unhandled frames, although the receive buffer is reused
-        if self._place_of_steps is None:
+        self._reader.hold()  # keeps the unhandled frames, although the receive buffer is reused
+        self._pause_or_resume_reading()
+
+    def _pause_or_resume_reading(self) -> None:
+        """For a session that must wait, apply the table under "When the socket is read" at the top of the module."""
+        reader = self._reader
+        if not self._were_steps_suspended():
             must_pause_for_steps = False
         elif self._steps_only_wait:
             # Such a wait is usually short, and to pause and resume the socket would cost two system calls each time.
@@ -367,7 +380,7 @@ class KafkaSession:
         ):
             self._channel.pause_reading()
         elif self._blocks_later_requests and not reader.pending_bytes:
-            self._channel.resume_reading()  # no buffered request would be lost by a disconnect
+            self._channel.resume_reading()
 
     def _report_stall(self, started_at: float) -> None:
         """Report that a request has kept the event loop for too long, and name its API and its client."""
@@ -569,6 +582,10 @@ class KafkaSession:
     # steps, so that a large response is encoded in steps too. They also unwrap a `DeferredResponse` that is complete,
     # so one that reaches `_on_steps_done` always stands for a wait.
 
+    def _were_steps_suspended(self) -> bool:
+        """True if a request is in steps, and those have already had to wait or pause at least once."""
+        return self._place_of_steps is not None
+
     def _first_step(self, exchange: Exchange, route: Route, steps: Steps[Settled]) -> None:
         """Run a handler up to its first `yield`. Most handlers end without one, and so need no scheduler."""
         try:
@@ -642,7 +659,7 @@ class KafkaSession:
         self._schedule_steps(exchange, route, self._run_and_finish(exchange, further_steps))
 
     def _on_steps_failed(self, error: Exception) -> None:
-        if self._place_of_steps is not None:
+        if self._were_steps_suspended():
             self._place_of_steps = None
             self._request_bytes_in_steps = 0
             self._queue.drop_last()  # their place is the last one, because the steps have blocked all later requests
@@ -694,8 +711,8 @@ class KafkaSession:
                 return result.response
             result = yield from further_steps
 
-        if self._place_of_steps is None:
-            return result  # it was built without a wait or a pause, so `_send` can encode it in one piece
+        if not self._were_steps_suspended():
+            return result  # a response that was built so quickly is small, and `_send` can encode it in one piece
         if not isinstance(result, Message):
             return result  # there is no message to encode, or none yet
 

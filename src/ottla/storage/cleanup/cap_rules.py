@@ -13,6 +13,12 @@ So `decide` divides the segments into four kinds:
 * *Kept* segments have at least one kept record. A position that cannot be found out counts as 0, so all is kept.
 * All other segments are *ordinary*.
 
+In two cases, a segment of a topic that is otherwise exempt is not:
+
+* It is overdue, as it can be under `cleanup.policy=compact,delete`. Its retention has ended, so its loss is not early.
+* It has kept records, and the policy is `block`. That policy deletes no kept segment. But the topic's producers must
+  wait for its required groups like any others, and only kept segments make them wait.
+
 If the logs exceed the cap, `decide` deletes segments of all logs, oldest first, until the rest fits. It takes three
 steps:
 
@@ -45,7 +51,8 @@ of 20 MB, and also wrote to a topic without kept records.
 
 A segment can begin with finished records and end with kept ones. It is spared as a whole, but only its kept part counts
 toward the half and the nine tenths. Consider a group that has read everything and stands before a last transaction
-marker. If the whole segment counted, producers would wait for the group, and the group for a new record.
+marker. If the whole segment counted, producers would wait for the group, and the group for a new record. The kept part
+is estimated from the offsets, as if the segment's records were equally large.
 
 The facts can change before an engine acts on the choice. So it asks `deletable_end` again just before it deletes.
 """
@@ -315,8 +322,8 @@ def _divide(log: LogFacts, cap: CapSettings, now_ms: int) -> _Log:
         if index < expired_count or not segment.size_bytes:
             continue
         is_overdue = index < old_count
-        # The backlog of a compacted topic is never deleted early, but under `block` its producers wait for it too.
-        if is_deletable or is_overdue or (cap.blocks and kept_bytes):
+        can_block_producers = cap.blocks and kept_bytes > 0
+        if is_deletable or is_overdue or can_block_producers:  # the top of the module explains the last two
             segments.append(
                 _Segment(
                     is_within_retention=not is_overdue,
