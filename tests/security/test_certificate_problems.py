@@ -86,6 +86,16 @@ async def test_a_restart_does_not_hide_a_certificate_for_another_name(store):
 
 
 @asynchronous
+async def test_a_name_that_is_derived_from_the_host_must_be_in_the_certificate_too(store, monkeypatch):
+    monkeypatch.setattr("ottla.server.local_host_name", lambda: "broker4")
+    async with running_broker(store(GOOD) | {"listeners": "SSL://:0"}) as running:
+        await until(lambda: "would reject the certificate" in problems(running))
+        assert "broker4" in problems(running)
+        store(issue_certificate(CA, "broker", ["broker4"]).pem)
+        await until(lambda: not problems(running))
+
+
+@asynchronous
 async def test_the_name_does_not_matter_where_it_is_not_verified(store):
     async with running_broker(store(GOOD) | {"ssl.endpoint.identification.algorithm": ""}) as running:
         store("")

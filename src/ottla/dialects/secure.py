@@ -68,16 +68,17 @@ class SecureListeners:
         health.add_check(partial(_check_expiry, name, tls))
         host = self._advertised_host(listener) or self._default_host()
         dialect = self.tls[listener.name] = TlsDialect(inner, tls, self._broker, self._tls_workers, host)
+        verified_name = host if self._verifies_names(listener) else None
         audience = Audience(host, dialect.rejections)
-        watch = CertificateWatch(name, tls, self._verified_name(listener), health, self._tls_workers, audience)
+        watch = CertificateWatch(name, tls, verified_name, health, self._tls_workers, audience)
         health.add_refresh(watch.refresh)
         return dialect
 
-    def _verified_name(self, listener: Listener) -> str | None:
-        """Return the name that a listener is set to advertise, or None if the settings turn verification off."""
+    def _verifies_names(self, listener: Listener) -> bool:
+        """Return False if the settings say that clients do not check the name in the certificate."""
         config = self._broker.config
         algorithm = config.for_listener(listener.name).text("ssl.endpoint.identification.algorithm") or ""
-        return self._advertised_host(listener) if algorithm.lower() == "https" else None
+        return algorithm.lower() == "https"
 
     def _advertised_host(self, listener: Listener) -> str | None:
         """Return None if the settings name no host, so that the listener advertises the machine's name."""
