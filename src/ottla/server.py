@@ -33,9 +33,9 @@ from ottla.errors import KafkaStorageError
 from ottla.health.health import Problem, ProblemKind
 from ottla.health.waits import TICK_SECONDS
 from ottla.storage.fs.files import FileSystem
-from ottla.system.addresses import format_address
+from ottla.system.addresses import describe_taken_twin, format_address
 
-__all__ = ["DRAIN_SECONDS", "METADATA_FORMAT_LEVEL", "Server", "StartError"]
+__all__ = ["DRAIN_SECONDS", "METADATA_FORMAT_LEVEL", "PortInUse", "Server", "StartError"]
 
 if TYPE_CHECKING:
     from ottla.cluster.control.plane import ControlPlane
@@ -47,6 +47,10 @@ DRAIN_SECONDS: Final = 2.0
 HEALTH_CHECK_SECONDS: Final = 10
 
 _log = logging.getLogger("ottla")
+
+
+class PortInUse(StartError):
+    """Another program has the port of a listener. The caller knows how its users choose another."""
 
 
 class Server:
@@ -156,6 +160,8 @@ class Server:
             await self.create_declared_topics()
             for listener in self.listeners:
                 await self._listen(listener)
+            if self.config.explicit("listeners") is None:
+                await self._listen_at_ipv6_loopback()
         except (ConfigError, KafkaStorageError, MetadataRefused, OSError) as error:
             await self.stop(0)
             raise StartError(str(error)) from error
@@ -181,6 +187,16 @@ class Server:
             await listener.start()
         except OSError as error:  # two processes can bind the same port, but only one can listen
             raise _cannot_listen(listener.host, listener.port, error) from error
+
+    async def _listen_at_ipv6_loopback(self) -> None:
+        """Let the default listener answer at both addresses of `localhost`. The broker can do without the second."""
+        (listener,) = self.listeners
+        try:
+            if twin := await listener.bind_ipv6_twin():
+                self.listeners.append(twin)
+                await twin.start()
+        except OSError:
+            _log.warning("%s", describe_taken_twin(listener.port))
 
     async def _open(self) -> None:
         parts = await self._engine.open()
@@ -333,5 +349,5 @@ class Server:
 
 def _cannot_listen(host: str, port: int, error: OSError) -> StartError:
     if error.errno == errno.EADDRINUSE:
-        return StartError(f"cannot listen at {host}:{port}: the port is in use; --listen HOST:PORT selects another")
+        return PortInUse(f"cannot listen at {host}:{port}: the port is in use")
     return StartError(f"cannot listen at {host}:{port}: {error.strerror}")

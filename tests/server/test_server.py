@@ -147,7 +147,7 @@ def test_a_failure_to_listen_shuts_down_cleanly_and_names_the_port(
         raise OSError(errno.EADDRINUSE, "Address already in use")
 
     async def scenario() -> None:
-        with pytest.raises(StartError, match=r"cannot listen at 127\.0\.0\.1:\d+: the port is in use; --listen"):
+        with pytest.raises(StartError, match=r"cannot listen at 127\.0\.0\.1:\d+: the port is in use$"):
             async with running_broker({"log.dirs": str(tmp_path)}):
                 pass
         assert (tmp_path / ".kafka_cleanshutdown").exists()

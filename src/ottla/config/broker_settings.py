@@ -303,7 +303,8 @@ KAFKA_BROKER_SETTINGS: Final = table(
     Setting("listeners", LIST, ("PLAINTEXT://:9092",), SOME_ITEMS, HIGH, PER_BROKER,
             ottla_default=("PLAINTEXT://127.0.0.1:9092",),
             doc="Addresses to listen on, as NAME://host:port. Port 0 selects a free port, and an empty host all "
-                "interfaces. Ottla defaults to loopback, since a plaintext listener is unprotected."),
+                "interfaces. Ottla defaults to loopback, since a plaintext listener is unprotected. If the setting is "
+                "unset, the broker also listens on `::1`, the other address of `localhost`."),
     Setting("log.cleaner.backoff.ms", LONG, 15_000, at_least(0), MEDIUM, CLUSTER_WIDE,
             doc="Milliseconds that the cleaner waits when there is nothing to compact."),
     Setting("log.cleaner.dedupe.buffer.size", LONG, 134_217_728, None, MEDIUM, CLUSTER_WIDE,

@@ -7,6 +7,7 @@ earliest expiry, enforces `connections.max.idle.ms` for all listeners.
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import socket
 from collections.abc import Callable, Sequence
@@ -21,6 +22,7 @@ from ottla.dialects.request_memory import RequestMemory
 from ottla.dialects.session import Dialect, Peer
 from ottla.dialects.stream import Stream
 from ottla.engine import Offload
+from ottla.system.addresses import IPV6_LOOPBACK
 from ottla.system.system import allow_rebinding
 from ottla.system.timeouts import timeout_after
 
@@ -207,6 +209,21 @@ class ProtocolListener:
         for listening in self._server.sockets:
             _set_options(listening, self._socket_settings)
         self.host, self.port = self._server.sockets[0].getsockname()[:2]
+
+    async def bind_ipv6_twin(self) -> ProtocolListener | None:
+        """Return a duplicate that is bound to ::1 at the same port, or None if the machine lacks that address.
+
+        Many machines resolve `localhost` to ::1 first, and some clients try no other address.
+        Raises `OSError` if the port is in use there.
+        """
+        twin = self.duplicate()
+        try:
+            await twin.bind(IPV6_LOOPBACK, self.port)
+        except OSError as error:
+            if error.errno == errno.EADDRINUSE:
+                raise
+            return None
+        return twin
 
     async def start(self) -> None:
         """Start accepting connections. Raises `OSError` if another process listens on the port."""

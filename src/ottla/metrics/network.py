@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -50,8 +51,11 @@ def collect_requests(scrape: Scrape, monitor: RequestMonitor) -> None:
 
 
 def collect_listeners(scrape: Scrape, listeners: Sequence[ProtocolListener], secure: SecureListeners | None) -> None:
-    for listener in listeners:
-        scrape.add(CONNECTIONS, listener.connection_count, listener.name)
+    connections: Counter[str] = Counter()
+    for listener in listeners:  # a listener at both addresses of localhost appears twice
+        connections[listener.name] += listener.connection_count
+    for name, count in connections.items():
+        scrape.add(CONNECTIONS, count, name)
     if secure is None:
         return
     for name, sasl in secure.sasl.items():

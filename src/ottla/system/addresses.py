@@ -4,12 +4,19 @@ from __future__ import annotations
 
 from typing import Final
 
-LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
+IPV4_LOOPBACK: Final = "127.0.0.1"
+IPV6_LOOPBACK: Final = "::1"
+LOCAL_HOSTS: Final = ("localhost", IPV4_LOOPBACK, IPV6_LOOPBACK)
 
 
 def format_address(host: str, port: int) -> str:
     """Return `HOST:PORT`, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def describe_taken_twin(port: int) -> str:
+    """Return the warning for a server on `localhost` that got its port at 127.0.0.1, but not at ::1."""
+    return f"another program uses [::1]:{port}, so clients of localhost may reach it; give them 127.0.0.1:{port}"
 
 
 def is_ip_address(host: str) -> bool:

@@ -12,6 +12,8 @@ from ssl import SSLContext
 import uvicorn
 from starlette.types import ASGIApp
 
+from ottla.web.listening import with_twin
+
 
 class _Server(uvicorn.Server):
     def capture_signals(self) -> AbstractContextManager[None]:  # type: ignore[override]
@@ -46,9 +48,12 @@ async def serve_http(app: ASGIApp, listener: socket.socket, tls: SSLContext | No
     )
     config.load()
     config.ssl = tls  # its own options take only unchanging PEM files
-    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # inherited by accepted connections
+    # A twin comes first, because closing its owner also closes it, and the event loop must have let go of it by then.
+    sockets = with_twin(listener)[::-1]
+    for one in sockets:
+        one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # inherited by accepted connections
     server = _Server(config)
-    serving = asyncio.create_task(server.serve([listener]))
+    serving = asyncio.create_task(server.serve(sockets))
     try:
         await asyncio.shield(serving)
     finally:

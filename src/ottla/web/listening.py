@@ -1,18 +1,39 @@
-"""The HTTP listening socket."""
+"""The HTTP listening socket. On `localhost`, which has two addresses, it has a twin."""
 
 from __future__ import annotations
 
 import errno
+import logging
 import socket
 from ipaddress import ip_address
 
 from ottla.config.listeners import parse_listeners
 from ottla.config.values import ConfigError
-from ottla.system.addresses import format_address
+from ottla.system.addresses import IPV4_LOOPBACK, IPV6_LOOPBACK, describe_taken_twin, format_address
+
+_log = logging.getLogger("ottla")
 
 
 class CannotListen(Exception):
     """The HTTP address cannot be bound."""
+
+
+class TwinnedSocket(socket.socket):
+    """A socket that listens at 127.0.0.1, and owns a `twin` that listens on the same port at ::1."""
+
+    def __init__(self, ipv4: socket.socket, twin: socket.socket) -> None:
+        """Take over both sockets."""
+        super().__init__(ipv4.family, ipv4.type, fileno=ipv4.detach())
+        self.twin = twin
+
+    def close(self) -> None:
+        self.twin.close()
+        super().close()
+
+
+def with_twin(listener: socket.socket) -> list[socket.socket]:
+    """Return all sockets of a listener."""
+    return [listener, listener.twin] if isinstance(listener, TwinnedSocket) else [listener]
 
 
 def parse_address(flag: str, address: str) -> tuple[str, int]:
@@ -28,12 +49,25 @@ def listen(flag: str, address: str) -> socket.socket:
     """Listen at HOST:PORT. `flag` names the option in errors. Raises `ConfigError` or `CannotListen`."""
     host, port = parse_address(flag, address)
     try:
+        if host.lower() == "localhost":
+            return _add_twin(socket.create_server((IPV4_LOOPBACK, port)))
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         return socket.create_server((host, port), family=family)
     except OSError as error:
         is_taken = error.errno == errno.EADDRINUSE
         reason = f"the port is in use; {flag} HOST:PORT selects another" if is_taken else error.strerror
         raise CannotListen(f"cannot listen at {address}: {reason}") from None
+
+
+def _add_twin(ipv4: socket.socket) -> socket.socket:
+    """Some clients try only the first address of `localhost`, which is often ::1. The server can do without it."""
+    port = ipv4.getsockname()[1]
+    try:
+        return TwinnedSocket(ipv4, socket.create_server((IPV6_LOOPBACK, port), family=socket.AF_INET6))
+    except OSError as error:
+        if error.errno == errno.EADDRINUSE:  # other errors mean that the machine has no IPv6
+            _log.warning("%s", describe_taken_twin(port))
+        return ipv4
 
 
 def is_loopback(listener: socket.socket) -> bool:

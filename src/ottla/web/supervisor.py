@@ -20,6 +20,7 @@ from ottla import launcher
 from ottla.health.health import Health, Problem, ProblemKind
 from ottla.system import child_watchdog
 from ottla.web.link import Calls, send_greeting, serve_calls
+from ottla.web.listening import with_twin
 
 if sys.platform == "win32":
     from ottla.system import win32
@@ -47,13 +48,14 @@ async def supervise(
     while True:
         try:
             reason = await run_child(
-                module, [listener], {**calls, "log": write_log}, on_heartbeat=resolve, greeting=key_store
+                module, with_twin(listener), {**calls, "log": write_log}, on_heartbeat=resolve, greeting=key_store
             )
         except OSError as error:
             reason = f"cannot be started: {error}"
         previous, message = message, f"the HTTP process {reason}; restarting it for port {port}"
         if health.is_reported(ProblemKind.CHILD, module):  # it failed at startup, so clients would wait in vain
-            _drop_connections(listener)
+            for one in with_twin(listener):
+                _drop_connections(one)
             if message != previous:  # a problem is logged only when it begins
                 log.warning("%s", message)
         health.report(Problem(ProblemKind.CHILD, module, message), log)
@@ -114,7 +116,7 @@ if sys.platform == "win32":
     def _start(arguments: list[str], sockets: Sequence[socket.socket]) -> tuple[win32.WindowsProcess, socket.socket]:
         ours, theirs = win32.socket_pair()
         with closing(ours), closing(theirs):
-            process = win32.WindowsProcess(arguments, os.environ)
+            process = win32.WindowsProcess([*arguments, str(len(sockets) + 1)], os.environ)
             with suppress(OSError):  # it has exited, which the link reports
                 for shared in (*sockets, theirs):
                     process.send_socket(shared)

@@ -15,6 +15,7 @@ from typing import Any
 from ottla.system.child_watchdog import CHECK_SECONDS
 from ottla.system.system import new_selector
 from ottla.web.link import BrokerLink
+from ottla.web.listening import TwinnedSocket
 
 Serve = Callable[..., Coroutine[Any, Any, None]]
 
@@ -24,11 +25,14 @@ def run_worker(serve: Serve, arguments: Sequence[str], socket_count: int = 1) ->
     if sys.platform == "win32":
         from ottla.system.win32 import receive_sockets
 
-        sockets = list(islice(receive_sockets(arguments[0]), socket_count + 1))
+        count, pipe = arguments
+        *sockets, to_parent = islice(receive_sockets(pipe), int(count))
     else:
-        sockets = [socket.socket(fileno=int(descriptor)) for descriptor in arguments]
+        *sockets, to_parent = (socket.socket(fileno=int(descriptor)) for descriptor in arguments)
+    if len(sockets) > socket_count:  # the listener came with its twin
+        sockets = [TwinnedSocket(*sockets)]
     with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(new_selector())) as runner:
-        runner.run(_run(serve, sockets[:-1], sockets[-1]))
+        runner.run(_run(serve, sockets, to_parent))
 
 
 async def fetch_tls_context(link: BrokerLink) -> SSLContext | None:

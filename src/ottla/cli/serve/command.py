@@ -217,7 +217,7 @@ def _abandon(errors: QueuedOutput, reason: str) -> None:
 
 
 async def _serve_until(stopped: asyncio.Event, server: Server, options: argparse.Namespace, systemd: Systemd) -> int:
-    from ottla.server import StartError
+    from ottla.server import PortInUse, StartError
 
     installation = Installation()  # before a recovery, which can take minutes
     try:
@@ -231,6 +231,8 @@ async def _serve_until(stopped: asyncio.Event, server: Server, options: argparse
             if server.failure is not None:
                 server.failure.add_done_callback(lambda _: stopped.set())
             await _report_ready_until(stopped, server, options, ports, systemd)
+    except PortInUse as error:
+        return _fail(f"{error}; --listen HOST:PORT selects another", EXIT_FAILED)
     except (ConfigError, StartError) as error:
         return _fail(str(error), EXIT_USAGE if isinstance(error, ConfigError) else EXIT_FAILED)
     await server.stop()
