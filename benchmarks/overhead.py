@@ -2,16 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from statistics import median, quantiles
 
 from benchmarks.rounds import Load, take_sample
-from benchmarks.systems import System
 from benchmarks.target import Target
-
-
-def with_flags(system: System, *flags: str) -> System:
-    return replace(system, command=lambda data, port: [*system.command(data, port), *flags])
 
 
 def measure_overhead(load: Load, plain: Target, featured: Target, rounds: int, seconds: float) -> str:

@@ -34,6 +34,8 @@ COMMANDS: Final = {
     "registry": "registry",
     "encoding": "encoding",
     "models": "models",
+    "model-checks": "model_checks",
+    "required-groups": "required_groups",
     "testing": "testing --tests 200",
     "cluster-s3": "cluster.defaults --rounds 1",
     "cluster-database": "cluster.defaults --store database --rounds 1",
@@ -43,10 +45,13 @@ COMMANDS: Final = {
     "cluster": "cluster --without-kafka",
     "cluster-age": "cluster.age --days 30",
     "database-cost": "cluster.database_cost --megabytes 200 16 1000",
+    "cluster-cap": "cluster.cap --cap-mb 100",
     "aged": "aged --scales 1,10",
     "aged-kafka": "aged --systems kafka",
 }
 """The module and arguments of each section, apart from those of `benchmarks.bench`."""
+PRINTED: Final = ("required-groups", "cluster-cap")
+"""These sections only print their figures, because the page quotes them in its own words."""
 SECTIONS: Final = (*bench.SECTIONS, *COMMANDS)
 
 
@@ -63,7 +68,8 @@ def run(commands: Mapping[str, str]) -> bool:
     for name, command in commands.items():
         progress(f"python -m benchmarks.{command}")
         began, words = time.monotonic(), f"benchmarks.{command}".split()
-        code = subprocess.call([sys.executable, "-m", *words, "--write"], cwd=ROOT)
+        options = [] if name in PRINTED else ["--write"]
+        code = subprocess.call([sys.executable, "-m", *words, *options], cwd=ROOT)
         line = f"{time.monotonic() - began:5.0f} s  {'FAILED' if code else 'done':6}  {name}"
         results.append((code, line))
         progress(line)
