@@ -2,4 +2,6 @@
 
 With the unit tests each target runs for a moment, to keep the fuzzer itself in order; `make fuzz` gives it a minute
 and `make soak` as long as it is given (`FUZZ_SECONDS` for each target).
+
+Code that refuses everything would survive any corruption. So each test also requires that a valid input is accepted.
 """

@@ -157,7 +157,7 @@ def _splice(place: float, other: bytes, other_place: float) -> Edit:
     return edit
 
 
-def fuzz(strategy: st.SearchStrategy[T], check: Callable[[T], None]) -> None:
+def fuzz(strategy: st.SearchStrategy[T], check: Callable[[T], object]) -> None:
     """Call `check` with inputs of `strategy` until the time is over. A failure names the seed of its round."""
     end = time.monotonic() + SECONDS
     number = random.SystemRandom().getrandbits(32)
@@ -168,7 +168,7 @@ def fuzz(strategy: st.SearchStrategy[T], check: Callable[[T], None]) -> None:
             return
 
 
-def run_round(strategy: st.SearchStrategy[T], check: Callable[[T], None], number: int) -> None:
+def run_round(strategy: st.SearchStrategy[T], check: Callable[[T], object], number: int) -> None:
     """Call `check` with the inputs that belong to a seed."""
 
     @seed(number)

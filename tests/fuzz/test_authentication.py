@@ -41,6 +41,9 @@ MESSAGES = [
 
 def test_jaas_text_is_parsed_or_refused_without_quoting_it():
     entry = f"a.B required x=y /* c */ p=\"{PASSWORD}\\101\" q='{PASSWORD}'; // d\n"
+    file = f"KafkaServer {{ {entry} {entry} }};"
+    assert jaas.parse_jaas_config("setting", entry).options["q"] == PASSWORD
+    assert jaas.parse_jaas_file("setting", file)
 
     def check(data):
         for parse in (jaas.parse_jaas_config, jaas.parse_jaas_file):
@@ -49,7 +52,7 @@ def test_jaas_text_is_parsed_or_refused_without_quoting_it():
             except ConfigError as error:
                 assert PASSWORD not in str(error)
 
-    fuzz(mutated([entry.encode(), f"KafkaServer {{ {entry} {entry} }};".encode()]), check)
+    fuzz(mutated([entry.encode(), file.encode()]), check)
 
 
 def test_any_jaas_options_survive_formatting():
@@ -60,9 +63,14 @@ def test_any_jaas_options_survive_formatting():
 
 
 def test_no_message_authenticates_without_the_secret():
-    credential = scram.derive_credential("SCRAM-SHA-256", b"unknown", b"salt", 4096)
+    salted = scram.salt_password("SCRAM-SHA-256", PASSWORD, b"salt", 4096)
+    credential = scram.derive_credential("SCRAM-SHA-256", salted, b"salt", 4096)
     store = SimpleNamespace(user=lambda mechanism, name: credential, token=lambda token_id: None)
     validator = UnsignedTokenValidator({}, ManualClock(START_WALL_MS))
+
+    assert PlainServer({"alice": PASSWORD}).evaluate(f"\0alice\0{PASSWORD}".encode()).identity
+    client, server = scram.ScramClient("SCRAM-SHA-256", "alice", PASSWORD), scram.ScramServer("SCRAM-SHA-256", store)
+    assert server.evaluate(client.final_message(server.evaluate(client.first_message()).message)).identity
 
     def check(messages):
         started = scram.ScramServer("SCRAM-SHA-256", store)
@@ -82,14 +90,18 @@ def test_any_claims_give_an_identity_or_an_invalid_token():
     validate = UnsignedTokenValidator({"unsecuredValidatorRequiredScope": "a"}, clock)
     values = st.recursive(st.none() | st.booleans() | st.integers() | st.floats() | st.text(), st.lists, max_leaves=3)
 
-    def check(changes):
+    def is_accepted(changes):
         parts = {"alg": "none"} | changes, {"sub": "a", "exp": 2**32, "scope": "a"} | changes
         token = b"".join(base64url_encode(json.dumps(part).encode()) + b"." for part in parts).decode()
-        with suppress(oauthbearer.InvalidToken):
+        try:
             assert clock.wall_ms() < validate(token).expires_at_ms < 2**63
+        except oauthbearer.InvalidToken:
+            return False
+        return True
 
+    assert is_accepted({})
     names = st.sampled_from(["alg", "kid", "crit", "b64", "sub", "exp", "iat", "nbf", "scope"])
-    fuzz(st.dictionaries(names, values, max_size=2), check)
+    fuzz(st.dictionaries(names, values, max_size=2), is_accepted)
 
 
 def sasl_conversations():

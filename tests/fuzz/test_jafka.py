@@ -52,18 +52,20 @@ def requests() -> list[bytes]:
 
 
 def test_any_bytes_are_a_request_or_refused() -> None:
-    def check(frame: bytes) -> None:
+    def is_accepted(frame: bytes) -> bool:
         with memory_within(MEMORY_BYTES + 200 * len(frame)):
             try:
                 finish(decode_request(frame))
             except Malformed:
-                return
+                return False
+        return True
 
-    fuzz(mutated(requests()), check)
+    assert all(map(is_accepted, requests()))
+    fuzz(mutated(requests()), is_accepted)
 
 
 def test_any_set_is_taken_or_refused_within_bounds() -> None:
-    def check(data: bytes) -> None:
+    def taken_records(data: bytes) -> int:
         with memory_within(MEMORY_BYTES + 4 * INFLATED_BYTES + 200 * len(data)):
             try:
                 walk = SetWalk(data, 1 << 20, max_inflated_bytes=INFLATED_BYTES)
@@ -72,23 +74,27 @@ def test_any_set_is_taken_or_refused_within_bounds() -> None:
                     payload_count += len(walk.take())
             except KafkaError as error:
                 assert error.code > 0
-                return
+                return 0
         assert count_records(data[: walk.end]) == (walk.end, payload_count, False)
+        return payload_count
 
-    fuzz(mutated(sets()), check)
+    assert taken_records(message(b"a") + message(b"b")) == 2
+    fuzz(mutated(sets()), taken_records)
 
 
 def test_any_segment_is_read_as_far_as_it_is_whole() -> None:
-    def check(data: bytes) -> None:
+    def read_records(data: bytes) -> int:
         try:
             counted = count_records(data)
         except KafkaError as error:
             assert error.code > 0
-            return
+            return 0
         batch = BatchBuilder()
         assert fill_batch(batch, data, 0, 1 << 30, 1 << 30, at_least_one=True) == counted
         assert batch.count == counted.records
         if batch.count:
             assert len(decode(batch.build(), 0, 1 << 40).records) == batch.count
+        return batch.count
 
-    fuzz(mutated(sets()), check)
+    assert read_records(message(b"a") + message(b"b")) == 2
+    fuzz(mutated(sets()), read_records)

@@ -25,6 +25,7 @@ pytestmark = pytest.mark.slow
 
 FIRST = f"{0:020d}"
 CONFIG = LogConfig(index_interval_bytes=1)
+RECORDS = 60
 
 
 def whole_log() -> dict[str, bytes]:
@@ -32,7 +33,7 @@ def whole_log() -> dict[str, bytes]:
     with tempfile.TemporaryDirectory() as name:
         host, offload = make_host()
         log = open_log(Path(name), CONFIG, host=host)
-        for number in range(20):
+        for number in range(RECORDS // 3):
             log.append(make_batch(3, producer_id=7, producer_epoch=0, base_sequence=3 * number), number // 10)
         offload.run_all()
         log.close()
@@ -64,24 +65,33 @@ def check_usable(log: PartitionLog) -> None:
     assert log.append(make_batch(), 9).base_offset == end
 
 
-def open_damaged(files: Mapping[str, bytes]) -> None:
-    """Open a log that was not closed in order and use it, twice: the second time it was closed."""
+def open_damaged(files: Mapping[str, bytes]) -> int:
+    """Open a log that was not closed in order and use it, twice: the second time it was closed.
+
+    Returns the end offset that the first recovery found.
+    """
+    end_offsets = []
     with tempfile.TemporaryDirectory() as name:
         for file_name, data in files.items():
             (Path(name) / file_name).write_bytes(data)
         for _ in range(2):
             host, offload = make_host()
             log = open_log(Path(name), CONFIG, host=host, point=UNCLEAN)
+            end_offsets.append(log.log_end_offset)
             check_usable(log)
             offload.run_all()
             log.close()
+    return end_offsets[0]
 
 
 def test_any_segment_keeps_its_whole_beginning() -> None:
-    def check(data: bytes) -> None:
-        open_damaged({f"{FIRST}.log": data})
+    def end_offset(data: bytes) -> int:
+        return open_damaged({f"{FIRST}.log": data})
 
-    fuzz(mutated([*logs(), whole_log()[f"{FIRST}.log"]]), check)
+    segment = whole_log()[f"{FIRST}.log"]
+    assert end_offset(segment) == RECORDS
+    assert end_offset(segment[:-1]) == RECORDS - 3
+    fuzz(mutated([*logs(), segment]), end_offset)
 
 
 def test_any_side_file_is_used_or_rebuilt() -> None:
@@ -91,6 +101,6 @@ def test_any_side_file_is_used_or_rebuilt() -> None:
     assert len(names) >= 4, names
 
     def check(damage: dict[str, bytes]) -> None:
-        open_damaged({**files, **damage})
+        assert open_damaged({**files, **damage}) == RECORDS
 
     fuzz(st.fixed_dictionaries({}, optional={name: mutated([files[name], b"0", b""]) for name in names}), check)

@@ -43,34 +43,42 @@ def check_stable(message: Message, version: int) -> None:
     assert encode(decode(type(message), version, memoryview(first)), version) == first
 
 
-def read(message: type[Message], version: int, body: memoryview, position: int = 0) -> None:
-    """Read twice: the first time makes what the codec keeps for a version, the second one is measured."""
+def read(message: type[Message], version: int, body: memoryview, position: int = 0) -> bool:
+    """Return whether the body is accepted.
+
+    It is read twice: the first time makes what the codec keeps for a version, the second one is measured.
+    """
+    is_accepted = False
     with suppress(DecodeError):
         check_stable(decode(message, version, body, position), version)
+        is_accepted = True
     with memory_within(FIXED_BYTES + OBJECT_BYTES * len(body)), suppress(DecodeError):
         decode(message, version, body, position)
+    return is_accepted
 
 
 def test_any_bytes_are_a_request_or_refused() -> None:
-    def check(frame: bytes) -> None:
+    def is_accepted(frame: bytes) -> bool:
         try:
             header, body_at = decode_request_header(memoryview(frame))
         except DecodeError:
-            return
+            return False
         api = API[header.api_key]
-        if api.min_version <= header.api_version <= api.max_version:
-            read(api.request, header.api_version, memoryview(frame), body_at)
+        is_served = api.min_version <= header.api_version <= api.max_version
+        return is_served and read(api.request, header.api_version, memoryview(frame), body_at)
 
-    fuzz(mutated(request_frames()), check)
+    assert is_accepted(request_frames()[0])
+    fuzz(mutated(request_frames()), is_accepted)
 
 
 def test_any_bytes_are_a_response_or_refused() -> None:
     """Our client reads what any broker says."""
 
-    def check(data: bytes) -> None:
-        read(API[data[0]].response, data[1], memoryview(data)[2:])
+    def is_accepted(data: bytes) -> bool:
+        return read(API[data[0]].response, data[1], memoryview(data)[2:])
 
-    fuzz(mutated(response_bodies(), from_position=2), check)
+    assert is_accepted(response_bodies()[0])
+    fuzz(mutated(response_bodies(), from_position=2), is_accepted)
 
 
 def test_any_stream_is_cut_into_frames_or_refused() -> None:
@@ -80,7 +88,7 @@ def test_any_stream_is_cut_into_frames_or_refused() -> None:
     ]
     buffers = ReceiveBuffers()
 
-    def check(stream: bytes) -> None:
+    def framed_bytes(stream: bytes) -> int:
         reader = FrameReader(buffers, limit_bytes=1 << 20)
         with memory_within(FIXED_BYTES + (1 << 20) + 4 * len(stream)):
             position, taken, piece = 0, 0, 1
@@ -99,5 +107,7 @@ def test_any_stream_is_cut_into_frames_or_refused() -> None:
             except InvalidFrame:
                 pass
             reader.close()
+        return taken
 
-    fuzz(mutated(seeds), check)
+    assert framed_bytes(seeds[0]) == len(seeds[0])
+    fuzz(mutated(seeds), framed_bytes)

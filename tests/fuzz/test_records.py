@@ -18,6 +18,7 @@ from ottla.records.rules import ProduceRules
 from ottla.records.validation import has_transactional_batch, validate_produced
 from tests.fuzz.corpus import batches
 from tests.fuzz.mutation import fuzz, memory_within, mutated
+from tests.support.batches import batch as valid_batch
 from tests.support.wire import sign
 
 pytestmark = pytest.mark.slow
@@ -53,7 +54,7 @@ def signed(data: bytes) -> bytes:
 
 
 def test_any_bytes_are_appended_or_refused_with_an_error_of_kafkas() -> None:
-    def check(case: tuple[bytes, ProduceRules]) -> None:
+    def is_accepted(case: tuple[bytes, ProduceRules]) -> bool:
         data, rules = bytearray(case[0]), case[1]
         with memory_within(MEMORY_BYTES):
             try:
@@ -61,11 +62,16 @@ def test_any_bytes_are_appended_or_refused_with_an_error_of_kafkas() -> None:
                 batch = validate_produced(memoryview(data), rules, NOW_MS)
             except KafkaError as error:
                 assert error.code > 0
-                return
+                return False
             check_readable(bytes(batch.buffer), batch.count)
+        return True
 
+    builder = BatchBuilder()
+    builder.append(NOW_MS, b"key", b"value")
+    valid = builder.build()
+    assert all(is_accepted((valid, rules)) for rules in RULES)
     damaged = mutated(batches())
-    fuzz(st.tuples(st.one_of(damaged, damaged.map(signed)), st.sampled_from(RULES)), check)
+    fuzz(st.tuples(st.one_of(damaged, damaged.map(signed)), st.sampled_from(RULES)), is_accepted)
 
 
 def check_readable(stored: bytes, count: int) -> None:
@@ -78,28 +84,32 @@ def check_readable(stored: bytes, count: int) -> None:
 
 
 def test_any_bytes_of_a_log_are_walked_or_refused() -> None:
-    def check(data: bytes) -> None:
+    def walked_bytes(data: bytes) -> int:
         with memory_within(MEMORY_BYTES + 100 * len(data)):
             total = 0
             try:
                 for batch in split_any(data):
-                    total += batch.size_in_bytes
                     assert batch.is_crc_valid() in (True, False)
                     assert batch.next_offset == batch.last_offset + 1
                     if isinstance(batch, RecordBatch):
                         list(batch.records())
                     else:
                         list(batch.records(INFLATED_BYTES))
+                    total += batch.size_in_bytes
             except KafkaError as error:
                 assert error.code > 0
             assert total <= len(data)
+        return total
 
-    fuzz(mutated([*batches(), *[a + b for a, b in zip(batches(), batches()[1:], strict=False)]]), check)
+    valid = bytes(valid_batch(b"a")) + bytes(valid_batch(b"b"))
+    assert walked_bytes(valid) == len(valid)
+    fuzz(mutated([*batches(), *[a + b for a, b in zip(batches(), batches()[1:], strict=False)]]), walked_bytes)
 
 
 @pytest.mark.parametrize("codec", [codec for codec in Codec if codec is not Codec.NONE], ids=lambda codec: codec.name)
 def test_any_bytes_inflate_within_bounds_or_are_refused(codec: Codec) -> None:
     seeds = [deflate(codec, data) for data in payloads()]
+    assert bytes(inflate(codec, memoryview(deflate(codec, b"valid")), INFLATED_BYTES)) == b"valid"
 
     def check(data: bytes) -> None:
         with memory_within(4 * INFLATED_BYTES + 10 * len(data)):
