@@ -67,8 +67,12 @@ SAMPLE ?=
 .DEFAULT_GOAL := help
 .PHONY: help serve cluster build test test-all test-pure test-install test-pins test-lowest test-newest test-free-threaded test-arm64 test-image test-host test-released test-cluster windows test-windows clients interop interop-ottla interop-kafka suites fuzz simulate simulate-client coverage mutate lint lint-platforms docs golden bench gate crash soak lock clean
 
+EVERYDAY := serve|test|test-pure|lint|docs|site-serve
+DESCRIBED = grep -hE '^[a-z0-9-]+:.*\#\# ' $(MAKEFILE_LIST) | sed -E 's/^/  /; s/:.*\#\# /\t/' | expand -t 22
+
 help: ## list the commands
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
+	@echo "Every day:" && $(DESCRIBED) | grep -E '^  ($(EVERYDAY)) '
+	@echo && echo "Now and then:" && $(DESCRIBED) | grep -vE '^  ($(EVERYDAY)) '
 
 $(RUNTIME): requirements/schemas.lock
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "ottla needs Python 3.11 or newer; set PYTHON=..." >&2; exit 1; }
