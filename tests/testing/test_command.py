@@ -106,6 +106,38 @@ def test_ctrl_c_reaches_the_command_once():
     assert process.returncode == signal.SIGINT
 
 
+@pytest.mark.parametrize("kill", [os.killpg, os.kill])
+def test_a_sigint_that_kills_the_command_kills_the_wrapper_after_its_cleanup(tmp_path, kill):
+    """A shell stops its script after Ctrl-C only if the interrupted program has died of the signal."""
+    command = [*OTTLA, "run", "--", "sh", "-c", "echo ready; exec sleep 60"]
+    environment = os.environ | {"TMPDIR": str(tmp_path)}
+    with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment, start_new_session=True) as process:
+        process.stdout.readline()
+        kill(process.pid, signal.SIGINT)
+    assert (process.returncode, list(tmp_path.iterdir())) == (-signal.SIGINT, [])
+
+
+def test_a_sigint_before_the_command_starts_kills_the_wrapper():
+    program = """
+import signal
+from ottla.testing.wrapped_command import WrappedCommand
+with WrappedCommand() as wrapped:
+    signal.raise_signal(signal.SIGINT)
+    wrapped.run(["echo", "ran"], {})
+wrapped.die_if_interrupted()
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, check=False)
+    assert (done.returncode, done.stdout, done.stderr) == (-signal.SIGINT, b"", b"")
+
+
+@pytest.mark.parametrize(
+    "script", ["kill -INT $$", "trap 'exit 130' INT; kill -INT 0; exit 1"], ids=["only the command", "handled"]
+)
+def test_the_wrapper_exits_unless_both_got_sigint_and_the_command_died_of_it(script):
+    done = subprocess.run([*OTTLA, "run", "--", "sh", "-c", script], start_new_session=True, check=False)
+    assert done.returncode == 130
+
+
 def test_several_nodes_allow_replicated_topics(capfd):
     options = ["--brokers", "3", "--kafka-version", "3.9", "-o", "default.replication.factor=3", "-t", "orders"]
     assert run_command(["run", *options, "printenv", "KAFKA_BOOTSTRAP_SERVERS"]) == 0

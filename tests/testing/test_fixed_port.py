@@ -69,10 +69,31 @@ def test_the_command_does_not_run_if_a_port_is_taken(capfd, host, node):
 
 
 @pytest.mark.parametrize(
+    "host", ["127.0.0.1", "0.0.0.0", pytest.param("::1", marks=needs_ipv6), pytest.param("::", marks=needs_ipv6)]
+)
+def test_the_command_does_not_run_if_the_registrys_port_is_taken(capfd, host):
+    port = find_free_port()
+    with socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET):
+        assert run_command(shlex.split(f"run --registry-port {port} echo ran")) == 1
+    out, err = capfd.readouterr()
+    assert out == "" and f"port {port} is in use" in err
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", pytest.param("[::1]", marks=needs_ipv6)])
+def test_a_registry_on_a_fixed_port_serves_both_addresses_of_localhost(capfd, host):
+    port = find_free_port()
+    script = f"printenv SCHEMA_REGISTRY_URL && {shlex.join(OTTLA)} schemas list --json --registry http://{host}:{port}"
+    assert run_command(["run", "--registry-port", str(port), "sh", "-c", script]) == 0
+    assert capfd.readouterr() == (f"http://127.0.0.1:{port}\n[]\n", "")
+
+
+@pytest.mark.parametrize(
     ("options", "message"),
     [
         ("--port 0", "--port"),
         ("--port 65536", "--port"),
+        ("--registry-port 0", "--registry-port"),
+        ("--port 12001 --brokers 2 --registry-port 12002", "12002 is the port of a broker"),
         ("--port 65535 --brokers 2", "the ports 65535 to 65536"),
         ("--port 12001 -o listeners=PLAINTEXT://127.0.0.1:12002", "contradicts the fixed port 12001"),
         ("--port 12001 -o advertised.listeners=PLAINTEXT://localhost:12002", "contradicts the fixed port 12001"),

@@ -14,9 +14,10 @@ from ottla.storage.fs.files import LocalFileSystem
 from ottla.testing.addresses import client_address, client_listener
 from ottla.testing.arguments import to_properties, to_settings
 from ottla.testing.clock import ManualClock
-from ottla.testing.config import parse_config
+from ottla.testing.config import parse_config, setting_warnings
 from ottla.testing.loop_thread import BrokerThread
 from ottla.testing.settings import TEST_SETTINGS
+from ottla.testing.warn import warn_without_failing
 
 __all__ = ["TEST_SETTINGS", "RunningBroker", "broker_in_thread", "running_broker"]
 
@@ -78,6 +79,7 @@ async def running_broker(
 
     Args:
         settings: Broker settings that override `TEST_SETTINGS`. Without `log.dirs`, the data is temporary.
+            A setting that has no effect on a test broker causes a `UserWarning`.
         clock: The broker's clock; the system's by default.
 
     Yields:
@@ -88,8 +90,12 @@ async def running_broker(
         StartError: A port or directory cannot be used.
     """
     conform("clock", clock, Clock | None)
-    with _properties(to_settings("settings", settings)) as properties:
-        server = Server(parse_config(properties, allows_foreign=True), clock=clock, filesystem=_TemporaryFiles())
+    given = to_settings("settings", settings)
+    with _properties(given) as properties:
+        config = parse_config(properties, allows_foreign=True)
+        for warning in setting_warnings(config, given, has_registry=False):
+            warn_without_failing(UserWarning(warning))
+        server = Server(config, clock=clock, filesystem=_TemporaryFiles())
         server.timers.stalls.is_logged = False
         await server.start()
         try:

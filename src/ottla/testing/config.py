@@ -2,30 +2,64 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from ottla.client.arguments.validation import nearest, unknown
 from ottla.config.broker_config import BrokerConfig, is_known_setting
 from ottla.config.broker_settings import BROKER_SETTINGS
+from ottla.config.effects import ignored_settings
 from ottla.config.listeners import MAX_PORT
 from ottla.config.values import ConfigError
 from ottla.testing.addresses import client_listener
 from ottla.testing.options import Login
 
 TYPO_SIMILARITY: Final = 0.8
+REGISTRY_HOSTS: Final = "ottla.registry.allow.hosts"
+_REGISTRY_ADDRESS: Final = "ottla.registry.address"
+_READ_BY_SERVE: Final = ("ottla.console.", "ottla.http.", "ottla.registry.")
+"""The prefixes of the settings for the HTTP ports, which `ottla serve` opens beside its broker."""
 
 
 def parse_config(properties: Mapping[str, str], *, allows_foreign: bool = False) -> BrokerConfig:
     """Parse broker settings, and raise `ConfigError` for unknown ones too.
 
-    With `allows_foreign`, a name that resembles no setting is taken for another vendor's and ignored.
+    With `allows_foreign`, a name that resembles no setting is taken for another vendor's, and is no error.
     """
     config = BrokerConfig.from_properties(properties)
-    for name in config.raw:
-        if not is_known_setting(name) and (not allows_foreign or nearest(name, BROKER_SETTINGS, TYPO_SIMILARITY)):
-            raise ConfigError(unknown("broker setting", name, BROKER_SETTINGS))
+    names = [name for name in config.raw if not is_known_setting(name)]
+    if allows_foreign:
+        names = [name for name in names if nearest(name, BROKER_SETTINGS, TYPO_SIMILARITY)]
+    if names:
+        raise unknown_settings("broker setting", names, BROKER_SETTINGS)
     return config
+
+
+def unknown_settings(kind: str, names: Sequence[str], known: Collection[str]) -> ConfigError:
+    """Return one error for all the names, so that each does not cost the user another attempt."""
+    if len(names) == 1:
+        return ConfigError(unknown(kind, names[0], known))
+    described = []
+    for name in names:
+        meant = nearest(name, known)
+        described.append(f"{name!r} (did you mean {meant!r}?)" if meant else repr(name))
+    return ConfigError(f"unknown {kind}s {', '.join(described)}")
+
+
+def setting_warnings(config: BrokerConfig, given: Collection[str], *, has_registry: bool) -> list[str]:
+    """Return what `ottla serve` would say about the `given` settings, and name those that only `ottla serve` applies.
+
+    The test broker's own defaults cause no warning, because the user could do nothing about it.
+    """
+    ignored = set(ignored_settings(config.raw, config.listeners))
+    ignored.update(name for name in config.raw if name.startswith(_READ_BY_SERVE) and is_known_setting(name))
+    if has_registry:
+        ignored.discard(REGISTRY_HOSTS)
+    warnings = [warning for warning in config.warnings if warning.startswith(tuple(given))]  # each begins with a name
+    if names := [name for name in given if name in ignored]:
+        advice = "; to choose the registry's port, use ottla run --registry-port" if _REGISTRY_ADDRESS in names else ""
+        warnings.append(f"without effect on this test broker: {', '.join(names)}{advice}")
+    return warnings
 
 
 def with_fixed_ports(config: BrokerConfig, ports: range) -> BrokerConfig:

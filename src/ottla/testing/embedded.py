@@ -33,6 +33,7 @@ from ottla.testing.process.surroundings import Surroundings
 from ottla.testing.received import ReceivedRequest
 from ottla.testing.snapshot import Snapshot
 from ottla.testing.waiting import NoPositions, Wait
+from ottla.testing.warn import warn_without_failing
 
 if TYPE_CHECKING:
     from ottla.testing.service import BrokerService
@@ -55,6 +56,7 @@ class EmbeddedBroker:
 
     Args:
         settings: Broker settings as strings, numbers, booleans, paths or lists. None selects the production default.
+            A setting that has no effect on a test broker causes a `UserWarning`.
         secure: Require TLS and SASL with generated credentials, and enforce ACLs. See `client_config`.
         brokers: The number of nodes, at most 32. Each has its own id and port, and all share one store.
         kafka_version: Offer only the API versions of this Kafka release, from `"2.1"`.
@@ -173,7 +175,11 @@ class EmbeddedBroker:
             ConfigError: A setting is unknown or invalid, or would make a secure broker insecure.
             StartError: A port or directory cannot be used.
         """
+        is_first_start = self._location is None
         self._location = self._service.start(self._overrides(), Surroundings.capture())
+        if is_first_start:
+            for warning in self._location.warnings:
+                warn_without_failing(UserWarning(warning))
         return self
 
     def _overrides(self) -> dict[str, str | None]:
@@ -362,7 +368,8 @@ class EmbeddedBroker:
         """Describe the broker, as pytest does for a failed test.
 
         Returns:
-            Text that lists the topics, the groups with their lag, the faults, and the last errors and warnings.
+            Text that lists the topics, the groups with their lag, the faults, and the last refused logins, closed
+            connections, error responses and warnings.
         """
         try:
             return self._service.report()

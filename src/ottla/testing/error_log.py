@@ -1,4 +1,4 @@
-"""Remembers the last error responses and refused logins, for the report of a failed test."""
+"""Remembers the last refused logins, closed connections and error responses, for the report of a failed test."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import Final
 from ottla.broker.broker import Broker
 from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.response_errors import response_errors
+from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import UnknownTopicOrPartition
 from ottla.protocol.apis import API
 from ottla.protocol.messages.metadata import MetadataRequest
@@ -14,32 +15,54 @@ from ottla.protocol.schema import Message
 from ottla.testing.options import REGISTRY_CLIENT_ID
 
 MAX_ENTRIES: Final = 20
+MAX_NAME_CHARACTERS: Final = 255
+"""Clients choose their ids and the names of topics, and can make them 32 KB long."""
 
 
-class ErrorLog(Interceptor):
-    """Counts repeated errors, so that a retry loop does not displace the others."""
+class LatestLines:
+    """Counts a repeated line instead of keeping it again, so that a retry loop does not displace the other lines."""
 
     def __init__(self) -> None:
         self._counts: dict[str, int] = {}
+
+    def add(self, line: str) -> None:
+        counts = self._counts
+        counts[line] = counts.pop(line, 0) + 1
+        if len(counts) > MAX_ENTRIES:
+            del counts[next(iter(counts))]
+
+    def lines(self) -> list[str]:
+        """Return the lines, latest last. Safe on any thread."""
+        return [line if count == 1 else f"{line} ({count} times)" for line, count in self._counts.copy().items()]
+
+
+class ErrorLog(Interceptor):
+    """Keeps each kind of error apart, so that many error responses do not displace the one refused login."""
+
+    def __init__(self) -> None:
+        self.refused_logins = LatestLines()
+        self.closed_connections = LatestLines()
+        self.error_responses = LatestLines()
         self._topics_to_create: set[str] = set()
         """The missing topics that Metadata requests have asked the broker to create."""
         self.has_hidden_new_topic = False
         """Whether a Metadata request has created a topic, and was told that the topic is unknown."""
 
-    def lines(self) -> list[str]:
-        """Return the errors, latest last. Safe on any thread."""
-        return [line if count == 1 else f"{line} ({count} times)" for line, count in self._counts.copy().items()]
-
     def clear(self) -> None:
-        self._counts = {}
+        self.refused_logins = LatestLines()
+        self.closed_connections = LatestLines()
+        self.error_responses = LatestLines()
         self._topics_to_create = set()
         self.has_hidden_new_topic = False
 
     def add_refused_login(self, reason: str) -> None:
-        self._add(f"SASL authentication failed: {reason}")
+        self.refused_logins.add(f"SASL authentication failed: {reason}")
 
     def add_failed_handshake(self, reason: str) -> None:
-        self._add(f"TLS handshake failed: {reason}")
+        self.refused_logins.add(f"TLS handshake failed: {reason}")
+
+    def on_refusal(self, context: RequestContext, reason: str) -> None:
+        self.closed_connections.add(reason)
 
     def on_request(self, exchange: Exchange) -> None:
         request, broker = exchange.request, exchange.context.broker
@@ -53,20 +76,18 @@ class ErrorLog(Interceptor):
             return
         for errors in response_errors(response, broker).values():
             for error, topic, partition in errors:
-                line = f"{API[header.api_key].name} from {header.client_id!r}: {error.name}"
+                line = f"{API[header.api_key].name} from {_quoted(header.client_id)}: {error.name}"
                 if topic is not None:
-                    line += f" for {topic!r}" + ("" if partition is None else f" partition {partition}")
-                self._add(line)
+                    line += f" for {_quoted(topic)}" + ("" if partition is None else f" partition {partition}")
+                self.error_responses.add(line)
                 if topic in self._topics_to_create:
                     self._topics_to_create.remove(topic)
                     if isinstance(error, UnknownTopicOrPartition) and broker.image.topic(topic) is not None:
                         self.has_hidden_new_topic = True
 
-    def _add(self, line: str) -> None:
-        counts = self._counts
-        counts[line] = counts.pop(line, 0) + 1
-        if len(counts) > MAX_ENTRIES:
-            del counts[next(iter(counts))]
+
+def _quoted(name: str | None) -> str:
+    return f"{name!r:.{MAX_NAME_CHARACTERS}}"
 
 
 def _hides_new_topics(broker: Broker) -> bool:

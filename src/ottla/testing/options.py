@@ -33,6 +33,8 @@ class Location(NamedTuple):
     nodes: dict[int, str]
     directory: str
     login: Login | None
+    warnings: tuple[str, ...] = ()
+    """One line for each problem with the test's settings, such as a setting without effect."""
 
     @property
     def address(self) -> str:

@@ -252,12 +252,9 @@ def _check_ini_names(config: pytest.Config) -> None:
 
 
 def _warn(message: str) -> None:
-    """Warn without failing a suite that has `filterwarnings = error`, since the option may be as intended."""
-    try:
-        warnings.warn(pytest.PytestWarning(message), stacklevel=1)
-    except pytest.PytestWarning as warning:
-        with warnings.catch_warnings(action="always"):
-            warnings.warn(warning, stacklevel=1)
+    from ottla.testing.warn import warn_without_failing
+
+    warn_without_failing(pytest.PytestWarning(message))
 
 
 def _ini_value(config: pytest.Config, name: str) -> Any:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Callable
-from contextlib import aclosing, closing
+from contextlib import ExitStack, aclosing
 from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
@@ -16,11 +17,14 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.errors import BrokerNotAvailable
 from ottla.registry.app import CLIENT_DEFAULTS, Registry
 from ottla.registry.storage.broker_topic import BrokerTopic
+from ottla.testing.addresses import IPV4_LOOPBACK
+from ottla.testing.config import REGISTRY_HOSTS
 from ottla.testing.host import BrokerHost
 from ottla.testing.loop_thread import BrokerThread
 from ottla.testing.options import REGISTRY_CLIENT_ID
+from ottla.testing.ports import check_free, listen_at_localhost
 from ottla.web.http_server import serve_http
-from ottla.web.listening import listen, url_of
+from ottla.web.listening import url_of
 from ottla.web.logins import LoginListener
 from ottla.web.own_broker import login_listener
 
@@ -34,11 +38,13 @@ T = TypeVar("T")
 class RegistryHost:
     """Serves on a thread and a port of its own, which outlive the broker's restarts. The broker must be running."""
 
-    def __init__(self, host: BrokerHost) -> None:
+    def __init__(self, host: BrokerHost, fixed_port: int | None = None) -> None:
+        """Raises `StartError` if the fixed port cannot be used."""
         self._host = host
         self._listeners = _login_listeners(host)
-        self._socket = listen("the registry", "127.0.0.1:0")
-        self.url = url_of(self._socket)
+        self._allowed_hosts = (*ALLOWED_HOSTS, *host.server.config.items(REGISTRY_HOSTS))
+        self._sockets = _listen(fixed_port)
+        self.url = url_of(self._sockets[0])
         self._thread = BrokerThread()
         self._generation = 0
         self._thread.run(self._start())
@@ -50,12 +56,14 @@ class RegistryHost:
 
     def close(self) -> None:
         """Call it without the host's lock, for which a request may be waiting."""
-        with closing(self._socket):
+        with ExitStack() as stack:
+            for listening in self._sockets:
+                stack.enter_context(listening)
             self._thread.close()
 
     async def _start(self) -> None:
         self._following = self._follow_new_registry()
-        self._serving = asyncio.create_task(serve_http(self._respond, self._socket))
+        self._serving = [asyncio.create_task(serve_http(self._respond, listening)) for listening in self._sockets]
 
     async def _replace_registry(self) -> None:
         self._following.cancel()
@@ -66,7 +74,8 @@ class RegistryHost:
             async with aclosing(registry):
                 await registry.follow()
 
-        self._registry = Registry(BrokerTopic(partial(self._run, self._generation)), self._listeners, ALLOWED_HOSTS)
+        topic = BrokerTopic(partial(self._run, self._generation))
+        self._registry = Registry(topic, self._listeners, self._allowed_hosts)
         return asyncio.create_task(follow(self._registry))
 
     async def _respond(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -80,6 +89,14 @@ class RegistryHost:
                 return self._host.run(steps)
 
         return await asyncio.to_thread(run)
+
+
+def _listen(fixed_port: int | None) -> list[socket.socket]:
+    """Clients get the URL of a free port from us, but they know a fixed port as one of `localhost`."""
+    if fixed_port is None:
+        return [socket.create_server((IPV4_LOOPBACK, 0))]
+    check_free([fixed_port], usual_owner="a schema registry's container")
+    return listen_at_localhost(fixed_port)
 
 
 def _login_listeners(host: BrokerHost) -> list[LoginListener]:

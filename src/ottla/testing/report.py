@@ -1,13 +1,14 @@
-"""The summary of a broker's state that accompanies a failed test."""
+"""What a test broker reports after a failed test, or after a failed command of `ottla run`."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from ottla.broker.broker import Broker
 from ottla.errors import KafkaError
 from ottla.testing.coordinators import describe_group
+from ottla.testing.error_log import ErrorLog
 from ottla.testing.faults.fault import Fault
 from ottla.testing.host import BrokerHost
 from ottla.testing.topics import describe_topic, user_topics
@@ -20,25 +21,41 @@ AT_ONCE_HINT: Final = (
 
 
 def format_report(host: BrokerHost, faults: Iterable[Fault]) -> str:
-    sections = {
+    """Describe the broker's state, its errors and its warnings."""
+    state = {
         "Topics": _query(host, lambda broker: [describe_topic(broker, name) for name in user_topics(broker)]),
         "Groups": _query(host, lambda broker: [describe_group(broker, group) for group in broker.groups.groups()]),
         "Faults": [repr(fault) for fault in faults],
-        "Last error responses": host.error_log.lines(),
     }
     if host.topology.stopped:
-        sections["Stopped nodes"] = [str(node_id) for node_id in sorted(host.topology.stopped)]
-    if host.warning_log.lines:
-        sections["Last warnings in the broker's log"] = list(host.warning_log.lines)
+        state["Stopped nodes"] = [str(node_id) for node_id in sorted(host.topology.stopped)]
     lines = [f"Clock: advanced by {host.clock.offset_seconds:g} s"] if host.clock.offset_seconds else []
-    for title, items in sections.items():
-        lines.append(f"{title}:" if items else f"{title}: none")
-        lines += [f"  {item}" for item in items[:MAX_LINES]]
-        if len(items) > MAX_LINES:
-            lines.append(f"  and {len(items) - MAX_LINES} more")
-    if host.error_log.has_hidden_new_topic:
-        lines.append(AT_ONCE_HINT)
+    lines += _format_sections(state)
+    lines += describe_errors(host.error_log) or ["Last error responses: none"]
+    if warnings := list(host.warning_log.lines):
+        lines += _format_sections({"Last warnings in the broker's log": warnings})
     return "\n".join(lines)
+
+
+def describe_errors(log: ErrorLog) -> list[str]:
+    """Return the lines that say what the broker has refused its clients; none if it has refused nothing."""
+    sections = {
+        "Refused logins": log.refused_logins.lines(),
+        "Connections that the broker closed": log.closed_connections.lines(),
+        "Last error responses": log.error_responses.lines(),
+    }
+    lines = list(_format_sections({title: items for title, items in sections.items() if items}))
+    if log.has_hidden_new_topic:
+        lines.append(AT_ONCE_HINT)
+    return lines
+
+
+def _format_sections(sections: Mapping[str, Sequence[str]]) -> Iterator[str]:
+    for title, items in sections.items():
+        yield f"{title}:" if items else f"{title}: none"
+        yield from (f"  {item}" for item in items[:MAX_LINES])
+        if len(items) > MAX_LINES:
+            yield f"  and {len(items) - MAX_LINES} more"
 
 
 def _query(host: BrokerHost, describe: Callable[[Broker], list[str]]) -> list[str]:

@@ -21,7 +21,7 @@ from ottla.testing.addresses import certificate_aliases
 from ottla.testing.api_names import find_selectable_api
 from ottla.testing.arguments import to_properties
 from ottla.testing.clock_skew import ReadTime
-from ottla.testing.config import with_plain_login
+from ottla.testing.config import setting_warnings, with_plain_login
 from ottla.testing.faults.fault import Effect, Fault, RequestFilter
 from ottla.testing.faults.requests import RequestFaults, Rule
 from ottla.testing.faults.targets import Selector
@@ -30,7 +30,7 @@ from ottla.testing.nodes.topology import CoordinatorKey
 from ottla.testing.options import Location, Login, Options
 from ottla.testing.process.surroundings import Surroundings
 from ottla.testing.received import ReceivedRequest
-from ottla.testing.report import format_report
+from ottla.testing.report import describe_errors, format_report
 from ottla.testing.settings import DEFAULT_SETTINGS
 from ottla.testing.snapshot import Files, read_files, replace_files
 
@@ -85,7 +85,8 @@ class BrokerService:
                     raise
             elif not self._host.is_running:
                 self._host.start(self._properties)
-            return Location(self._host.addresses, self._host.directory, self._login)
+            warnings = setting_warnings(self._host.server.config, settings, has_registry=True)
+            return Location(self._host.addresses, self._host.directory, self._login, tuple(warnings))
 
     def _configure(self, overrides: Mapping[str, str | None], scratch: Path) -> None:
         self._owns_data = not any(map(overrides.get, _DIRECTORY_SETTINGS))
@@ -158,13 +159,14 @@ class BrokerService:
             raise RuntimeError("the broker has not started; use it in a `with` block or call start()")
         return Path(self._host.directory)
 
-    def registry_url(self) -> str:
+    def registry_url(self, port: int | None = None) -> str:
+        """Start the registry unless it runs, by default on a free port. Raises `MissingExtra` and `StartError`."""
         with self._host.lock:
             if self._registry is None:
                 require_extra()
                 from ottla.testing.registry import RegistryHost
 
-                self._registry = RegistryHost(self._host)
+                self._registry = RegistryHost(self._host, port)
             return self._registry.url
 
     # -- time --
@@ -195,6 +197,10 @@ class BrokerService:
 
     def report(self) -> str:
         return format_report(self._host, self._listed_faults())
+
+    def describe_errors(self) -> list[str]:
+        """Return the part of the report that says what the broker has refused its clients."""
+        return describe_errors(self._host.error_log)
 
     def check_records(self, topic: str, count: int, partition: int | None) -> list[ConsumerRecord]:
         return conditions.check(self._host, lambda broker: conditions.has_records(broker, topic, count, partition))

@@ -16,7 +16,6 @@ from ottla.broker.topics import Topic
 from ottla.client.arguments.validation import unknown
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.config.topic_settings import TOPIC_SETTINGS
-from ottla.config.values import ConfigError
 from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.model import NO_TIMESTAMP_MS, IsolationLevel
 from ottla.records.builder import BatchBuilder
@@ -24,6 +23,7 @@ from ottla.records.hashing import partition_for_key
 from ottla.records.reading import decode
 from ottla.records.record import Record
 from ottla.testing.clock_skew import ClockSkew
+from ottla.testing.config import unknown_settings
 
 READ_BYTES: Final = 1024 * 1024
 
@@ -60,9 +60,8 @@ def user_topics(broker: Broker) -> list[str]:
 def create_topic(
     broker: Broker, name: str, partitions: int | None, replicas: int | None, configs: Mapping[str, str]
 ) -> Steps[None]:
-    for setting in configs:
-        if setting not in TOPIC_SETTINGS:
-            raise ConfigError(unknown("topic setting", setting, TOPIC_SETTINGS))
+    if names := [setting for setting in configs if setting not in TOPIC_SETTINGS]:
+        raise unknown_settings("topic setting", names, TOPIC_SETTINGS)
     partitions, replicas = (USE_DEFAULT if count is None else count for count in (partitions, replicas))
     topic = TopicSpec(name, partitions, replicas, configs=list(configs.items()))
     committed = yield from broker.metadata.create_topics_in_steps([topic])

@@ -89,6 +89,9 @@ class Interceptor:
     def on_disconnect(self, context: RequestContext) -> None:
         """A connection was closed, possibly one that was accepted before this interceptor was attached."""
 
+    def on_refusal(self, context: RequestContext, reason: str) -> None:
+        """The broker is about to close a connection instead of responding. The client will not learn the reason."""
+
     def on_request(self, exchange: Exchange) -> HandlerResult:
         """Return None to admit a decoded request, or a response to send instead of calling the handler.
 
@@ -153,6 +156,10 @@ class Admission:
     def on_disconnect(self, context: RequestContext) -> None:
         for interceptor in self._interceptors:
             interceptor.on_disconnect(context)
+
+    def on_refusal(self, context: RequestContext, reason: str) -> None:
+        for interceptor in self._interceptors:
+            interceptor.on_refusal(context, reason)
 
     def on_request(self, exchange: Exchange, request: Message) -> HandlerResult:
         """Return the response of the first interceptor that has one; None if all admit the request."""

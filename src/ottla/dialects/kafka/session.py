@@ -844,8 +844,10 @@ class KafkaSession:
         peer = self._context.peer.host
         if isinstance(error, (InvalidFrame, DecodeError)) or (isinstance(error, CloseConnection) and error.args):
             _log.info("connection ended: %s", error, extra={"peer": peer})
+            self._admission.on_refusal(self._context, str(error))
         elif not isinstance(error, CloseConnection):
             _log.error("connection ended: internal error in a request", exc_info=error, extra={"peer": peer})
+            self._admission.on_refusal(self._context, "internal error in a request")
         if after_responses and self._queue.in_flight:
             self._write_output()  # the responses that are already in the output must not wait for the queued ones
             self._is_finishing = True

@@ -7,7 +7,7 @@ from copy import copy
 from typing import Final
 
 from ottla.dialects.kafka.admission import Exchange, Interceptor
-from ottla.dialects.kafka.errors import CloseConnection
+from ottla.dialects.kafka.errors import unsupported_request
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.dialects.kafka.router import Router
 from ottla.dialects.kafka.served_apis import SERVED_APIS
@@ -60,7 +60,7 @@ class VersionCap(Interceptor):
 
     def on_request(self, exchange: Exchange) -> None:
         if exchange.header.api_version > self._limits[exchange.header.api_key]:
-            raise CloseConnection
+            raise unsupported_request(exchange.header)
 
     def _lower(self, response: ApiVersionsResponse) -> None:
         response.api_keys = [copy(api) for api in response.api_keys if self._limits[api.api_key] != _ABSENT]
