@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import Final
 
 from ottla.registry import names
 from ottla.registry.errors import ApiError, Code
@@ -15,16 +16,19 @@ from ottla.registry.storage.records import Change
 from ottla.registry.storage.state import State
 from ottla.registry.storage.store import Decision
 
+_NOT_SOFT_DELETED: Final = "was not deleted first before being permanently deleted"
+_SOFT_DELETED: Final = "was soft deleted.Set permanent=true to delete permanently"  # Confluent's text lacks the space
+
 
 def delete_subject(subject: str, permanent: bool, state: State) -> Decision[list[int]]:
     """The result is the deleted version numbers. Soft deletion also removes the subject's config and mode."""
     last = latest_version(state, subject, deleted=True)
     check_writable(state, subject)
     if permanent and state.latest(subject) is not None:
-        raise ApiError(Code.SUBJECT_NOT_SOFT_DELETED, f"Subject {subject!r} must be soft-deleted first")
+        raise ApiError(Code.SUBJECT_NOT_SOFT_DELETED, f"Subject '{subject}' {_NOT_SOFT_DELETED}")
     versions = list(state.newest_first(subject, deleted=permanent))[::-1]
     if not versions:
-        raise ApiError(Code.SUBJECT_SOFT_DELETED, f"Subject {subject!r} is already soft-deleted; pass permanent=true")
+        raise ApiError(Code.SUBJECT_SOFT_DELETED, f"Subject '{subject}' {_SOFT_DELETED}")
     _check_unreferenced(state, versions, permanent)
     if permanent:
         changes = _remove(state, versions)
@@ -40,10 +44,11 @@ def delete_version(subject: str, number: int | None, permanent: bool, state: Sta
     """Delete a version, or without a number the latest. The result is its number."""
     version = find_version(state, subject, number, deleted=permanent or number is not None)
     check_writable(state, subject)
+    described = f"Subject '{subject}' Version {version.number}"
     if permanent and not version.is_deleted:
-        raise ApiError(Code.VERSION_NOT_SOFT_DELETED, f"The {version} must be soft-deleted first")
+        raise ApiError(Code.VERSION_NOT_SOFT_DELETED, f"{described} {_NOT_SOFT_DELETED}")
     if version.is_deleted and not permanent:
-        raise ApiError(Code.VERSION_SOFT_DELETED, f"The {version} is already soft-deleted; pass permanent=true")
+        raise ApiError(Code.VERSION_SOFT_DELETED, f"{described} {_SOFT_DELETED}")
     _check_unreferenced(state, [version], permanent)
     changes = _remove(state, [version]) if permanent else [records.put_version(replace(version, is_deleted=True))]
     return version.number, changes
@@ -54,7 +59,7 @@ def delete_context(context: str, state: State) -> Decision[None]:
     if context == names.DEFAULT_CONTEXT:
         raise ApiError(Code.NOT_PERMITTED, "The default context cannot be deleted")
     if any(names.split(subject)[0] == context for subject in state.subjects):
-        raise ApiError(Code.CONTEXT_NOT_EMPTY, f"Context {context!r} has subjects; delete them permanently first")
+        raise ApiError(Code.CONTEXT_NOT_EMPTY, f"The specified context '{names.join(context)}' is not empty.")
     return None, [records.put_context(context, exists=False)] if context in state.contexts else []
 
 
@@ -64,7 +69,8 @@ def _check_unreferenced(state: State, versions: Sequence[Version], permanent: bo
     for version in versions:
         for user in state.by_target[version.subject, version.number]:
             if user not in deleted and (permanent or not user.is_deleted):
-                raise ApiError(Code.STILL_REFERENCED, f"The {version} is referenced by the schema with id {user.id}")
+                key = f"{{magic=1,keytype=SCHEMA,subject={version.subject},version={version.number}}}"
+                raise ApiError(Code.STILL_REFERENCED, f"One or more references exist to the schema {key}.")
 
 
 def _remove(state: State, versions: Sequence[Version]) -> list[Change]:

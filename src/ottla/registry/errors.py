@@ -1,4 +1,8 @@
-"""The API's errors."""
+"""The API's errors.
+
+Node's usual client passes on only an error's text, so programs compare that text. Where Confluent's registry has the
+same error, the text is therefore Confluent's, down to its punctuation.
+"""
 
 from __future__ import annotations
 
@@ -50,6 +54,20 @@ class ApiError(Exception):
     def __init__(self, code: Code, message: str) -> None:
         super().__init__(message)
         self.code = code
+
+
+class SubjectNotFound(ApiError):
+    """The subject has no version, or lacks the config or mode that a request deletes."""
+
+    def __init__(self, subject: str) -> None:
+        super().__init__(Code.NO_SUBJECT, f"Subject '{subject}' not found.")
+
+
+class SchemaNotFound(ApiError):
+    """No schema matches. Only some paths name the id or GUID that was asked for."""
+
+    def __init__(self, identifier: str = "") -> None:
+        super().__init__(Code.NO_SCHEMA, f"Schema {identifier} not found" if identifier else "Schema not found")
 
 
 class UnsuitableTopic(ApiError):

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from ottla.registry import names
-from ottla.registry.errors import ApiError, Code
+from ottla.registry.errors import ApiError, Code, SubjectNotFound
 from ottla.registry.model import Version
 from ottla.registry.storage.state import State
 
 
 def latest_version(state: State, subject: str, *, deleted: bool = False) -> Version:
     if (latest := state.latest(subject, deleted=deleted)) is None:
-        raise ApiError(Code.NO_SUBJECT, f"Subject {subject!r} not found")
+        raise SubjectNotFound(subject)
     return latest
 
 
@@ -19,7 +19,7 @@ def find_version(state: State, subject: str, number: int | None, *, deleted: boo
     latest = latest_version(state, subject, deleted=deleted)
     found = latest if number is None else state.version(subject, number)
     if found is None or (found.is_deleted and not deleted):
-        raise ApiError(Code.NO_VERSION, f"Version {number} of subject {subject!r} not found")
+        raise ApiError(Code.NO_VERSION, f"Version {number} not found.")
     return found
 
 

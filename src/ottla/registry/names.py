@@ -48,7 +48,7 @@ def check_scope(scope: str) -> None:
     if len(scope) > MAX_NAME_LENGTH:
         raise ApiError(Code.INVALID_SUBJECT, f"The subject has {len(scope)} characters; the limit is {MAX_NAME_LENGTH}")
     if _UNPRINTABLE.search(scope) or scope.startswith(ALL_CONTEXTS):
-        raise ApiError(Code.INVALID_SUBJECT, f"The subject {scope!r} has a control character or a wildcard")
+        raise _invalid_subject(scope)
     if split(scope)[1].startswith(":.") or qualify(scope) != scope:  # replay would take it for another subject
         raise ApiError(Code.INVALID_SUBJECT, f"The subject {scope!r} names more than one context")
 
@@ -57,4 +57,8 @@ def check_subject(subject: str) -> None:
     """Raise `ApiError` unless schemas may be registered under this name."""
     check_scope(subject)
     if not split(subject)[1] or subject.startswith(GLOBAL_SCOPE):
-        raise ApiError(Code.INVALID_SUBJECT, f"{subject!r} is not a subject; expected NAME or :.CONTEXT:NAME")
+        raise _invalid_subject(subject)
+
+
+def _invalid_subject(name: str) -> ApiError:
+    return ApiError(Code.INVALID_SUBJECT, f"The specified subject '{name}' is not a valid.")  # Confluent's wording

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from ottla.registry import names
-from ottla.registry.errors import ApiError, Code
+from ottla.registry.errors import ApiError, Code, SubjectNotFound
 from ottla.registry.model import Json, Mode
 from ottla.registry.storage import records
 from ottla.registry.storage.state import State
@@ -43,7 +43,10 @@ def mode_of(state: State, scope: str) -> str:
 
 
 def check_writable(state: State, scope: str) -> None:
-    if (mode := mode_of(state, scope)) not in (Mode.READWRITE, Mode.IMPORT):
+    mode = mode_of(state, scope)
+    if mode in (Mode.READONLY, Mode.READONLY_OVERRIDE):
+        raise ApiError(Code.NOT_PERMITTED, f"{_describe(scope)} is in read-only mode")
+    if mode not in (Mode.READWRITE, Mode.IMPORT):
         raise ApiError(Code.NOT_PERMITTED, f"{_describe(scope)} is in {mode} mode, which allows no changes")
 
 
@@ -56,7 +59,7 @@ def update_config(scope: str, changes: Json, state: State) -> Decision[None]:
 
 def delete_config(scope: str, state: State) -> Decision[Json]:
     """The result is the previous config."""
-    _check_deletable(scope, "config", is_stored=scope in state.configs)
+    _check_deletable(scope, is_stored=scope in state.configs)
     check_writable(state, scope)
     changes = [records.put_scoped(records.CONFIG, scope, None)] if scope in state.configs else []
     return config_of(state, scope), changes
@@ -64,21 +67,21 @@ def delete_config(scope: str, state: State) -> Decision[Json]:
 
 def set_mode(scope: str, mode: Mode, force: bool, state: State) -> Decision[None]:
     if mode is Mode.IMPORT and mode_of(state, scope) != mode and not force and _has_schemas(state, scope):
-        raise ApiError(Code.NOT_PERMITTED, f"{_describe(scope)} has schemas; to import anyway, pass force=true")
+        raise ApiError(Code.NOT_PERMITTED, "Cannot import since found existing subjects")
     return None, [] if state.modes.get(scope) == mode else [records.put_scoped(records.MODE, scope, {"mode": mode})]
 
 
 def delete_mode(scope: str, state: State) -> Decision[str]:
     """The result is the previous mode."""
-    _check_deletable(scope, "mode", is_stored=scope in state.modes)
+    _check_deletable(scope, is_stored=scope in state.modes)
     if scope not in state.modes:
         return mode_of(state, scope), []
     return state.modes[scope], [records.put_scoped(records.MODE, scope, None)]
 
 
-def _check_deletable(scope: str, what: str, *, is_stored: bool) -> None:
+def _check_deletable(scope: str, *, is_stored: bool) -> None:
     if names.split(scope)[1] and not is_stored:
-        raise ApiError(Code.NO_SUBJECT, f"Subject {scope!r} has no {what} of its own")
+        raise SubjectNotFound(scope)
 
 
 def _has_schemas(state: State, scope: str) -> bool:
@@ -87,4 +90,4 @@ def _has_schemas(state: State, scope: str) -> bool:
 
 def _describe(scope: str) -> str:
     context, name = names.split(scope)
-    return f"Subject {scope!r}" if name else f"Context {context!r}"
+    return f"Subject {scope}" if name else f"Context {context!r}"

@@ -107,10 +107,11 @@ class Registrar:
                 assert isinstance(found, _Draft)
                 content = found.content
                 if problems := await self._analyst.compare(state, basis.config, found.parsed, basis.earlier):
+                    details, level = "; ".join(problems), level_of(basis.config).value
                     raise ApiError(
                         Code.INCOMPATIBLE,
-                        f"The schema is incompatible with an earlier version of subject {proposal.subject!r} "
-                        f"at the level {level_of(basis.config)}: {'; '.join(problems)}",
+                        "Schema being registered is incompatible with an earlier schema for subject "
+                        f'"{proposal.subject}", details: [{details}, {{compatibility: {level!r}}}]',
                     )
             if (version := await self._store.commit(partial(_decide, proposal, content, basis))) is not None:
                 return version
@@ -192,9 +193,9 @@ def _check_mode(state: State, proposal: SchemaProposal) -> None:
     """Check a proposal that is not an import."""
     check_writable(state, proposal.subject)
     if mode_of(state, proposal.subject) == Mode.IMPORT:
-        raise ApiError(Code.NOT_PERMITTED, f"Subject {proposal.subject!r} is in IMPORT mode, so the schema needs an id")
+        raise ApiError(Code.NOT_PERMITTED, f"Subject {proposal.subject} is not in read-write mode")
     if proposal.id is not None:
-        raise ApiError(Code.NOT_PERMITTED, f"Subject {proposal.subject!r} must be in IMPORT mode to choose an id")
+        raise ApiError(Code.NOT_PERMITTED, f"Subject {proposal.subject} is not in import mode")
 
 
 def _decide(proposal: SchemaProposal, content: Content, basis: _Basis, state: State) -> Decision[Version | None]:
@@ -254,7 +255,7 @@ def _choose_number(state: State, proposal: SchemaProposal) -> int:
     if number > MAX_NUMBER:
         raise ApiError(Code.NOT_PERMITTED, f"Subject {proposal.subject!r} has used the highest version")
     if proposal.id is None and number != following:
-        raise ApiError(Code.INVALID_SCHEMA, f"The version is {number}, but the subject's next version is {following}")
+        raise ApiError(Code.INVALID_SCHEMA, "Version is not one more than previous version")
     taken = state.version(proposal.subject, number)
     if taken is not None and taken.id != proposal.id:
         raise ApiError(Code.NOT_PERMITTED, f"The {taken} exists with id {taken.id}; delete it permanently first")
@@ -269,5 +270,5 @@ def _check_id(state: State, proposal: SchemaProposal, schema_id: int, content: C
     else:
         is_same = same.content == content and proposal.accepts(same)
     if not is_same:
-        raise ApiError(Code.NOT_PERMITTED, f"The id {schema_id} was given to another schema, which records may name")
+        raise ApiError(Code.NOT_PERMITTED, f"Overwrite new schema with id {schema_id} is not permitted.")
     return same

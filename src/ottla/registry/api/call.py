@@ -80,7 +80,11 @@ class Call:
             return None
         if number := parse_number(text):
             return number
-        raise ApiError(Code.INVALID_VERSION, f"The version is {text!r}; expected 1 to {MAX_NUMBER}, or latest")
+        raise ApiError(
+            Code.INVALID_VERSION,
+            f"The specified version '{text}' is not a valid version id. "
+            'Allowed values are between [1, 2^31-1] and the string "latest"',
+        )
 
     def query(self, name: str, default: str | None = None) -> str:
         return self.request.query_params.get(name, default or "")

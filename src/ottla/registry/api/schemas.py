@@ -9,7 +9,7 @@ from ottla.acls import Operation
 from ottla.registry import names
 from ottla.registry.api.call import Call, parse_number
 from ottla.registry.api.views import TextResponse, describe, show
-from ottla.registry.errors import ApiError, Code
+from ottla.registry.errors import ApiError, Code, SchemaNotFound
 from ottla.registry.lookup import context_of_id
 from ottla.registry.model import Json, Version
 from ottla.registry.storage.state import State, Versions
@@ -86,7 +86,7 @@ async def _usages(call: Call, *, deleted: bool) -> list[Version]:
 
 async def _readable(call: Call, versions: list[Version]) -> list[Version]:
     if not versions:
-        raise _not_found(call)
+        raise SchemaNotFound
     subjects = await call.caller.allowed(Operation.DESCRIBE, {version.subject for version in versions})
     if not subjects:
         raise ApiError(Code.FORBIDDEN, "This needs DESCRIBE permission on the topic of one of the schema's subjects")
@@ -104,4 +104,4 @@ def _finder(call: Call) -> Callable[[State], Versions]:
 
 
 def _not_found(call: Call) -> ApiError:
-    return ApiError(Code.NO_SCHEMA, f"Schema {call.segment('id') or call.segment('guid')} not found")
+    return SchemaNotFound(call.segment("id") or call.segment("guid"))

@@ -26,6 +26,11 @@ _UNSUPPORTED: Final = (
     "overrideRuleSet",
     "validateFields",
 )
+_INVALID_LEVEL: Final = (
+    "Invalid compatibility level. Valid values are none, backward, forward, full, "
+    "backward_transitive, forward_transitive, and full_transitive"
+)
+_INVALID_MODE: Final = "Invalid mode. Valid values are READWRITE, READONLY, and IMPORT."
 
 
 async def get_config(call: Call) -> Json:
@@ -34,7 +39,7 @@ async def get_config(call: Call) -> Json:
     if _falls_back(call):
         return config
     if call.subject not in state.configs:
-        raise ApiError(Code.NO_CONFIG, f"Subject {call.subject!r} has no compatibility level of its own")
+        raise ApiError(Code.NO_CONFIG, f"Subject '{call.subject}' does not have subject-level compatibility configured")
     return {LEVEL: config[LEVEL], **state.configs[call.subject]}
 
 
@@ -44,9 +49,10 @@ async def put_config(call: Call) -> Json:
     with invalid_as(Code.INVALID_LEVEL, "Invalid config"):
         for name in (LEVEL, "compatibility"):
             if body.get(name) is not None:
-                changes[LEVEL] = _choice(body, name, Level)
+                changes[LEVEL] = _choice(body, name, Level, ApiError(Code.INVALID_LEVEL, _INVALID_LEVEL))
         if body.get(POLICY) is not None:
-            changes[POLICY] = _choice(body, POLICY, ("STRICT", "LENIENT"))
+            refusal = ValueError(f"{POLICY!r} must be STRICT or LENIENT")
+            changes[POLICY] = _choice(body, POLICY, ("STRICT", "LENIENT"), refusal)
         if body.get(NORMALIZE) is not None:
             changes[NORMALIZE] = field(body, NORMALIZE, bool)
         if not changes:
@@ -62,14 +68,14 @@ async def delete_config(call: Call) -> Json:
 async def get_mode(call: Call) -> Json:
     state = await _read(call)
     if call.subject not in state.modes and not _falls_back(call):
-        raise ApiError(Code.NO_MODE, f"Subject {call.subject!r} has no mode of its own")
+        raise ApiError(Code.NO_MODE, f"Subject '{call.subject}' does not have subject-level mode configured")
     return {"mode": policies.mode_of(state, call.subject)}
 
 
 async def put_mode(call: Call) -> Json:
     scope, body = await _scope_to_change(call), await call.body()
     with invalid_as(Code.INVALID_MODE, "Invalid mode"):
-        mode = Mode(_choice(body, "mode", Mode))
+        mode = Mode(_choice(body, "mode", Mode, ApiError(Code.INVALID_MODE, _INVALID_MODE)))
     await call.store.commit(partial(policies.set_mode, scope, mode, call.flag("force")))
     return {"mode": mode}
 
@@ -103,8 +109,8 @@ async def _scope_to_change(call: Call) -> str:
     return call.subject
 
 
-def _choice(body: Json, name: str, choices: Iterable[str]) -> str:
+def _choice(body: Json, name: str, choices: Iterable[str], refusal: Exception) -> str:
     value = field(body, name, str).upper()
     if value not in list(choices):
-        raise ValueError(f"{name!r} is {value[:100]!r}; expected one of {', '.join(choices)}")
+        raise refusal
     return value

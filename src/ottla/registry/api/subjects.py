@@ -9,7 +9,7 @@ from ottla.acls import Operation
 from ottla.registry import deletion, metadata, names
 from ottla.registry.api.call import Call, invalid_as, refuse_unsupported
 from ottla.registry.api.views import TextResponse, show
-from ottla.registry.errors import ApiError, Code
+from ottla.registry.errors import ApiError, Code, SchemaNotFound
 from ottla.registry.lookup import find_version, latest_version, subject_of_reference
 from ottla.registry.model import Content, Json, Version
 from ottla.registry.registration import SchemaProposal
@@ -56,7 +56,7 @@ async def latest_with_metadata(call: Call) -> Json:
         properties = metadata.of(version).get("properties", {})
         if all(properties.get(key) == value for key, value in zip(keys, values, strict=True)):
             return await show(call, state, version)
-    raise ApiError(Code.NO_SCHEMA, f"No version of subject {call.subject!r} has that metadata")
+    raise SchemaNotFound
 
 
 async def get_text(call: Call) -> TextResponse:
@@ -89,7 +89,7 @@ async def look_up(call: Call) -> Json:
     proposal = await _read_proposal(call)
     latest_version(state, call.subject, deleted=deleted)
     if (found := await call.registrar.find(state, proposal, deleted=deleted)) is None:
-        raise ApiError(Code.NO_SCHEMA, f"Schema not found in subject {call.subject!r}")
+        raise SchemaNotFound
     return await show(call, state, found, proposal.content)
 
 
@@ -137,7 +137,7 @@ async def _read_proposal(call: Call) -> SchemaProposal:
         schema_type = field(body, "schemaType", str, "") or SchemaType.AVRO.value
         content = Content(schema_type, field(body, "schema", str), decode_references(body))
         if not content.text.strip():
-            raise InvalidSchema("the schema is empty")
+            raise ApiError(Code.INVALID_SCHEMA, "Empty schema")
         if any(len(one.name) + len(one.subject) > 2 * names.MAX_NAME_LENGTH for one in content.references):
             raise InvalidSchema(f"a reference's name or subject has more than {names.MAX_NAME_LENGTH} characters")
         schema_id, number = (max(field(body, name, int, 0), 0) or None for name in ("id", "version"))
