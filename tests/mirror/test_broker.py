@@ -19,7 +19,7 @@ from ottla.mirror.side import Copy, Side
 from ottla.model import EARLIEST_TIMESTAMP
 from ottla.protocol.messages.alter_configs import AlterConfigsRequest, AlterConfigsResource
 from ottla.protocol.messages.produce import ProduceRequest
-from ottla.protocol.mirror import ChangedTopic, CopiedPartition, MirrorResponse, from_payload
+from ottla.protocol.mirror import ChangedTopic, CopiedPartition, MirrorRequest, MirrorResponse, as_tags, from_payload
 from ottla.protocol.mirror_tag import MIRROR_TAG, find_payload
 from ottla.protocol.schema import UnknownTag
 from ottla.records.batch import stamp
@@ -175,6 +175,21 @@ async def test_a_malformed_tag_gets_an_error(target, payload):
     request.unknown_tags = [UnknownTag(MIRROR_TAG, payload)]
     response = await target.wire.request(request, 13)
     assert from_payload(MirrorResponse, find_payload(response.unknown_tags)).error_code
+
+
+@pytest.mark.parametrize("acks", [0, 1, -1])
+@on_target()
+async def test_a_copy_is_stored_and_answered_unless_it_has_no_acks(target, acks):
+    request = produce_request({"orders": {0: batch(b"a")}}, acks=acks)
+    request.topic_data[0].topic_id = target.topic_id
+    request.unknown_tags = as_tags(MirrorRequest(partitions=[CopiedPartition(expected_end=0)]))
+    if acks == 0:
+        target.wire.peer.send(request, 13)  # if it got a response, the fetch below would fail on that
+    else:
+        response = await target.wire.request(request, 13)
+        (state,) = from_payload(MirrorResponse, find_payload(response.unknown_tags)).partitions
+        assert state.high_watermark == 1
+    assert await target.wire.read_all("orders") == ([] if acks == 0 else [(0, b"a")])
 
 
 @on_target()

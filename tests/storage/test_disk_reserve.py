@@ -10,7 +10,7 @@ import pytest
 from ottla.config.broker_config import BrokerConfig
 from ottla.errors import KafkaStorageError
 from ottla.server import Server
-from ottla.storage.disk_reserve import RESERVE_BYTES
+from ottla.storage.disk_reserve import RESERVE_BYTES, DiskReserve
 from ottla.system.system import preallocate
 from tests.support.batches import batch
 from tests.support.polling import until
@@ -173,5 +173,53 @@ def test_only_the_log_directory_that_is_full_refuses_producers(tmp_path):
             is_accepted = {topic: await scene.accepts(topic) for topic in "ab"}
             assert is_accepted == {topic: not (tmp_path / "full" / f"{topic}-0").exists() for topic in "ab"}
             assert set(is_accepted.values()) == {True, False}
+
+    asyncio.run(scenario())
+
+
+class SecondVolumeIsSmall(SmallDisk):
+    """Only the log directory `small` can run short of space."""
+
+    small_free_bytes = DISK_BYTES
+
+    def volume_bytes(self, path):
+        return (DISK_BYTES, self.small_free_bytes) if path.endswith("small") else (1 << 40, 1 << 40)
+
+
+@pytest.mark.parametrize("large_partition_in", ["large", "small"])
+def test_a_topic_has_filled_a_disk_only_by_its_partitions_on_that_disk(tmp_path, large_partition_in):
+    scene = Scene(tmp_path, SecondVolumeIsSmall(1 << 30))
+
+    def partition_in(directory):
+        (path,) = (tmp_path / directory).glob("t-*")
+        return int(path.name.removeprefix("t-"))
+
+    async def scenario():
+        async with scene.running({"log.dirs": f"{tmp_path / 'large'},{tmp_path / 'small'}"}) as client:
+            await client.create("t", partitions=2)
+            for number in range(2):
+                await client.append("t", b"first", partition=number)
+            for _ in range(9):  # more than half of the small disk
+                await client.append("t", bytes(1_000_000), partition=partition_in(large_partition_in))
+            scene.disk.small_free_bytes = RESERVE
+
+            row = await client.produce("t", batch(bytes(DISK_BYTES // 32)), partition=partition_in("small"))
+            assert row.error_code == (KafkaStorageError.code if large_partition_in == "small" else 0)
+
+    asyncio.run(scenario())
+
+
+def test_space_that_another_program_takes_after_a_look_is_noticed_before_the_reserve_is_used_up(scene, monkeypatch):
+    """The regular looks are ignored, so only the appends' own looks can notice it."""
+    monkeypatch.setattr(DiskReserve, "note", lambda *_: None)
+
+    async def scenario():
+        async with scene.running() as client:
+            await client.create("t")
+            assert await scene.accepts("t")
+            scene.leave_free(RESERVE)
+            await scene.fill("t")
+            assert scene.free_bytes > RESERVE // 2
+            assert [problem.is_outage for problem in scene.problems()] == [False]
 
     asyncio.run(scenario())

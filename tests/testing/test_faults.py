@@ -134,6 +134,19 @@ def test_an_error_without_acks_disconnects(broker, connect):
     assert (len(broker.records("a")), len(broker.records("b"))) == (0, 1)
 
 
+@pytest.mark.parametrize("acks", [1, -1])
+@pytest.mark.parametrize("topic", ["a", None])
+def test_an_error_with_acks_is_returned(broker, connect, topic, acks):
+    broker.faults.error("Produce", 19, topic=topic, times=1)
+    wire = connect()
+    assert produced(wire.request(produce({"a": [0], "b": [0]}, acks=acks), 12)) == {
+        "a": {0: 19},
+        "b": {0: 0 if topic else 19},
+    }
+    assert produced(wire.request(produce(acks=acks), 12)) == {"a": {0: 0}}
+    assert len(broker.records("a")) == 1
+
+
 @pytest.mark.parametrize(("kind", "stored"), [("disconnect", 0), ("drop_response", 1)])
 def test_only_a_dropped_response_takes_effect(broker, connect, kind, stored):
     getattr(broker.faults, kind)("Produce")

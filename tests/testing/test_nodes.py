@@ -8,10 +8,12 @@ import pytest
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 
 from ottla.client import TopicPartition, sync
-from ottla.errors import InvalidReplicationFactor, NotCoordinator
+from ottla.errors import InvalidReplicationFactor, NotCoordinator, NotEnoughReplicas
 from ottla.protocol.messages.describe_groups import DescribeGroupsRequest
 from ottla.testing import EmbeddedBroker
+from tests.support.batches import batch
 from tests.support.polling import wait_until
+from tests.support.wire import produce_request
 
 pytestmark = pytest.mark.ottla(brokers=3)
 
@@ -170,6 +172,17 @@ def test_too_few_replicas_reject_writes(ottla_broker, new_producer):
     wait_until(lambda: "NOT_ENOUGH_REPLICAS" in errors(ottla_broker, "Produce"))
     ottla_broker.start_node(3)
     assert len(ottla_broker.wait_for_records("t", timeout=60)) == 1
+
+
+def test_too_few_replicas_reject_only_writes_with_acks_all(ottla_broker, connect):
+    ottla_broker.create_topic("t", replication_factor=3, configs={"min.insync.replicas": 3})
+    leader = ottla_broker.leader("t")
+    ottla_broker.stop_node(leader % 3 + 1)
+    wire = connect(leader)
+    wire.send(produce_request({"t": {0: batch(b"none")}}, acks=0), 12)
+    responses = [wire.request(produce_request({"t": {0: batch(b"%d" % acks)}}, acks=acks), 12) for acks in (1, -1)]
+    assert [one.responses[0].partition_responses[0].error_code for one in responses] == [0, NotEnoughReplicas.code]
+    assert [record.value for record in ottla_broker.records("t")] == [b"none", b"1"]
 
 
 def test_impossible_changes_are_refused(ottla_broker, tmp_path):

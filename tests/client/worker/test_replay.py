@@ -8,6 +8,7 @@ import pytest
 from ottla.client import Admin, Consumer, DeadLetters, Producer, ProducerSettings
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.worker.letters.letter_format import REPLAYED, letter_id
+from ottla.client.worker.replay import Replay
 from ottla.errors import MessageTooLarge, RequestTimedOut
 from ottla.protocol.apis import ApiKey
 from tests.client.worker.processing import T0, Handler, committed, dead_letters, distinct, fill, process, processing
@@ -329,16 +330,55 @@ async def test_a_letter_behind_an_open_transaction_is_unfinished_and_an_aborted_
     assert [await replay(Handler()), await replay(Handler())] == [(1, 0), (0, 0)]
 
 
+async def store_aborted(script, headers):
+    async with transactional(script, "killed") as killed:
+        await killed.begin_transaction()
+        await killed.send_and_wait("dead", b"", headers=headers)
+        await killed.abort_transaction()
+    await asyncio.sleep(1)
+
+
 @staged
 async def test_an_aborted_receipt_finishes_no_letter_for_a_replay_without_a_producer(script):
     await reject(script, 1)
     (letter,) = await dead_letters()
-    async with transactional(script, "killed") as killed:
-        await killed.begin_transaction()
-        await killed.send_and_wait("dead", b"", headers={REPLAYED: letter_id(letter)})
-        await killed.abort_transaction()
-    await asyncio.sleep(1)
+    await store_aborted(script, {REPLAYED: letter_id(letter)})
     assert await replayed() == [0]
+
+
+@pytest.mark.parametrize("aborted", ["receipt", "letter"])
+@staged
+async def test_a_later_open_transaction_does_not_bring_an_aborted_record_back(script, aborted):
+    """The replay reads uncommitted records only from the open transaction on."""
+    await reject(script, 1)
+    (letter,) = await dead_letters()
+    await store_aborted(script, {REPLAYED: letter_id(letter)} if aborted == "receipt" else letter_headers(1))
+    handler = Handler()
+    async with transactional(script, "stage") as stage:
+        await stage.begin_transaction()
+        await stage.send_and_wait("dead", b"", headers=letter_headers(2))
+        assert (await replay(handler), handler.finished) == ((1, 1), [0])
+        await stage.abort_transaction()
+
+
+@pytest.mark.parametrize("ending", ["commit", "abort"])
+@staged
+async def test_a_transaction_that_ends_after_the_committed_read_hides_no_receipt(script, monkeypatch, ending):
+    """The first letter's receipt lies behind the transaction, so the committed read has not seen it."""
+
+    async def end_transaction_and_read(*arguments):
+        await getattr(stage, f"{ending}_transaction")()
+        await asyncio.sleep(1)
+        await read_behind(*arguments)
+
+    await reject(script, 1)
+    read_behind = Replay._read_behind_open_transactions
+    async with transactional(script, "stage") as stage:
+        await stage.begin_transaction()
+        await stage.send_and_wait("dead", b"", headers=letter_headers(2))
+        assert await replayed() == [0]
+        monkeypatch.setattr(Replay, "_read_behind_open_transactions", end_transaction_and_read)
+        assert await replayed() == ([2] if ending == "commit" else [])
 
 
 @pytest.mark.slow

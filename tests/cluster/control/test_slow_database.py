@@ -14,7 +14,7 @@ from ottla.protocol.messages.produce import ProduceResponse
 from tests.cluster.control.harness import SHORT_LEASE, clustered
 from tests.support.batches import batch
 from tests.support.polling import until
-from tests.support.wire import produce_request
+from tests.support.wire import ACKS_ALL, produce_request
 
 pytestmark = pytest.mark.usefixtures("database_store")
 
@@ -192,11 +192,12 @@ async def impatient_leader(nodes):
     return node
 
 
+@pytest.mark.parametrize("acks", [1, ACKS_ALL])
 @clustered
-async def test_a_commit_that_hangs_does_not_collect_a_producers_attempts(nodes):
+async def test_a_commit_that_hangs_does_not_collect_a_producers_attempts(nodes, acks):
     node = await impatient_leader(nodes)
     async with running_commit(node, seconds=60) as connection:
-        response = await connection.request(produce_request({"t": {0: batch(b"v")}}), 12)
+        response = await connection.request(produce_request({"t": {0: batch(b"v")}}, acks=acks), 12)
         assert response.responses[0].partition_responses[0].error_code == NotLeaderOrFollower.code
     assert await node.wire.append("t", b"next") == 1
 
