@@ -175,7 +175,7 @@ def test_without_a_registry_the_console_says_how_to_get_one(ottla_broker, monkey
         async with visiting(ottla_broker.address, registry=url and RegistryTarget(url)) as client:
             assert await values(client, "/topics/t") == ["hex 00 00 00 00 01 02"]
             assert "how to get a registry" in (await client.get("/topics/t/records/0/0")).text
-            assert 'pip install ".[schemas]"' in (await client.get("/schemas")).text
+            assert 'pip install "/path/to/ottla[schemas]"' in (await client.get("/schemas")).text
 
     asyncio.run(check())
 

@@ -49,7 +49,7 @@ def test_without_the_extra_one_line_names_the_install_command(broker, tmp_path):
     ):
         code, message = refused(words)
         assert code == 2
-        assert re.fullmatch(r'ottla: .*pip install "\.\[schemas\]".*\n', message)
+        assert re.fullmatch(r"ottla: .*install with .*\[schemas\].*\n", message)
     assert not (tmp_path / "data").exists()
 
 

@@ -359,7 +359,7 @@ def test_the_libraries_are_imported_on_first_use_and_named_if_missing():
         from ottla.tables import read_topic
     """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
-    assert done.stderr.endswith('tables need pyarrow; install with pip install ".[tables]"\n')
+    assert "tables need pyarrow; install with " in done.stderr and "[tables]" in done.stderr
 
 
 def test_an_open_transaction_warns_only_if_it_ends_the_range_early(ottla_broker, fill, column, warned):

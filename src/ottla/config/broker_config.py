@@ -369,9 +369,9 @@ class BrokerConfig:
         from importlib.util import find_spec
 
         if not all(map(find_spec, ("asyncpg", "obstore"))):
-            raise ConfigError(
-                'ottla.cluster.database: needs asyncpg and obstore; install with pip install ".[cluster]"'
-            )
+            from ottla.system.extras import install_advice
+
+            raise ConfigError(f"ottla.cluster.database: needs asyncpg and obstore; {install_advice('cluster')}")
 
     def _check_size_cap(self) -> None:
         name = "ottla.cluster.max.total.bytes" if self.is_clustered else "ottla.log.max.total.bytes"

@@ -15,4 +15,6 @@ class MissingExtra(ImportError):
 def require_extra() -> None:
     """Raise `MissingExtra`, whose one line names the install command, unless the extra is installed."""
     if not all(map(find_spec, _MODULES)):
-        raise MissingExtra('schemas need further libraries; install with pip install ".[schemas]"')
+        from ottla.system.extras import install_advice  # slow to import
+
+        raise MissingExtra(f"schemas need further libraries; {install_advice('schemas')}")

@@ -10,4 +10,6 @@ from ottla.schemas.extra import MissingExtra
 def require_extra(module: str = "pyarrow") -> None:
     """Raise `MissingExtra`, whose one line names the install command, unless a module of the extra is installed."""
     if find_spec(module) is None:
-        raise MissingExtra(f'tables need {module}; install with pip install ".[tables]"')
+        from ottla.system.extras import install_advice  # slow to import
+
+        raise MissingExtra(f"tables need {module}; {install_advice('tables')}")

@@ -324,7 +324,7 @@ def test_an_export_is_read_by_duckdb_and_replaces_a_file_only_on_request(ottla):
 def test_a_missing_library_is_named(ottla, monkeypatch, words):
     monkeypatch.setitem(sys.modules, "pyarrow", None)
     result = ottla(*words)
-    assert (result.code, 'pip install ".[tables]"' in result.err) == (1, True)
+    assert (result.code, "[tables]" in result.err) == (1, True)
 
 
 def test_a_signal_during_an_export_leaves_no_file(ottla, monkeypatch, tmp_path):

@@ -30,7 +30,9 @@ def with_broker_settings(command: Callable[..., Coroutine[Any, Any, int]]) -> Ca
 
         settings = _read_settings(properties, overrides)
         if not all(map(find_spec, ("asyncpg", "obstore"))):
-            raise Refused('this command needs asyncpg and obstore; install with pip install ".[cluster]"')
+            from ottla.system.extras import install_advice
+
+            raise Refused(f"this command needs asyncpg and obstore; {install_advice('cluster')}")
         try:
             return await command(settings=settings, **arguments)
         except (ClusterError, MetadataRefused, StartError) as error:
