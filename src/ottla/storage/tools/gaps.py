@@ -6,7 +6,7 @@ records. A transaction that is open at a gap is therefore *in doubt*, unless the
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
@@ -61,11 +61,16 @@ class Gap:
         return range(self.invalid.first_offset, self.end_offset)
 
 
-def find_gaps(filesystem: FileSystem, directory: str, durable_offset: int, *, was_clean: bool) -> list[Gap]:
-    """Read a whole log, which should reach `durable_offset`. Raises `OSError`."""
+def find_gaps(
+    filesystem: FileSystem, directory: str, durable_offset: int, lost_segments: Collection[str], *, was_clean: bool
+) -> list[Gap]:
+    """Read a whole log, which should reach `durable_offset`. Raises `OSError`.
+
+    `lost_segments` has the paths of the segments that are known to be missing, rather than compacted away.
+    """
     bases = file_offsets(filesystem.list(directory), LOG_SUFFIX)
     stems = [f"{directory}/{format_offset(base_offset)}" for base_offset in bases]
-    finder = _GapFinder(filesystem, durable_offset, was_clean=was_clean)
+    finder = _GapFinder(filesystem, durable_offset, lost_segments, was_clean=was_clean)
     for stem, base_offset, following in zip(stems, bases, [*bases[1:], NO_FOLLOWING], strict=False):
         index = TransactionIndex(filesystem, stem + TXN_INDEX_SUFFIX, base_offset)
         aborts: list[AbortedTxn] = []
@@ -78,9 +83,12 @@ def find_gaps(filesystem: FileSystem, directory: str, durable_offset: int, *, wa
 
 
 class _GapFinder:
-    def __init__(self, filesystem: FileSystem, durable_offset: int, *, was_clean: bool) -> None:
+    def __init__(
+        self, filesystem: FileSystem, durable_offset: int, lost_segments: Collection[str], *, was_clean: bool
+    ) -> None:
         self._filesystem = filesystem
         self._durable_offset = durable_offset
+        self._lost_segments = lost_segments
         self._was_clean = was_clean
         self._gaps: list[Gap] = []
         self._open: dict[int, UnfinishedTransaction] = {}
@@ -112,10 +120,12 @@ class _GapFinder:
             self._check_boundary(Gap(path, missing, self._leader_epoch, following))
 
     def _check_boundary(self, gap: Gap) -> None:
-        """Count the offsets between two segments as lost if they held a marker. Otherwise they may be compacted."""
+        """Count the offsets between two segments as lost, unless compaction may have removed them."""
+        directory = gap.path.rpartition("/")[0]
+        is_known_loss = f"{directory}/{format_offset(gap.offsets.start)}{LOG_SUFFIX}" in self._lost_segments
         begun = {producer_id: txn.batches[0].base_offset for producer_id, txn in self._open.items()}
-        ended = ended_before(self._filesystem, gap.path.rpartition("/")[0], gap.end_offset, begun)
-        if ended:
+        ended = ended_before(self._filesystem, directory, gap.end_offset, begun)
+        if is_known_loss or ended:  # compaction keeps a marker as long as any batch of its transaction
             gap.in_doubt = [self._open.pop(producer_id) for producer_id in ended]
             self._gaps.append(gap)
 

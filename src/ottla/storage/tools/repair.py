@@ -9,7 +9,7 @@ log directory. The groups in that partition then lose their offsets.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
 from ottla.clock import SystemClock
@@ -70,12 +70,16 @@ def repair_partition(
     path: str,
     durable_offset: int = 0,
     *,
+    lost_segments: Collection[str] = (),
     was_clean: bool = False,
     was_running: bool = False,
     is_dry_run: bool = False,
     cuts_metadata: bool = False,
 ) -> list[Finding]:
     """Repair a partition whose records below `durable_offset` were acknowledged. An intact one is not modified.
+
+    `lost_segments` has the paths of the partition's segments that `find_missing` has reported. The repair gives up
+    their offsets, and removes their indexes, so that the loss is not reported again.
 
     Returns what was wrong and what is lost. A metadata log that has lost records is modified only with
     `cuts_metadata`. A dry run needs an overlay file system. Raises `KafkaStorageError`, `OSError`.
@@ -88,10 +92,10 @@ def repair_partition(
     if partition.topic == METADATA_TOPIC:
         return _repair_metadata(filesystem, path, found, may_cut=cuts_metadata) if found and not is_dry_run else found
     durable_offset = max(durable_offset, read_marked_offset(filesystem, path))
-    gaps = find_gaps(filesystem, path, durable_offset, was_clean=was_clean)
+    gaps = find_gaps(filesystem, path, durable_offset, lost_segments, was_clean=was_clean)
     edits = plan_edits(gaps)
     others = [finding for finding in found if not finding.path.endswith(LOG_SUFFIX)]
-    if is_dry_run or not (edits or others):
+    if is_dry_run or not (edits or others or lost_segments):
         return [*(edit.finding() for edit in edits), *others]
     filesystem.remove(f"{path}/{RESUME_POINTS}")
     write_marker(filesystem, path, durable_offset)
