@@ -92,6 +92,19 @@ def test_the_nightly_job_and_the_drill_work(host, request):
         assert ottla("consume", "parcels", "--until", "end", "-b", broker.address) == "one\ntwo\n"
 
 
+def test_one_partition_is_fetched_from_the_nightly_backup(host, request):
+    (fetch,) = host.blocks("repair.md", request)
+    host.shell("restic init")
+    with serving([OTTLA, "serve", "--data", host.data, "--listen", "127.0.0.1:0"]) as broker:
+        for topic in ("orders", "parcels"):
+            ottla("produce", topic, host.root / "lines", "-b", broker.address)
+        assert host.run_job()
+
+    host.shell(fetch.replace("/mnt/spare", "spare"))
+    (fetched,) = (host.root / f"spare{host.data}-backup").iterdir()
+    assert (fetched / f"{0:020}.log").read_bytes() == (host.data / f"orders-0/{0:020}.log").read_bytes()
+
+
 def test_only_a_whole_backup_that_has_left_the_host_succeeds_and_prunes(host):
     def is_alert_firing():
         metrics = dict(re.findall(r"(?m)^ottla_(\w*backup\w*)_timestamp_seconds (\S+)", get(broker, "/metrics").text))
