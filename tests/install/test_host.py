@@ -447,8 +447,8 @@ def test_a_wheel_needs_no_compiler_and_uninstalling_leaves_the_data(tmp_path, wi
     with booted(tmp_path, with_packages) as host:
         host.run(build.replace("OTTLA_COMPILE=1", f"OTTLA_COMPILE={os.environ.get('OTTLA_COMPILE', '1')}"))
         host.run("rm /usr/bin/*gcc* /usr/bin/cc /srv/wheels/setuptools-*; install -D -m 644 /dev/null " + SETTINGS)
-        host.run("cp dist/*.whl /tmp/ottla-0.1.0-py3-none-any.whl")
-        assert "expected a wheel named" in host.attempt("contrib/install --wheel /tmp/ottla-0.1.0-*").stderr
+        host.run("cp dist/*.whl dist/ottla-0.9.0-py3-none-any.whl")  # as an earlier installation has left it
+        assert "expected a wheel named" in host.attempt("contrib/install --wheel dist/ottla-0.9.0-*").stderr
         host.run("mount -t tmpfs -o size=100M tmpfs /opt")
         assert "free some space" in host.attempt(install).stderr
         host.run(f"umount /opt\n{install}")
