@@ -18,7 +18,6 @@ class Violation(Exception):
 
     def __init__(self, kind, detail):
         super().__init__(f"{kind}: {detail}")
-        self.kind = kind
 
 
 def require(condition, kind, *details):

@@ -42,7 +42,7 @@ _CHANGES = """select (select ottla.last_commit(id, seq) from ottla.lease where i
 
 
 class Timing(NamedTuple):
-    """Limits in seconds. The case of a planted fault raises the one that it depends on."""
+    """Limits in seconds. The case of a known hazard raises the one that it depends on."""
 
     patience: float = 60
     """For anything that must happen."""

@@ -5,15 +5,15 @@ import sys
 
 import pytest
 
-from tests.simulation.planted.catalog import SOURCE
 from tests.simulation.sweeps.scripts import CI_STEP, SCRIPTS
+from tests.support.pages import ROOT
 
 pytestmark = pytest.mark.slow
 
 
 def check_sweep(*arguments):
     command = [sys.executable, "-m", "tests.simulation.sweeps", *arguments]
-    result = subprocess.run(command, cwd=SOURCE.parent, capture_output=True, text=True, check=False)
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
 
 

@@ -1,0 +1,94 @@
+"""Plants a safeguard's fault in a copy of the source, and judges whether its test or seed catches the fault.
+
+One copy serves many entries, so Python compiles only the changed file again. The copy comes first in PYTHONPATH, ahead
+of a compiled installation, and the processes that a test starts inherit that path.
+
+A failure alone proves little, because a test can fail before it reaches the fault, or because the replacement is broken
+code. So the changed file leaves a mark when any process imports it, and the failure's text is checked too.
+"""
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from tests.safeguards.catalogue import PACKAGE, ROOT, SIMULATIONS
+
+FAILED_TEST = re.compile(r"^FAILED ", re.MULTILINE)
+FAILED_SEED = re.compile(r"^seed \d+ at \S+ s: Violation: ", re.MULTILINE)
+BROKEN_FAULT = re.compile(
+    r"NameError|ImportError|UnboundLocalError|SyntaxError|IndentationError"
+    r"|syntax error at|could not determine data type"  # from PostgreSQL
+    r"|outdated script"  # from a crash sweep
+)
+
+
+class SourceCopy:
+    """A copy of the package in `directory`, in which one fault at a time is planted."""
+
+    def __init__(self, directory, package=PACKAGE):
+        self._directory = Path(directory)
+        self._original = package
+        self._copy = shutil.copytree(package, self._directory / package.name, ignore=shutil.ignore_patterns("*.so"))
+
+    def why_missed(self, safeguard):
+        """Run the entry's test or seed with its fault. Return None if it fails as expected, and otherwise why not."""
+        # In the shared directory, pytest would delete other runs' files before its summary, and end if that fails.
+        with TemporaryDirectory(ignore_cleanup_errors=True) as scratch, self.planted(safeguard) as mark:
+            output = self.run_python(*_arguments(safeguard, scratch))
+            print(output)
+            return judge(safeguard, output, was_imported=mark.exists())
+
+    @contextmanager
+    def planted(self, safeguard):
+        """Plant the fault, and yield a path that exists once a process has imported the changed file."""
+        path = self._copy / safeguard.file
+        with TemporaryDirectory() as directory:
+            mark = Path(directory, "imported")
+            source = safeguard.disabled_in(path.read_text(encoding="utf-8"))
+            path.write_text(f"{source}\n__import__('os').makedirs({str(mark)!r}, exist_ok=True)\n", encoding="utf-8")
+            try:
+                yield mark
+            finally:
+                # This restores the file's time too, by which Python sees that the fault's bytecode is stale.
+                shutil.copy2(self._original / safeguard.file, path)
+
+    def run_python(self, *arguments):
+        """Run Python on the copy, and return all that it has printed."""
+        # A test that needs a bucket says so. The others are quicker without one.
+        environment = {"OTTLA_TEST_STORE": "database", **os.environ, "PYTHONPATH": str(self._directory)}
+        environment.pop("PYTHONDONTWRITEBYTECODE", None)
+        command = [sys.executable, *arguments]
+        done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
+        return done.stdout + done.stderr
+
+
+def _arguments(safeguard, scratch):
+    if safeguard.simulation:
+        return ["-m", SIMULATIONS[safeguard.simulation], str(safeguard.seed)]
+    options = ["-qx", "--tb=line", "--show-capture=no", "-pno:cacheprovider", f"--basetemp={scratch}"]
+    return ["-m", "pytest", *options, f"tests/{safeguard.test}"]
+
+
+def judge(safeguard, output, was_imported):
+    """Return None if `output` shows that the fault was caught, and otherwise why it does not."""
+    if not was_imported:
+        return "no process has imported the changed file"
+    if broken := BROKEN_FAULT.search(output):
+        return f"the replacement is broken ({broken[0]}); update `with`"
+    is_expected = safeguard.failure in output
+    if safeguard.simulation:
+        if FAILED_SEED.search(output) and is_expected:
+            return None
+        search = f"python -m tests.safeguards --search {shlex.quote(str(safeguard))}"
+        return f"seed {safeguard.seed} does not report {safeguard.failure!r}; find another seed with: {search}"
+    if "TimeLimitExceeded" in output:
+        return "the test hangs instead of failing"
+    if not FAILED_TEST.search(output):
+        return "the test does not fail"
+    return None if is_expected else f"the test fails, but not with {safeguard.failure!r}"

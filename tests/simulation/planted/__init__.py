@@ -1,1 +1,0 @@
-"""Faults that are planted in the source, to test that the simulation notices them."""
