@@ -4,14 +4,10 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Collection
-from typing import Final
 
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.listeners import ANY_ADDRESS, Listener
-from ottla.system.addresses import LOCAL_HOSTS, format_address
-
-IPV4_LOOPBACK: Final = "127.0.0.1"
-IPV6_LOOPBACK: Final = "::1"
+from ottla.system.addresses import IPV4_LOOPBACK, IPV6_LOOPBACK, LOCAL_HOSTS, format_address
 
 
 def client_listener(config: BrokerConfig, *, has_fixed_port: bool = False) -> Listener:

@@ -15,7 +15,8 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.listeners import Listener
 from ottla.dialects.kafka.admission import Interceptor
 from ottla.model import TopicPartition
-from ottla.testing.addresses import IPV4_LOOPBACK, client_address, client_listener
+from ottla.system.addresses import IPV4_LOOPBACK
+from ottla.testing.addresses import client_address, client_listener
 from ottla.testing.clock_skew import ClockSkew, ReadTime
 from ottla.testing.config import check_secure, parse_config, with_fixed_ports
 from ottla.testing.error_log import ErrorLog

@@ -6,13 +6,12 @@ import errno
 import socket
 import sys
 from collections.abc import Iterable
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 
 from ottla.dialects.listener import ProtocolListener
 from ottla.engines.base import StartError
-from ottla.system.addresses import format_address
+from ottla.system.addresses import IPV4_LOOPBACK, IPV6_LOOPBACK
 from ottla.system.system import CAN_SHARE_BOUND_PORTS, allow_rebinding
-from ottla.testing.addresses import IPV4_LOOPBACK, IPV6_LOOPBACK
 
 
 def check_free(ports: Iterable[int], usual_owner: str = "a Kafka container") -> None:
@@ -26,21 +25,6 @@ def check_free(ports: Iterable[int], usual_owner: str = "a Kafka container") -> 
     for port in ports:
         if any(_is_in_use(host, port) for host in hosts):
             raise StartError(f"port {port} is in use; stop the program that listens there, such as {usual_owner}")
-
-
-def listen_at_localhost(port: int) -> list[socket.socket]:
-    """Listen at 127.0.0.1 and, if the machine has IPv6, at ::1. Raises `StartError`."""
-    with ExitStack() as on_failure:
-        sockets = []
-        for host, family in ((IPV4_LOOPBACK, socket.AF_INET), (IPV6_LOOPBACK, socket.AF_INET6)):
-            try:
-                sockets.append(on_failure.enter_context(socket.create_server((host, port), family=family)))
-            except OSError as error:
-                lacks_ipv6 = host == IPV6_LOOPBACK and error.errno != errno.EADDRINUSE
-                if not lacks_ipv6:
-                    raise StartError(f"cannot listen at {format_address(host, port)}: {error.strerror}") from error
-        on_failure.pop_all()
-    return sockets
 
 
 def _is_in_use(host: str, port: int) -> bool:

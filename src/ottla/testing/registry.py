@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
-from contextlib import ExitStack, aclosing
+from contextlib import aclosing, closing
 from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
@@ -14,17 +14,17 @@ from starlette.types import Receive, Scope, Send
 
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.time_slices import Steps
+from ottla.engines.base import StartError
 from ottla.errors import BrokerNotAvailable
 from ottla.registry.app import CLIENT_DEFAULTS, Registry
 from ottla.registry.storage.broker_topic import BrokerTopic
-from ottla.testing.addresses import IPV4_LOOPBACK
 from ottla.testing.config import REGISTRY_HOSTS
 from ottla.testing.host import BrokerHost
 from ottla.testing.loop_thread import BrokerThread
 from ottla.testing.options import REGISTRY_CLIENT_ID
-from ottla.testing.ports import check_free, listen_at_localhost
+from ottla.testing.ports import check_free
 from ottla.web.http_server import serve_http
-from ottla.web.listening import url_of
+from ottla.web.listening import CannotListen, listen, url_of
 from ottla.web.logins import LoginListener
 from ottla.web.own_broker import login_listener
 
@@ -43,8 +43,8 @@ class RegistryHost:
         self._host = host
         self._listeners = _login_listeners(host)
         self._allowed_hosts = (*ALLOWED_HOSTS, *host.server.config.items(REGISTRY_HOSTS))
-        self._sockets = _listen(fixed_port)
-        self.url = url_of(self._sockets[0])
+        self._socket = _listen(fixed_port)
+        self.url = url_of(self._socket)
         self._thread = BrokerThread()
         self._generation = 0
         self._thread.run(self._start())
@@ -56,14 +56,12 @@ class RegistryHost:
 
     def close(self) -> None:
         """Call it without the host's lock, for which a request may be waiting."""
-        with ExitStack() as stack:
-            for listening in self._sockets:
-                stack.enter_context(listening)
+        with closing(self._socket):
             self._thread.close()
 
     async def _start(self) -> None:
         self._following = self._follow_new_registry()
-        self._serving = [asyncio.create_task(serve_http(self._respond, listening)) for listening in self._sockets]
+        self._serving = asyncio.create_task(serve_http(self._respond, self._socket))
 
     async def _replace_registry(self) -> None:
         self._following.cancel()
@@ -91,12 +89,15 @@ class RegistryHost:
         return await asyncio.to_thread(run)
 
 
-def _listen(fixed_port: int | None) -> list[socket.socket]:
+def _listen(fixed_port: int | None) -> socket.socket:
     """Clients get the URL of a free port from us, but they know a fixed port as one of `localhost`."""
     if fixed_port is None:
-        return [socket.create_server((IPV4_LOOPBACK, 0))]
+        return listen("the registry", "127.0.0.1:0")
     check_free([fixed_port], usual_owner="a schema registry's container")
-    return listen_at_localhost(fixed_port)
+    try:
+        return listen("the registry", f"localhost:{fixed_port}")
+    except CannotListen as error:  # for example, a port below 1024 needs a privilege
+        raise StartError(str(error)) from None
 
 
 def _login_listeners(host: BrokerHost) -> list[LoginListener]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 from typing import TYPE_CHECKING, Final
 
 from ottla.broker.runtime.loop import run_steps
@@ -13,8 +12,8 @@ from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.kafka.router import Router
 from ottla.engines.local import LocalEngine
 from ottla.server import Server, StartError
+from ottla.system.addresses import IPV6_LOOPBACK
 from ottla.system.system import CAN_SHARE_BOUND_PORTS
-from ottla.testing.addresses import IPV6_LOOPBACK
 from ottla.testing.error_log import ErrorLog
 from ottla.testing.faults.disk import ScratchDisk
 from ottla.testing.nodes.topology import NodeTopology
@@ -77,13 +76,12 @@ class ControlledServer(Server):
     async def _bind_ipv6_loopback(self) -> None:
         """Some clients try only the first address of `localhost`, which is ::1 on many machines."""
         for listener in [one for one in self.listeners if one.name == self.localhost_listener]:
-            twin = listener.duplicate()
             try:
-                await twin.bind(IPV6_LOOPBACK, listener.port)
+                twin = await listener.bind_ipv6_twin()
             except OSError as error:
-                if error.errno == errno.EADDRINUSE:
-                    raise StartError(f"port {listener.port} is in use at {IPV6_LOOPBACK}") from error
-                return  # this machine has no IPv6
+                raise StartError(f"port {listener.port} is in use at {IPV6_LOOPBACK}") from error
+            if twin is None:  # this machine has no IPv6
+                return
             self.listeners.append(twin)
             if self.nodes is not None:
                 self.nodes.add_twin(listener, twin)
