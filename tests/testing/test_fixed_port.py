@@ -6,10 +6,13 @@ import sys
 
 import pytest
 import yaml
+from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, load_pem_private_key, pkcs12
+from cryptography.x509 import load_pem_x509_certificate
 
 from ottla.cli.registry import run_command
 from ottla.client.sync import Admin
 from ottla.config.environment import apache_properties
+from ottla.security.tls.certificates import create_authority, issue_certificate
 from ottla.testing.fixed_port import FixedPortBroker
 from tests.support.pages import OTTLA, ROOT, left_to
 from tests.support.ports import find_free_port, is_open
@@ -37,7 +40,7 @@ def test_the_recipe_carries_over_the_settings_of_its_compose_file(capfd):
     compose, command = left_to(ROOT / "docs/testing/README.md", test)
     variables = yaml.safe_load(compose.text)["services"]["kafka"]["environment"]
     port = find_free_port()
-    _, *words, _ = shlex.split(command.text.replace("\\\n", "").replace("9092", str(port)))
+    words = recipe_options(command, port)
     overrides = {word.partition("=")[0]: word.partition("=")[2] for word in words if "=" in word}
     assert overrides.items() <= apache_properties({name: str(value) for name, value in variables.items()}).items()
     assert variables["KAFKA_CREATE_TOPICS"] in words
@@ -46,6 +49,50 @@ def test_the_recipe_carries_over_the_settings_of_its_compose_file(capfd):
     script = f"{topics} create new -b localhost:{port} && {topics} list -b localhost:{port}"
     assert run_command([*words, "sh", "-c", script]) == 0
     assert capfd.readouterr().out.endswith("new\t3\t1\norders\t6\t1\nprices\t1\t1\n")
+
+
+def recipe_options(block, port=9092):
+    """Return the words of the recipe's command between `ottla` and `--`."""
+    words = shlex.split(block.text.replace("\\\n", "").replace("9092", str(port)))
+    return words[1 : words.index("--")]
+
+
+def test_the_recipe_sets_the_suites_variable(capfd):
+    test = "tests/testing/test_fixed_port.py::test_the_recipe_sets_the_suites_variable"
+    (command,) = left_to(ROOT / "docs/testing/README.md", test)
+    assert run_command([*recipe_options(command), "printenv", "KAFKA_BROKERS"]) == 0
+    assert capfd.readouterr().out.startswith("127.0.0.1:")
+
+
+def test_the_recipe_keeps_the_containers_users_and_key_store(capfd, tmp_path, monkeypatch):
+    test = "tests/testing/test_fixed_port.py::test_the_recipe_keeps_the_containers_users_and_key_store"
+    (command,) = left_to(ROOT / "docs/testing/README.md", test)
+    monkeypatch.chdir(tmp_path)
+    module = "org.apache.kafka.common.security.plain.PlainLoginModule required"
+    (tmp_path / "jaas.conf").write_text(f'KafkaServer {{ {module} user_ann="secret"; }};')
+    authority = create_authority()
+    server = issue_certificate(authority, "broker", ["localhost"])
+    key = load_pem_private_key(server.key.encode(), None)
+    certificate = load_pem_x509_certificate(server.certificate.encode())
+    password = BestAvailableEncryption(b"changeit")
+    store = pkcs12.serialize_key_and_certificates(b"broker", key, certificate, None, password)
+    (tmp_path / "kafka.keystore.p12").write_bytes(store)
+    (tmp_path / "ca.pem").write_text(authority.certificate)
+    (tmp_path / "client.properties").write_text(
+        "security.protocol=SASL_SSL\nsasl.mechanism=PLAIN\nssl.truststore.type=PEM\nssl.truststore.location=ca.pem\n"
+        f'sasl.jaas.config={module} username="ann" password="secret";\n'
+    )
+    port = find_free_port()
+    create = [*OTTLA, "topics", "create", "t", "-b", f"localhost:{port}", "--config", "client.properties"]
+    assert run_command([*recipe_options(command, port), *create]) == 0
+    assert "without effect" not in capfd.readouterr().err
+
+
+def test_a_taken_port_in_a_setting_gets_no_advice_that_is_meant_for_serve(capfd):
+    with socket.create_server(("127.0.0.1", port := find_free_port())):
+        assert run_command(shlex.split(f"run -o listeners=PLAINTEXT://127.0.0.1:{port} echo ran")) == 1
+    out, err = capfd.readouterr()
+    assert out == "" and "in use" in err and "--listen" not in err
 
 
 def test_a_second_run_starts_although_connections_of_the_first_linger():
