@@ -1,26 +1,19 @@
-"""Chromium, and the consoles that it visits. CHROMIUM names the browser if it is not `chromium` on PATH."""
+"""Chromium, and the consoles that it visits."""
 
 import os
-import shutil
 
 import pytest
-from playwright.sync_api import expect, sync_playwright
 
 from ottla.client import ProducerSettings
 from ottla.client.sync import Admin, Producer
+from tests.support.browser import chromium
 from tests.support.web import serve_with_http, standalone_console
 
-TIMEOUT_MS = 30_000
 
-
-@pytest.fixture(scope="module")  # Playwright occupies the thread's event loop, which other modules need
+@pytest.fixture(scope="module")
 def browser():
-    executable = shutil.which(os.environ.get("CHROMIUM", "chromium"))
-    assert executable, "install Chromium, or set CHROMIUM"
-    expect.set_options(timeout=TIMEOUT_MS)
-    with sync_playwright() as playwright:
-        flags = ["--disable-gpu", "--disable-quic", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
-        yield playwright.chromium.launch(executable_path=executable, args=flags)
+    with chromium() as started:
+        yield started
 
 
 @pytest.fixture

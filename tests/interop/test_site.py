@@ -1,0 +1,98 @@
+"""The manual's site, built by its real generator and visited in Chromium. `make site` installs the generator."""
+
+import re
+import subprocess
+import threading
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.support.browser import chromium
+from tests.support.pages import ROOT
+
+PHONE = {"width": 390, "height": 800}
+
+
+def build(root):
+    command = [ROOT / ".venv-site/bin/python", "-m", "tools.site", root]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+
+
+@pytest.fixture(scope="module")
+def address():
+    """The site's address. It has a path, as on GitHub Pages."""
+    built = build(ROOT)
+    assert built.returncode == 0, built.stderr
+    handler = partial(SimpleHTTPRequestHandler, directory=ROOT / "build/site")
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        threading.Thread(target=server.serve_forever).start()
+        yield f"http://127.0.0.1:{server.server_port}/html/"
+        server.shutdown()
+
+
+@pytest.fixture(scope="module")
+def browser():
+    with chromium() as started:
+        yield started
+
+
+@pytest.fixture
+def page(browser, address):
+    """A page that fails the test on a script error, a missing file, or a request for anything outside the site."""
+    faults = []
+    with browser.new_context(base_url=address) as context:
+        context.on("request", lambda request: request.url.startswith(address) or faults.append(request.url))
+        context.on("response", lambda response: response.status >= 400 and faults.append(response.url))
+        context.on("weberror", lambda error: faults.append(error.error.message))
+        yield context.new_page()
+    assert faults == []
+
+
+@pytest.mark.parametrize("target", ["no.md", "#no", "../CHANGELOG.md#no"])
+def test_a_broken_link_or_anchor_fails_the_build(tmp_path, target):
+    (tmp_path / "docs").mkdir()
+    (tmp_path / "docs/index.md").write_text(f"# Manual\n\n[good](../CHANGELOG.md#changes) [bad]({target})\n")
+    (tmp_path / "CHANGELOG.md").write_text("# Changes\n")
+    built = build(tmp_path)
+
+    assert built.returncode == 1
+    assert re.search("lead to no file|anchor does not exist", built.stderr), built.stderr
+
+
+def test_a_diagram_is_drawn_and_fits_a_phone(page):
+    page.set_viewport_size(PHONE)
+    page.goto("how-it-works/")
+
+    expect(page.locator("div.mermaid")).to_be_visible()
+    assert page.evaluate("document.documentElement.scrollWidth") <= PHONE["width"]
+
+
+def test_callouts_and_pictures_are_shown(page):
+    page.goto("operations/backup/")
+    expect(page.locator(".admonition.warning").first).to_be_visible()
+    page.goto("data/console/")
+    assert page.locator("article img").first.evaluate("picture => picture.naturalWidth") > 0
+
+
+def test_a_link_to_a_folder_leads_to_its_source_files(page):
+    page.goto("repository/examples/fastapi_shop/")
+    page.locator("article").get_by_role("link", name="worker.py").click()
+
+    expect(page.locator("article pre")).to_have_text((ROOT / "examples/fastapi_shop/worker.py").read_text())
+
+
+def test_the_search_finds_guides_for_everyday_words_and_the_reference_for_names(page):
+    first_results = {
+        "transactions": "client/transactions/",
+        "backup": "operations/",
+        "How do I rewind my groups?": "data/topics/",
+        "retention.ms": "reference/settings/.*#retentionms",
+        "GroupSettings": "reference/python/ottla.client/.*#groupsettings",
+    }
+    page.goto("")
+    page.locator(".md-search__button").click()
+    for query, location in first_results.items():
+        page.get_by_role("combobox").fill(query)
+        expect(page.get_by_role("option").first).to_have_attribute("href", re.compile(f"/html/{location}"))
