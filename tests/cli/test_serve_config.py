@@ -8,11 +8,14 @@ import subprocess
 import pytest
 
 from ottla._build import build_kind
+from ottla.cli.serve import volumes
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_config
+from ottla.client import sync
 from ottla.config import container
 from ottla.config.declared_topics import parse_declared_topics
 from ottla.config.values import ConfigError
+from ottla.errors import ClusterAuthorizationFailed
 from tests.support.pages import ROOT
 from tests.support.process import READY, command, launched, refused, started
 
@@ -24,6 +27,7 @@ ENTRYPOINT = re.search(r'exec ottla serve (.*) "\$@"', (ROOT / "contrib/entrypoi
 def configure(monkeypatch, tmp_path):
     monkeypatch.setattr(container, "MOUNTED_PROPERTIES", str(tmp_path / "mounted.properties"))
     monkeypatch.setattr(container, "SECRETS", str(tmp_path))
+    monkeypatch.setattr(volumes, "IMAGE_PATHS", ())
 
     def configure(*words, **environment):
         with monkeypatch.context() as patch:
@@ -217,11 +221,9 @@ def test_one_node_of_a_kafka_cluster_is_refused(configure, tmp_path, environment
     configure("--read-only", tmp_path, **environment)
 
 
-def test_reliance_on_bitnami_defaults_is_reported(configure, tmp_path, monkeypatch):
-    monkeypatch.setattr(container, "BITNAMI_VOLUME", str(tmp_path))
-    certificates, volume = configure(*ENTRYPOINT, KAFKA_CFG_LISTENERS="SSL://:9092").warnings
-    assert "KAFKA_TLS_CLIENT_AUTH" in certificates
-    assert "KAFKA_CFG_LOG_DIRS" in volume
+def test_reliance_on_bitnamis_default_for_client_certificates_is_reported(configure):
+    (warning,) = configure(*ENTRYPOINT, KAFKA_CFG_LISTENERS="SSL://:9092").warnings
+    assert "KAFKA_TLS_CLIENT_AUTH" in warning
 
 
 def test_several_voters_are_tolerated_only_for_data_that_ottla_wrote(configure, tmp_path):
@@ -308,25 +310,114 @@ def test_variables_of_kubernetes_and_the_jvm_are_not_reported(configure):
         environment |= {f"{service}_{link}": "1" for link in (*links, "PORT_9092_TCP_PORT")}
         environment |= dict.fromkeys((f"{service}_PORT", f"{service}_PORT_9092_TCP"), "tcp://10.0.0.1:9092")
     assert configure(*ENTRYPOINT, **environment).warnings == []
-    assert "KAFKA_PORT names no setting" in configure(*ENTRYPOINT, KAFKA_PORT="9094").warnings[0]
+    assert configure(*ENTRYPOINT, KAFKA_PORT="9094").warnings == ["without effect here: KAFKA_PORT"]
+
+
+NOT_NEAR_MISSES = (
+    "KAFKA_CONFLUENT_LICENSE_TOPIC_REPLICATION_FACTOR",
+    "KAFKA_CONFLUENT_TRANSACTION_STATE_LOG_REPLICATION_FACTOR",
+    "KAFKA_MAX_REQUEST_SIZE",
+    "KAFKA_REST_BOOTSTRAP_SERVERS",
+    "KAFKA_REST_SSL_TRUSTSTORE_LOCATION",
+    "KAFKA_CFG_ZOOKEEPER_SESSION_TIMEOUT_MS",
+    "KAFKA_INTER_BROKER_USER",
+    "KAFKA_SECURITY_PROTOCOL",
+)
+
+
+def test_variables_that_need_no_action_share_one_line_in_the_image(configure):
+    needless = dict.fromkeys((*NOT_NEAR_MISSES, "KAFKA_KRAFT_CLUSTER_ID", "KAFKA_ADVERTISED_HOST_NAME"), "1")
+    typo, ours, others = configure(
+        *ENTRYPOINT,
+        KAFKA_ADVERTISED_LISTENERS="PLAINTEXT://kafka:9092",
+        KAFKA_BOKER_ID="2",
+        KAFKA_OTTLA_INVENTED="1",
+        KAFKA_NUM_IO_THREADS="8",
+        **needless,
+    ).warnings
+    assert typo == "KAFKA_BOKER_ID names no setting and has no effect; did you mean broker.id?"
+    assert ours == "KAFKA_OTTLA_INVENTED names no setting and has no effect"
+    assert others == f"without effect here: num.io.threads, {', '.join(needless)}"
+
+
+@pytest.mark.parametrize("variable", NOT_NEAR_MISSES)
+def test_only_a_near_miss_draws_a_suggestion_outside_the_image(configure, variable):
+    name = variable.removeprefix("KAFKA_").removeprefix("CFG_").lower().replace("_", ".")
+    warnings = configure("-o", f"{name}=1", **{variable: "1"}).warnings
+    assert f"{name} is not a setting and has no effect" in warnings
+    assert "did you mean" not in "".join(warnings)
+
+
+@pytest.mark.parametrize("variable", ["KAFKA_ZOOKEEPER_CONNECT", "KAFKA_CFG_ZOOKEEPER_CONNECT"])
+def test_a_file_for_zookeeper_gets_new_topics_at_once_in_the_image(configure, variable):
+    def is_at_once(*words, **others):
+        return configure(*words, **{variable: "keeper:2181"}, **others).boolean("ottla.auto.create.topics.at.once")
+
+    assert is_at_once(*ENTRYPOINT)
+    assert not is_at_once()
+    assert not is_at_once(*ENTRYPOINT, KAFKA_OTTLA_AUTO_CREATE_TOPICS_AT_ONCE="false")
+    assert not is_at_once(*ENTRYPOINT, KAFKA_OTTLA_AUTO_CREATE_TOPICS_DELAY_MS="100")
+    assert not configure(*ENTRYPOINT, **{variable: ""}).boolean("ottla.auto.create.topics.at.once")
+
+
+@pytest.mark.parametrize("words", [(), ENTRYPOINT])
+@pytest.mark.parametrize("variable", ["KAFKA_ZOOKEEPER_CONNECT", "KAFKA_CFG_ZOOKEEPER_CONNECT"])
+def test_zookeeper_is_named_once(configure, words, variable):
+    (warning,) = configure(*words, **{variable: "keeper:2181"}).warnings
+    assert warning.lower().count("zookeeper") == 1
+    assert "this broker runs on its own" in warning
 
 
 @pytest.mark.parametrize(
-    ("volume", "directory"),
+    ("variables", "port", "advertised"),
     [
-        ("/var/lib/kafka/data", "/var/lib/kafka/data"),
-        ("/var/lib/kafka", "/var/lib/kafka/data"),
-        ("/tmp/kraft-combined-logs", "/tmp/kraft-combined-logs"),
-        ("/bitnami", "/bitnami/kafka/data"),
+        ("ADVERTISED_HOST_NAME=kafka", 9092, "kafka:9092"),
+        ("CFG_ADVERTISED_HOST_NAME=::1", 9092, "[::1]:9092"),
+        ("ADVERTISED_PORT=19092", 9092, "localhost:19092"),
+        ("ADVERTISED_HOST_NAME=kafka ADVERTISED_PORT=19092", 9092, "kafka:19092"),
+        ("ADVERTISED_HOST_NAME=kafka PORT=9094", 9094, "kafka:9094"),
+        ("ADVERTISED_HOST_NAME=kafka PORT=tcp://10.0.0.1:9094", 9092, "kafka:9092"),
     ],
 )
-def test_an_unused_volume_on_kafkas_data_path_is_reported(configure, monkeypatch, volume, directory):
-    monkeypatch.setattr("os.path.ismount", {"/", "/tmp", "/var/lib", volume}.__contains__)
-    assert configure(*ENTRYPOINT).warnings == [
-        f"the volume in {volume} is not used: data is written to /var/lib/ottla; set KAFKA_LOG_DIRS={directory}"
-    ]
-    assert configure(*ENTRYPOINT, KAFKA_LOG_DIRS=f"{volume}-other").warnings != []
-    assert configure(*ENTRYPOINT, KAFKA_LOG_DIRS=directory).warnings == configure().warnings == []
+def test_the_old_variables_give_the_address_if_no_listeners_are_set(configure, variables, port, advertised):
+    config = configure(*ENTRYPOINT, **dict(f"KAFKA_{item}".split("=") for item in variables.split()))
+    assert addresses(config) == (f"PLAINTEXT://0.0.0.0:{port}", f"PLAINTEXT://{advertised}")
+    assert config.warnings == []
+
+
+@pytest.mark.parametrize(
+    ("host", "others", "advertised"),
+    [
+        ("kafka", {"KAFKA_LISTENERS": "SSL://:9093"}, "SSL://:9093"),
+        ("0.0.0.0", {}, "PLAINTEXT://localhost:9092"),
+        ("${HOST}", {}, "PLAINTEXT://localhost:9092"),
+    ],
+)
+def test_an_advertised_host_name_that_does_not_apply_is_reported(configure, host, others, advertised):
+    config = configure(*ENTRYPOINT, KAFKA_ADVERTISED_HOST_NAME=host, **others)
+    assert addresses(config)[1] == advertised
+    assert config.warnings == ["KAFKA_ADVERTISED_HOST_NAME has no effect; set KAFKA_ADVERTISED_LISTENERS"]
+
+
+def test_the_id_of_kafka_storage_format_applies_only_to_a_new_directory(configure, tmp_path):
+    def cluster_id():
+        config = configure("--container", tmp_path, OTTLA_FORMAT_CLUSTER_ID=CLUSTER_ID)
+        assert config.warnings == []
+        return config.text("ottla.cluster.id")
+
+    assert cluster_id() == CLUSTER_ID
+    (tmp_path / "meta.properties").write_text("node.id=1")
+    assert cluster_id() is None
+
+
+@pytest.mark.parametrize("name", ["authorizer.AclAuthorizer", "auth.SimpleAclAuthorizer"])
+def test_zookeepers_authorizers_enforce_acls(tmp_path, name):
+    with (
+        started(tmp_path, f"authorizer.class.name=kafka.security.{name}") as broker,
+        sync.Admin(broker.address) as admin,
+        pytest.raises(ClusterAuthorizationFailed),
+    ):
+        admin.acls.describe()
 
 
 def test_a_broker_without_a_console_says_how_to_get_one(tmp_path):

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from ottla.acls import parse_super_users
@@ -36,6 +36,8 @@ from ottla.config.values import UNRESOLVED_PLACEHOLDER, ConfigError, Value
 __all__ = ["BrokerConfig", "ConfigError", "environment_properties", "is_known_setting", "parse_overrides"]
 
 STANDARD_AUTHORIZER: Final = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+ZOOKEEPER_AUTHORIZERS: Final = ("kafka.security.authorizer.AclAuthorizer", "kafka.security.auth.SimpleAclAuthorizer")
+"""They follow the same rules as the standard one, and differ only in where Kafka stored the ACLs."""
 ADVERTISED: Final = "advertised.listeners"
 INTER_BROKER_LISTENER: Final = "inter.broker.listener.name"
 INTER_BROKER_PROTOCOL: Final = "security.inter.broker.protocol"
@@ -43,6 +45,7 @@ EVERY_DIRECTORY: Final = "*"
 LAST_CODEC: Final = 4
 """zstd; the codecs are numbered as in a batch's attributes."""
 PER_IP_OVERRIDES: Final = "max.connections.per.ip.overrides"
+_WITHOUT_EFFECT: Final = "without effect here: "
 _OVERRIDE: Final = r"\[?(?P<host>[0-9a-zA-Z%._:-]+?)\]?\s*:\s*(?P<limit>-?[0-9]{1,9})"
 
 
@@ -126,11 +129,19 @@ class BrokerConfig:
         config = cls(raw, values, warnings)
         config._parse_listeners()
         config._check_custom_classes()
-        if ignored := ignored_settings(properties, config.listeners):  # one line, since a Kafka file has many
-            warnings.append(f"without effect here: {', '.join(ignored)}")
+        config.warn_of_ignored(ignored_settings(properties, config.listeners))
         config._check_consistency()
         warnings.extend(placeholder_warnings(raw))
         return config
+
+    def warn_of_ignored(self, names: Sequence[str]) -> None:
+        """Add names to the warning that lists what has no effect. It is one line, since a Kafka file has many."""
+        for index, warning in enumerate(self.warnings):
+            if warning.startswith(_WITHOUT_EFFECT):
+                self.warnings[index] = ", ".join([warning, *names])
+                return
+        if names:
+            self.warnings.append(_WITHOUT_EFFECT + ", ".join(names))
 
     def with_changes(self, changes: Mapping[str, str]) -> BrokerConfig:
         """Return a copy with dynamic settings applied.
@@ -406,7 +417,7 @@ class BrokerConfig:
 
     def _check_authorizer(self) -> None:
         authorizer = self.text("authorizer.class.name")
-        if authorizer and authorizer != STANDARD_AUTHORIZER:
+        if authorizer and authorizer not in (STANDARD_AUTHORIZER, *ZOOKEEPER_AUTHORIZERS):
             raise ConfigError(
                 f"authorizer.class.name: the Java class {authorizer} cannot run here; use {STANDARD_AUTHORIZER}"
             )

@@ -52,8 +52,9 @@ KAFKA_BROKER_SETTINGS: Final = table(
     Setting("alter.log.dirs.replication.quota.window.size.seconds", INT, 1, at_least(1), LOW, READ_ONLY,
             doc="Duration in seconds of one quota sample. " + notes.ONE_REPLICA),
     Setting("authorizer.class.name", STRING, "", Text(), LOW, READ_ONLY,
-            doc="Set to `org.apache.kafka.metadata.authorizer.StandardAuthorizer` to enforce ACLs. Other classes "
-                "fail startup."),
+            doc="Set to `org.apache.kafka.metadata.authorizer.StandardAuthorizer` to enforce ACLs. ZooKeeper's "
+                "`kafka.security.authorizer.AclAuthorizer` and `kafka.security.auth.SimpleAclAuthorizer` mean the "
+                "same. Other classes fail startup."),
     Setting("auto.create.topics.enable", BOOLEAN, True, None, HIGH, READ_ONLY,
             doc="Whether a Metadata request creates a missing topic, if the client allows it."),
     Setting("auto.leader.rebalance.enable", BOOLEAN, True, None, HIGH, READ_ONLY,
@@ -840,7 +841,8 @@ OTTLA_SETTINGS: Final = table(
     Setting("ottla.auto.create.topics.at.once", BOOLEAN, False, None, LOW, READ_ONLY,
             doc="Describe an auto-created topic in the Metadata response that creates it. By default that response "
                 "reports the topic as unknown, as in Kafka, and some clients then give up. Overrides "
-                "`ottla.auto.create.topics.delay.ms`."),
+                "`ottla.auto.create.topics.delay.ms`. If neither is set, it is on in a container that has the variable "
+                "`KAFKA_ZOOKEEPER_CONNECT` or `KAFKA_CFG_ZOOKEEPER_CONNECT`."),
     Setting("ottla.auto.create.topics.delay.ms", INT, 0, at_least(0), LOW, READ_ONLY,
             doc="How long Metadata still reports an auto-created topic as unknown, as Kafka does for some "
                 "milliseconds. With 0, only the request that creates it gets that response."),

@@ -1,26 +1,24 @@
-"""The conventions of the apache/kafka image, so that its compose files work with `ottla serve --container`."""
+"""The conventions of Kafka's images, so that their compose files work with `ottla serve --container`."""
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping
 from typing import Final
 
+from ottla.config.environment import either_spelling
+from ottla.config.listeners import parse_listeners
 from ottla.config.values import ConfigError
 from ottla.model import parse_uuid
 
 MOUNTED_PROPERTIES: Final = "/mnt/shared/config/server.properties"
 SECRETS: Final = "/etc/kafka/secrets"
-BITNAMI_VOLUME: Final = "/bitnami"
-KAFKA_LOG_DIRS: Final = (
-    "/var/lib/kafka/data",
-    "/tmp/kraft-combined-logs",
-    "/tmp/kafka-logs",
-    "/bitnami/kafka/data",
-    "/kafka/kafka-logs",
-)
-"""Where the images of Apache, Confluent, Bitnami and wurstmeister store data."""
+FORMAT_CLUSTER_ID: Final = "OTTLA_FORMAT_CLUSTER_ID"
+"""The variable in which the image's `kafka-storage format` passes on the id for a new log directory."""
+
+_DEFAULT_PORT: Final = "9092"
+_AT_ONCE: Final = "ottla.auto.create.topics.at.once"
 
 
 def cluster_id_properties(environment: Mapping[str, str], *, is_container: bool) -> dict[str, str]:
@@ -60,33 +58,45 @@ def _read_password(path: str) -> str:
         raise ConfigError(f"the password file {path} is not valid UTF-8") from None
 
 
-def unused_volumes(log_dirs: Sequence[str]) -> Iterator[tuple[str, str]]:
-    """Yield each volume on one of `KAFKA_LOG_DIRS` that has none of `log_dirs`, and that log directory."""
-    used = [os.path.join(os.path.realpath(path), "") for path in log_dirs]
-    for directory in KAFKA_LOG_DIRS:
-        volume = directory
-        while "kafka" in volume or "kraft" in volume or volume == BITNAMI_VOLUME:  # not /tmp or /var/lib
-            if os.path.ismount(volume):
-                if not any(path.startswith(os.path.join(volume, "")) for path in used):
-                    yield volume, directory
-                break
-            volume = os.path.dirname(volume)
+def address_properties(configured: Mapping[str, str], environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the listeners for `ADDRESS_VARIABLES`. Returns none if listeners are set, or the address is unusable.
+
+    As in Kafka before 3.0, the advertised port is only what clients are told. The broker listens on `KAFKA_PORT`.
+    """
+    host = either_spelling(environment, "ADVERTISED_HOST_NAME")
+    advertised_port = either_spelling(environment, "ADVERTISED_PORT")
+    if not (host or advertised_port) or {"listeners", "advertised.listeners"} & configured.keys():
+        return {}
+    port = either_spelling(environment, "PORT")
+    if not port.isdecimal():  # for a service named kafka, Kubernetes sets KAFKA_PORT=tcp://...
+        port = _DEFAULT_PORT
+    bound = f"PLAINTEXT://0.0.0.0:{port}"
+    advertised = f"PLAINTEXT://{host or 'localhost'}:{advertised_port or port}"
+    try:
+        parse_listeners("listeners", [bound], {"PLAINTEXT": "PLAINTEXT"})
+        (address,) = parse_listeners("advertised.listeners", [advertised], {"PLAINTEXT": "PLAINTEXT"})
+    except ConfigError:
+        return {}
+    return {} if address.binds_any_address else {"listeners": bound, "advertised.listeners": str(address)}
 
 
-def container_defaults(configured: Mapping[str, str], environment: Mapping[str, str], log_dir: str) -> dict[str, str]:
-    """Return the log directory and listeners of the image, as far as `configured` has none."""
-    defaults = {}
+def listener_properties(configured: Mapping[str, str], environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the settings that complete the `configured` listeners. By default, the broker binds all addresses."""
+    properties = {}
     if "advertised.listeners" in configured:
-        defaults["advertised.listeners"] = _without_final_comma(configured["advertised.listeners"])
-    if not {"log.dirs", "log.dir"} & configured.keys():
-        defaults["log.dirs"] = log_dir
+        properties["advertised.listeners"] = _without_final_comma(configured["advertised.listeners"])
     if "listeners" not in configured:
         advertised = _without_final_comma(environment.get("KAFKA_ADVERTISED_LISTENERS", ""))
-        advertised = advertised or "PLAINTEXT://localhost:9092"
-        defaults["listeners"] = re.sub(r"://[^,]*:", "://0.0.0.0:", advertised)
-        if "advertised.listeners" not in configured:
-            defaults["advertised.listeners"] = advertised
-    return defaults
+        advertised = advertised or f"PLAINTEXT://localhost:{_DEFAULT_PORT}"
+        properties["listeners"] = re.sub(r"://[^,]*:", "://0.0.0.0:", advertised)
+        properties.setdefault("advertised.listeners", advertised)
+    return properties
+
+
+def zookeeper_defaults(configured: Mapping[str, str], environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the defaults for a file that was written for ZooKeeper, whose clients expect a new topic at once."""
+    has_chosen = _AT_ONCE in configured or "ottla.auto.create.topics.delay.ms" in configured
+    return {_AT_ONCE: "true"} if either_spelling(environment, "ZOOKEEPER_CONNECT") and not has_chosen else {}
 
 
 def _without_final_comma(listeners: str) -> str:

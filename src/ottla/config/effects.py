@@ -29,6 +29,10 @@ REFUSED: Final = {
 PLAINLY_EFFECTIVE: Final = frozenset({"listeners", "log.dirs", "ottla.flush.policy"})
 """Settings used without a configuration file. Listing them avoids importing all settings tables at startup."""
 OTTLA_PREFIX: Final = "ottla."
+_TYPO_SIMILARITY: Final = 0.9
+_RELATED_SIMILARITY: Final = 0.8
+_WORD_SIMILARITY: Final = 0.75
+_TIME_UNITS: Final = ("ms", "seconds", "minutes", "hours", "days")
 _HTTPS: Final = "HTTPS"
 _FOR_CLIENT_CERTIFICATES: Final = ("ssl.client.auth", "ssl.principal.", "ssl.truststore.")
 _MECHANISMS: Final = "sasl.enabled.mechanisms"
@@ -47,6 +51,29 @@ def similar_setting(name: str, min_similarity: float = 0.85) -> str | None:
     meant = {setting.name: setting.synonyms[0].name for setting in TOPIC_SETTINGS.values() if setting.synonyms}
     meant |= {setting: setting for setting in BROKER_SETTINGS}
     return next(map(meant.get, difflib.get_close_matches(name.lower(), meant, n=1, cutoff=min_similarity)), None)
+
+
+def near_miss(name: str) -> str | None:
+    """Return the broker setting that `name` evidently means: it has a typing error, or lacks a word or the right unit.
+
+    Similar letters are not enough. `zookeeper.session.timeout.ms` does not mean `broker.session.timeout.ms`.
+    """
+    prefix, _, setting = name.lower().partition(".")
+    if setting in BROKER_SETTINGS:  # any other prefix names another program, as in rest.ssl.keystore.location
+        return setting if prefix in ("ottla", "kafka", "log") else None
+    if mistyped := similar_setting(name, _TYPO_SIMILARITY):
+        return mistyped
+    similar = similar_setting(name, _RELATED_SIMILARITY)
+    if similar is None or "." not in name:
+        return None
+    words = [word for word in name.lower().split(".") if word not in _TIME_UNITS]
+    return similar if all(_is_among(word, similar.split(".")) for word in words) else None
+
+
+def _is_among(word: str, words: Sequence[str]) -> bool:
+    import difflib  # slow to import, and only needed for a typo
+
+    return bool(difflib.get_close_matches(word, words, n=1, cutoff=_WORD_SIMILARITY))
 
 
 def misplaced_setting(name: str) -> str | None:
@@ -70,7 +97,7 @@ def unknown_setting(name: str) -> str:
     prefixed = OTTLA_PREFIX + name.lower()
     if prefixed in OTTLA_TOPIC_SETTINGS:
         return f"{name} is not a setting and has no effect; did you mean {prefixed}, which is set on a topic?"
-    if similar := prefixed if prefixed in OTTLA_SETTINGS else similar_setting(name):
+    if similar := prefixed if prefixed in OTTLA_SETTINGS else near_miss(name):
         return f"{name} is not a setting and has no effect; did you mean {similar}?"
     return STRAY_LINE if may_be_secret(name) else f"{name} is not a setting and has no effect"
 

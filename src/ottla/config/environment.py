@@ -6,11 +6,13 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from ottla.config.effects import OTTLA_PREFIX, is_known_setting, similar_setting
+from ottla.config.effects import OTTLA_PREFIX, is_known_setting, near_miss
 
 APACHE_PREFIX: Final = "KAFKA_"
 BITNAMI_PREFIX: Final = "KAFKA_CFG_"
 JAAS_OPTION: Final = "-Djava.security.auth.login.config="
+ADDRESS_VARIABLES: Final = r"KAFKA_(CFG_)?(ADVERTISED_HOST_NAME|ADVERTISED_PORT|PORT)"
+"""They gave a broker's address before Kafka had listeners."""
 
 _MARKS: Final = {"_": ".", "__": "_", "___": "-"}
 _SECURITY_WORDS: Final = (
@@ -20,20 +22,28 @@ _SECRET_FILES: Final = r"KAFKA_SSL_((KEY|TRUST)STORE_(FILENAME|CREDENTIALS)|KEY_
 _KUBERNETES_LINK: Final = r"\w+_(SERVICE_(HOST|PORT(_\w+)?)|PORT_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)"
 """Kubernetes injects these for every service of the namespace, and `NAME_PORT=tcp://...`."""
 _NOT_SETTINGS: Final = (
-    r"KAFKA_((\w+_)?OPTS|(JMX|LOG4J|TOOLS_LOG4J)_\w+|HOME|VERSION|DEBUG|ENABLE_KRAFT|ZOOKEEPER_CONNECT"
-    r"|CREATE_TOPICS(_SEPARATOR)?)"
+    r"KAFKA_((\w+_)?OPTS|(JMX|LOG4J|TOOLS_LOG4J)_\w+|HOME|VERSION|DEBUG|ENABLE_KRAFT|CREATE_TOPICS(_SEPARATOR)?)"
 )
 """Variables of the JVM and of the images' scripts, and those that are read elsewhere."""
-_EVIDENT_SIMILARITY: Final = 0.8
-_NEAREST_SIMILARITY: Final = 0.65
+_NO_SETTING: Final = "names no setting and has no effect"
+_ADVERTISE: Final = "set KAFKA_ADVERTISED_LISTENERS"
+_CREATE_USERS: Final = "create users with ottla.scram.initial.users or sasl.jaas.config"
 _REMEDIES: Final = {
-    "KAFKA_ADVERTISED_HOST_NAME": "set KAFKA_ADVERTISED_LISTENERS",
-    "KAFKA_ADVERTISED_PORT": "set KAFKA_ADVERTISED_LISTENERS",
-    "KAFKA_CLIENT_USERS": "create users with ottla.scram.initial.users or sasl.jaas.config",
-    "KAFKA_CERTIFICATE_PASSWORD": "set ssl.keystore.password or ssl.key.password",
-    "KAFKA_KRAFT_CLUSTER_ID": "set CLUSTER_ID",
-    "KAFKA_TLS_TRUSTSTORE_FILE": "set ssl.truststore.location",
+    "ADVERTISED_HOST_NAME": _ADVERTISE,
+    "ADVERTISED_PORT": _ADVERTISE,
+    "CLIENT_USER": _CREATE_USERS,
+    "CLIENT_USERS": _CREATE_USERS,
+    "CLIENT_PASSWORDS": _CREATE_USERS,
+    "CERTIFICATE_PASSWORD": "set ssl.keystore.password or ssl.key.password",
+    "KRAFT_CLUSTER_ID": "set CLUSTER_ID",
+    "TLS_TRUSTSTORE_FILE": "set ssl.truststore.location",
 }
+"""For variables on which Kafka's images act, by their name without a prefix."""
+
+
+def either_spelling(environment: Mapping[str, str], name: str) -> str:
+    """Return the value of `KAFKA_name` or `KAFKA_CFG_name`, or an empty string."""
+    return environment.get(APACHE_PREFIX + name, "").strip() or environment.get(BITNAMI_PREFIX + name, "").strip()
 
 
 def environment_properties(environment: Mapping[str, str]) -> dict[str, str]:
@@ -75,7 +85,10 @@ def environment_topics(environment: Mapping[str, str]) -> str:
 
 
 def environment_warnings(environment: Mapping[str, str], *, is_container: bool) -> Iterator[str]:
-    """Name the unused variables that were evidently meant for the broker. Values are never shown."""
+    """Name the unused variables that were evidently meant for the broker. Values are never shown.
+
+    In a container, a variable gets a warning only if there is something to do. `needless_variables` has the others.
+    """
     if environment.get("ALLOW_PLAINTEXT_LISTENER", "").lower() in ("no", "false"):
         yield "ALLOW_PLAINTEXT_LISTENER has no effect; the setting listeners decides"
     for variable, text in environment.items():
@@ -90,8 +103,23 @@ def environment_warnings(environment: Mapping[str, str], *, is_container: bool) 
             yield f"{variable} has no effect, because another variable sets {name}"
         for option in re.findall(r"-D((?:javax\.net\.ssl|jdk\.tls|com\.sun\.net\.ssl)\.[\w.]+)", text):
             yield f"{option} in {variable} has no effect; use the ssl.* settings"
-        if not (_apache_name(variable) or _bitnami_name(variable)):
-            yield from _unused_variable(variable, is_container=is_container)
+        if not is_container:
+            yield from _unused_outside_container(variable)
+        elif _is_unread(variable) and (advice := _advice_in_container(variable, environment)):
+            yield advice
+
+
+def needless_variables(environment: Mapping[str, str]) -> list[str]:
+    """Return a container's `KAFKA_*` variables that name no setting, and that need no action."""
+    return [
+        variable
+        for variable, text in environment.items()
+        if text
+        and variable.startswith(APACHE_PREFIX)
+        and not _is_from_kubernetes(variable, text)
+        and _is_unread(variable)
+        and _advice_in_container(variable, environment) is None
+    ]
 
 
 def _is_from_kubernetes(variable: str, text: str) -> bool:
@@ -110,20 +138,42 @@ def _misnamed_variable(variable: str, *, is_container: bool) -> Iterator[str]:
             yield f"the variable {variable} is not read as a setting; did you mean {meant}?"
 
 
-def _unused_variable(variable: str, *, is_container: bool) -> Iterator[str]:
+def _is_unread(variable: str) -> bool:
+    is_setting = _apache_name(variable) or _bitnami_name(variable)
+    return not (is_setting or re.fullmatch(_NOT_SETTINGS, variable) or re.fullmatch(_SECRET_FILES, variable))
+
+
+def _advice(variable: str) -> str | None:
+    """Return the warning for an unread variable that has a replacement, or was evidently meant as a setting."""
+    if remedy := _REMEDIES.get(_without_prefix(variable)):
+        return f"{variable} has no effect; {remedy}"
+    name = _dotted(variable).removeprefix("cfg.")
+    if meant := near_miss(name):
+        return f"{variable} {_NO_SETTING}; did you mean {meant}?"
+    return f"{variable} {_NO_SETTING}" if name.startswith(OTTLA_PREFIX) else None
+
+
+def _advice_in_container(variable: str, environment: Mapping[str, str]) -> str | None:
+    if re.fullmatch(ADDRESS_VARIABLES, variable) and either_spelling(environment, "ADVERTISED_LISTENERS"):
+        return None  # Kafka ignores it too
+    if _without_prefix(variable) == "KRAFT_CLUSTER_ID":
+        return None  # Bitnami's image demands an id, whereas Ottla makes one up
+    return _advice(variable)
+
+
+def _unused_outside_container(variable: str) -> Iterator[str]:
+    """Applications have such variables too, for example KAFKA_BROKER, so only those for a broker are named."""
     if re.fullmatch(_SECRET_FILES, variable):
-        if not is_container:
-            yield f"{variable} has no effect without --container"
-    elif variable in _REMEDIES:
-        yield f"{variable} has no effect; {_REMEDIES[variable]}"
-    elif not re.fullmatch(_NOT_SETTINGS, variable):
-        name = _dotted(variable).removeprefix("cfg.")
-        # Outside the image, applications have such variables too: KAFKA_BROKER, KAFKA_BOOTSTRAP_SERVERS.
-        is_for_broker = is_container or variable.startswith(BITNAMI_PREFIX) or re.search(_SECURITY_WORDS, variable)
-        is_for_ottla = name.startswith(OTTLA_PREFIX)
-        if is_for_broker or is_for_ottla or ("." in name and similar_setting(name, _EVIDENT_SIMILARITY)):
-            similar = similar_setting(name, _NEAREST_SIMILARITY)
-            yield f"{variable} names no setting and has no effect" + (f"; did you mean {similar}?" if similar else "")
+        yield f"{variable} has no effect without --container"
+    elif _is_unread(variable) and _without_prefix(variable) != "ZOOKEEPER_CONNECT":  # it has a warning of its own
+        is_for_broker = variable.startswith(BITNAMI_PREFIX) or re.search(_SECURITY_WORDS, variable)
+        advice = _advice(variable)
+        if is_for_broker or (advice and "." in _dotted(variable)):
+            yield advice or f"{variable} {_NO_SETTING}"
+
+
+def _without_prefix(variable: str) -> str:
+    return variable.removeprefix(BITNAMI_PREFIX).removeprefix(APACHE_PREFIX)
 
 
 def _dotted(variable: str) -> str:

@@ -154,7 +154,9 @@ def serve_parser() -> argparse.ArgumentParser:
         help="create this topic unless it exists; :REPLICAS, :POLICY and :KEY=VALUE may follow",
     )
     parser.add_argument(
-        "--container", metavar="DIR", help="follow the conventions of the apache/kafka image; data is in DIR by default"
+        "--container",
+        metavar="DIR",
+        help="follow the conventions of Kafka's images; data is in DIR, unless a volume is at their usual path",
     )
     parser.add_argument("--health-socket", metavar="PATH", help="report readiness here, for `ottla ready --socket`")
     parser.add_argument("--log-format", choices=("text", "json"), default="text", help="format of the log on stderr")

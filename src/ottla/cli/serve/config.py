@@ -4,13 +4,29 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
+from ottla.cli.serve.volumes import (
+    choose_log_dir,
+    find_volumes,
+    is_formatted,
+    is_formatted_by_ottla,
+    unused_volume_warnings,
+)
 from ottla.config import container
 from ottla.config.broker_config import BrokerConfig, parse_overrides
 from ottla.config.declared_topics import DECLARED_TOPICS, valid_declarations, with_declared_topics
-from ottla.config.environment import apache_properties, bitnami_properties, environment_topics, environment_warnings
+from ottla.config.environment import (
+    ADDRESS_VARIABLES,
+    apache_properties,
+    bitnami_properties,
+    either_spelling,
+    environment_topics,
+    environment_warnings,
+    needless_variables,
+)
 from ottla.config.jafka_properties import from_jafka, is_jafka
 from ottla.config.listen_flag import listen_properties
 from ottla.config.properties import read_properties, syntax_warnings
@@ -20,7 +36,10 @@ from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER, META_PROPERTIES
 
 Warn = Callable[[str], None]
 
-_ZOOKEEPER_VARIABLES: Final = ("KAFKA_ZOOKEEPER_CONNECT", "KAFKA_CFG_ZOOKEEPER_CONNECT")
+_CLUSTER_MODE: Final = (
+    "Ottla brokers form a cluster only in cluster mode: set ottla.cluster.database and ottla.cluster.store "
+    "(see docs/cluster/README.md)"
+)
 _STORAGE_PREFIXES: Final = ("log.", "metadata.log.dir", "offsets.retention.", "ottla.cluster.", "config.providers")
 _FLAG_SETTINGS: Final = {
     "--data": "log.dirs",
@@ -43,25 +62,69 @@ def read_config(options: argparse.Namespace) -> BrokerConfig:
         ConfigError: A setting is invalid.
         OSError: A file cannot be read.
     """
-    warnings = list(environment_warnings(os.environ, is_container=options.container is not None))
+    warnings: list[str] = []
     properties, overridden = merge_sources(_sources(options, warnings.append))
     warnings += overridden
     properties = _with_topics(properties, options.topic, warnings.append)
     if options.read_only is not None and not {"node.id", "broker.id"} & properties.keys():
         properties["node.id"] = stored_node_id(options.read_only)
-    if options.container is not None:
-        properties |= container.container_defaults(properties, os.environ, options.container)
-    config = _with_state_directory(properties, options, warnings.append)
-    if options.container is not None and _holds_unused_data(options.container, config):
-        warnings.append(f"the data in {options.container} is not served: log.dirs is {','.join(config.log_dirs)}")
+    if options.container is None:
+        config = _configure_on_host(properties, options, warnings.append)
+    else:
+        config = _configure_in_container(properties, options, warnings.append)
     if bitnami_properties(os.environ):
-        warnings += _missing_bitnami_defaults(config)
-    if options.container is not None and not config.is_clustered:
-        warnings += _volume_warnings(config)
+        warnings += _missing_client_auth(config)
     if options.read_only is None and not config.is_clustered:
         _check_single_node(config, warnings.append)
     config.warnings[:0] = [*warnings, *syntax_warnings(properties)]
     return config
+
+
+def _configure_on_host(properties: Mapping[str, str], options: argparse.Namespace, warn: Warn) -> BrokerConfig:
+    for warning in environment_warnings(os.environ, is_container=False):
+        warn(warning)
+    config = _with_state_directory(properties, options, warn)
+    names_zookeeper = either_spelling(os.environ, "ZOOKEEPER_CONNECT") or config.raw.get("zookeeper.connect")
+    if names_zookeeper and options.read_only is None and not config.is_clustered:
+        warn(f"zookeeper.connect: this broker runs on its own. {_CLUSTER_MODE}")
+    return config
+
+
+def _configure_in_container(configured: Mapping[str, str], options: argparse.Namespace, warn: Warn) -> BrokerConfig:
+    """Add the defaults of Kafka's images, and report the volumes and variables that stay unused."""
+    is_clustered = bool(configured.get("ottla.cluster.database", "").strip())
+    volumes = [] if is_clustered else find_volumes()  # a cluster broker has only a cache, which needs no volume
+    address = container.address_properties(configured, os.environ)
+    properties = {**configured, **address}
+    properties |= container.listener_properties(properties, os.environ)
+    properties |= container.zookeeper_defaults(properties, os.environ)
+    if not {"log.dirs", "log.dir"} & properties.keys():
+        properties["log.dirs"] = choose_log_dir(options.container, volumes)
+    # Testcontainers for Go formats with a new id at each start, so a stored id must take precedence.
+    is_new = not is_clustered and not is_formatted(properties.get("log.dirs") or properties.get("log.dir", ""))
+    if is_new and (cluster_id := os.environ.get(container.FORMAT_CLUSTER_ID)):
+        properties.setdefault("ottla.cluster.id", cluster_id)
+    config = _with_state_directory(properties, options, warn)
+
+    if _holds_unused_data(options.container, config):
+        warn(f"the data in {options.container} is not served: log.dirs is {','.join(config.log_dirs)}")
+    for warning in unused_volume_warnings(volumes, config.log_dirs):
+        warn(warning)
+    _report_variables(config, warn, has_used_address=bool(address))
+    return config
+
+
+def _report_variables(config: BrokerConfig, warn: Warn, *, has_used_address: bool) -> None:
+    """Warn of each variable that needs action. The others share one line, so that they bury no other warning."""
+    environment = dict(os.environ)
+    if has_used_address:
+        environment = {name: text for name, text in environment.items() if not re.fullmatch(ADDRESS_VARIABLES, name)}
+    for warning in environment_warnings(environment, is_container=True):
+        warn(warning)
+    # Only the user knows whether the file has further brokers, which ZooKeeper would have joined into a cluster.
+    note = "" if config.is_clustered else " (this broker runs on its own)"
+    needless = needless_variables(environment)
+    config.warn_of_ignored([name + note if name.endswith("_ZOOKEEPER_CONNECT") else name for name in needless])
 
 
 def read_storage_config(options: argparse.Namespace) -> BrokerConfig:
@@ -140,7 +203,7 @@ def _with_state_directory(properties: Mapping[str, str], options: argparse.Names
 
 def _object_to_log_dirs(config: BrokerConfig, directory: str) -> str | None:
     """The unit of 0.8.0 overrode `log.dirs`, so a file may have a value that never applied, such as Kafka's example."""
-    has_data = _is_formatted(directory) or os.path.exists(os.path.join(directory, CLUSTER_CACHE_MARKER))
+    has_data = is_formatted(directory) or os.path.exists(os.path.join(directory, CLUSTER_CACHE_MARKER))
     if has_data and not _is_used(directory, config):
         return (
             f"the data is in {directory}; add that directory to the setting, or stop the broker and move its contents"
@@ -203,7 +266,7 @@ def _keep_existing_data(bitnami: dict[str, str], others: Mapping[str, str], volu
         others.get("log.dirs") or others.get("log.dir") or volume or BrokerConfig.from_properties({}).log_dirs[0]
     )
     moves = [name for name in ("log.dirs", "log.dir") if name in bitnami and "log.dirs" not in others]
-    if not _is_formatted(directory) or any(_is_formatted(bitnami[name]) for name in moves):
+    if not is_formatted(directory) or any(is_formatted(bitnami[name]) for name in moves):
         return
     node_id = stored_node_id(directory)
     if node_id != others.get("node.id", others.get("broker.id", "1")).strip():
@@ -213,23 +276,11 @@ def _keep_existing_data(bitnami: dict[str, str], others: Mapping[str, str], volu
         warn(f"KAFKA_CFG_{name.upper().replace('.', '_')} is ignored: {directory} holds the data of node {node_id}")
 
 
-def _missing_bitnami_defaults(config: BrokerConfig) -> Iterator[str]:
-    """A compose file for Bitnami's image may rely on its defaults for client certificates and the data volume."""
+def _missing_client_auth(config: BrokerConfig) -> Iterator[str]:
+    """A compose file for Bitnami's image may rely on its default, which is to demand client certificates."""
     for listener in config.listeners:
         if listener.security_protocol == "SSL" and "ssl.client.auth" not in config.for_listener(listener.name).raw:
             yield f"listener {listener.name} accepts clients without a certificate; set KAFKA_TLS_CLIENT_AUTH"
-    volume = container.BITNAMI_VOLUME
-    if os.path.isdir(volume) and not config.log_dirs[0].startswith(volume):
-        yield f"the volume in {volume} is not used; set KAFKA_CFG_LOG_DIRS={volume}/kafka/data"
-
-
-def _volume_warnings(config: BrokerConfig) -> Iterator[str]:
-    for volume, directory in container.unused_volumes(config.log_dirs):
-        if not (volume.startswith(container.BITNAMI_VOLUME) and bitnami_properties(os.environ)):  # reported above
-            yield (
-                f"the volume in {volume} is not used: data is written to {','.join(config.log_dirs)}; "
-                f"set KAFKA_LOG_DIRS={directory}"
-            )
 
 
 def _check_single_node(config: BrokerConfig, warn: Warn) -> None:
@@ -238,38 +289,21 @@ def _check_single_node(config: BrokerConfig, warn: Warn) -> None:
     controllers = set(voters or config.items(name := "controller.quorum.bootstrap.servers"))
     is_broker_only = config.explicit("process.roles") == ("broker",)
     is_remote = is_broker_only or any(int(voter.partition("@")[0]) != config.node_id for voter in voters)
-    remedy = (
-        "but Ottla brokers form a cluster only in cluster mode: set ottla.cluster.database and ottla.cluster.store "
-        "(see docs/cluster/README.md), or remove the setting to run one independent broker"
-    )
+    remedy = f"but {_CLUSTER_MODE}, or remove the setting to run one independent broker"
     if len(controllers) > 1 or (controllers and is_remote):
         problem = f"{name}: this describes a Kafka cluster of several nodes, {remedy}"
-        if not any(map(_is_formatted_by_ottla if len(controllers) > 1 else _is_formatted, config.log_dirs)):
+        if not any(map(is_formatted_by_ottla if len(controllers) > 1 else is_formatted, config.log_dirs)):
             raise ConfigError(problem)
         warn(problem)  # it may be the only broker, and has been running
-    elif any(map(os.environ.get, _ZOOKEEPER_VARIABLES)) or config.raw.get("zookeeper.connect"):
-        warn(f"zookeeper.connect: this would join other brokers, {remedy}")
 
 
 def _holds_unused_data(directory: str, config: BrokerConfig) -> bool:
-    return _is_formatted(directory) and not _is_used(directory, config)
+    return is_formatted(directory) and not _is_used(directory, config)
 
 
 def _is_used(directory: str, config: BrokerConfig) -> bool:
     used = filter(None, [*config.log_dirs, config.text("metadata.log.dir")])
     return os.path.realpath(directory) in map(os.path.realpath, used)
-
-
-def _is_formatted(directories: str) -> bool:
-    return any(os.path.exists(os.path.join(path.strip(), META_PROPERTIES)) for path in directories.split(","))
-
-
-def _is_formatted_by_ottla(directory: str) -> bool:
-    """Java begins every properties file that it writes with a comment."""
-    if not _is_formatted(directory):
-        return False
-    with open(os.path.join(directory, META_PROPERTIES), "rb") as file:
-        return file.read(1) != b"#"
 
 
 def stored_node_id(directories: str) -> str:

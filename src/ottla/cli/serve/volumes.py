@@ -1,0 +1,143 @@
+"""Choose where a container stores its records if no setting names a directory.
+
+The images of Confluent and Bitnami store their data at a fixed path, so a compose file mounts a volume there and sets
+nothing. If the broker wrote to its own directory instead, it would come back empty when the container is replaced.
+
+The choice is made anew at each start, and nothing records it. So it must follow the data:
+
+1. The broker's own directory is used if it has been formatted, as by a release that did not look for volumes.
+2. Otherwise a writable volume is used if Ottla has formatted it.
+3. A new broker takes a writable volume that is empty.
+
+A volume with anything else in it is never opened, because it may be the only copy of Kafka's data.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER, META_PROPERTIES, is_system_name
+
+MOUNT_TABLE: Final = "/proc/self/mountinfo"
+
+
+class ImagePath(NamedTuple):
+    """Where one of Kafka's images stores its data. A volume for it is mounted at `top` or below."""
+
+    log_dir: str
+    top: str
+    is_used_unasked: bool
+
+
+IMAGE_PATHS: Final = (
+    ImagePath("/var/lib/kafka/data", "/var/lib/kafka", is_used_unasked=True),  # Confluent
+    ImagePath("/bitnami/kafka/data", "/bitnami", is_used_unasked=True),
+    ImagePath("/tmp/kraft-combined-logs", "/tmp/kraft-combined-logs", is_used_unasked=False),  # Apache
+    ImagePath("/tmp/kafka-logs", "/tmp/kafka-logs", is_used_unasked=False),
+    ImagePath("/kafka/kafka-logs", "/kafka", is_used_unasked=False),  # wurstmeister
+)
+
+
+class Contents(Enum):
+    NOTHING = auto()
+    OTTLA_DATA = auto()
+    OTHER_DATA = auto()
+
+
+class Volume(NamedTuple):
+    """A mounted volume. `contents` and `is_writable` describe its log directory, which need not exist yet."""
+
+    mount_point: str
+    log_dir: str
+    contents: Contents
+    is_writable: bool
+    is_used_unasked: bool
+
+
+def find_volumes() -> list[Volume]:
+    """Return the volumes that are mounted for one of `IMAGE_PATHS`, in that order."""
+    mounted, volumes = _read_mount_points(), []
+    for log_dir, top, is_used_unasked in IMAGE_PATHS:
+        paths = list(_upwards(log_dir, top))
+        mount_point = next((path for path in paths if path in mounted or os.path.ismount(path)), None)
+        if mount_point is not None:
+            nearest_existing = next(filter(os.path.lexists, paths), mount_point)
+            is_writable = os.access(nearest_existing, os.W_OK | os.X_OK)
+            volumes.append(Volume(mount_point, log_dir, _examine(log_dir), is_writable, is_used_unasked))
+    return volumes
+
+
+def choose_log_dir(own: str, volumes: Sequence[Volume]) -> str:
+    """Return the broker's `own` directory, or the log directory in one of the volumes."""
+    if is_formatted(own):
+        return own
+    usable = [volume for volume in volumes if volume.is_used_unasked and volume.is_writable]
+    candidates = [volume for volume in usable if volume.contents is Contents.OTTLA_DATA]
+    if _examine(own) is Contents.NOTHING:
+        candidates += [volume for volume in usable if volume.contents is Contents.NOTHING]
+    return candidates[0].log_dir if candidates else own
+
+
+def unused_volume_warnings(volumes: Sequence[Volume], log_dirs: Sequence[str]) -> Iterator[str]:
+    """Yield a warning for each volume that has none of `log_dirs`."""
+    used = [os.path.join(os.path.realpath(path), "") for path in log_dirs]
+    for volume in volumes:
+        if not any(path.startswith(os.path.join(volume.mount_point, "")) for path in used):
+            remedy = _remedy(volume, has_data_elsewhere=any(map(is_formatted, log_dirs)))
+            yield f"the volume in {volume.mount_point} is not used: data is written to {','.join(log_dirs)}; {remedy}"
+
+
+def _remedy(volume: Volume, *, has_data_elsewhere: bool) -> str:
+    steps = f"set KAFKA_LOG_DIRS={volume.log_dir}"
+    if not volume.is_writable:
+        steps = f"make the volume writable for the container's user, and {steps}"
+    if volume.contents is not Contents.NOTHING:
+        return f"to open the data that the volume already holds, {steps}"
+    if has_data_elsewhere:
+        return f"{steps}, and move the data there while the broker is stopped"
+    return steps
+
+
+def is_formatted(directories: str) -> bool:
+    """Return whether a broker has used any of the directories, which commas separate."""
+    return any(os.path.exists(os.path.join(path.strip(), META_PROPERTIES)) for path in directories.split(","))
+
+
+def is_formatted_by_ottla(directory: str) -> bool:
+    """Java begins every properties file that it writes with a comment. Raises `OSError`."""
+    if not is_formatted(directory):
+        return False
+    with open(os.path.join(directory, META_PROPERTIES), "rb") as file:
+        return file.read(1) != b"#"
+
+
+def _examine(directory: str) -> Contents:
+    """A broker ignores other files, and directories such as `lost+found`, so those count as nothing."""
+    try:
+        if is_formatted(directory):
+            return Contents.OTTLA_DATA if is_formatted_by_ottla(directory) else Contents.OTHER_DATA
+        names = [name for name in os.listdir(directory) if not is_system_name(name)]
+    except FileNotFoundError:
+        return Contents.NOTHING
+    except OSError:
+        return Contents.OTHER_DATA
+    has_data = CLUSTER_CACHE_MARKER in names or any(os.path.isdir(os.path.join(directory, name)) for name in names)
+    return Contents.OTHER_DATA if has_data else Contents.NOTHING
+
+
+def _upwards(path: str, top: str) -> Iterator[str]:
+    while path.startswith(top):
+        yield path
+        path = os.path.dirname(path)
+
+
+def _read_mount_points() -> set[str]:
+    """`os.path.ismount` compares devices, so it misses a volume on the same disk as the container's root."""
+    try:
+        with open(MOUNT_TABLE, encoding="utf-8", errors="replace") as table:
+            return {line.split(" ")[4] for line in table}
+    except OSError:
+        return set()

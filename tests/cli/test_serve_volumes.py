@@ -1,0 +1,155 @@
+"""Which directory a container's broker uses if a volume is mounted where one of Kafka's images stores its data."""
+
+import os
+import shutil
+
+import pytest
+
+from ottla.cli.serve import volumes
+from ottla.cli.serve.command import serve_parser
+from ottla.cli.serve.config import read_config
+
+OWN, CONFLUENT, BITNAMI = "/var/lib/ottla", "/var/lib/kafka/data", "/bitnami/kafka/data"
+BY_OTTLA = "node.id=1\nversion=1\n"
+BY_KAFKA = "#\n#Mon May 04 10:00:00 UTC 2026\nnode.id=1\nversion=1\n"
+
+
+class Container:
+    """A container's file system below `root`. Paths are given as the container sees them."""
+
+    def __init__(self, root, monkeypatch):
+        self.root = str(root)
+        self.unwritable = set()
+        self._table = root / "mountinfo"
+        paths = [
+            path._replace(log_dir=self.root + path.log_dir, top=self.root + path.top) for path in volumes.IMAGE_PATHS
+        ]
+        monkeypatch.setattr(volumes, "IMAGE_PATHS", paths)
+        monkeypatch.setattr(volumes, "MOUNT_TABLE", str(self._table))
+        monkeypatch.setattr(os, "access", lambda path, _: path.removeprefix(self.root) not in self.unwritable)
+        for path in ("/tmp", "/var/lib", OWN):
+            self.mount(path)
+
+    def mount(self, path):
+        os.makedirs(self.root + path, exist_ok=True)
+        with self._table.open("a") as table:
+            table.write(f"36 35 98:0 /volume {self.root}{path} rw - ext4 /dev/sda1 rw\n")
+
+    def write(self, path, text=""):
+        os.makedirs(os.path.dirname(self.root + path), exist_ok=True)
+        with open(self.root + path, "w") as file:
+            file.write(text)
+
+    def configure(self, *words):
+        """Return the log directory and the warnings."""
+        config = read_config(serve_parser().parse_args(["--container", self.root + OWN, *words]))
+        return config.log_dirs[0].removeprefix(self.root), "\n".join(config.warnings).replace(self.root, "")
+
+
+@pytest.fixture
+def container(tmp_path, monkeypatch):
+    return Container(tmp_path, monkeypatch)
+
+
+def test_directories_of_the_image_are_no_volumes(container):
+    for path in (CONFLUENT, BITNAMI):
+        os.makedirs(container.root + path)
+    assert container.configure() == (OWN, "")
+
+
+@pytest.mark.parametrize(
+    ("volume", "log_dir"),
+    [
+        (CONFLUENT, CONFLUENT),
+        ("/var/lib/kafka", CONFLUENT),
+        ("/bitnami", BITNAMI),
+        ("/bitnami/kafka", BITNAMI),
+        (BITNAMI, BITNAMI),
+    ],
+)
+def test_a_volume_is_used_at_the_first_start_after_a_restart_and_by_a_new_container(container, volume, log_dir):
+    container.mount(volume)
+    assert container.configure() == (log_dir, "")
+    container.write(f"{log_dir}/meta.properties", BY_OTTLA)
+    container.write(f"{OWN}/nightly/manifest")  # a backup
+    assert container.configure() == (log_dir, "")
+    shutil.rmtree(container.root + OWN)
+    assert container.configure() == (log_dir, "")
+
+
+@pytest.mark.parametrize("name", ["lost+found/file", ".gitkeep", "README"])
+def test_files_that_a_broker_ignores_do_not_count_as_data(container, name):
+    container.mount(CONFLUENT)
+    container.write(f"{CONFLUENT}/{name}")
+    container.write(f"{OWN}/{name}")
+    assert container.configure() == (CONFLUENT, "")
+
+
+def test_data_in_the_brokers_own_directory_stays_in_use(container):
+    container.mount(CONFLUENT)
+    container.write(f"{OWN}/meta.properties", BY_OTTLA)
+    assert container.configure() == (
+        OWN,
+        f"the volume in {CONFLUENT} is not used: data is written to {OWN}; "
+        f"set KAFKA_LOG_DIRS={CONFLUENT}, and move the data there while the broker is stopped",
+    )
+    container.write(f"{CONFLUENT}/meta.properties", BY_OTTLA)
+    assert container.configure()[0] == OWN
+
+
+def test_partitions_that_have_lost_their_meta_properties_are_not_abandoned(container):
+    container.mount(CONFLUENT)
+    container.write(f"{OWN}/orders-0/partition.metadata")
+    assert container.configure()[0] == OWN
+
+
+@pytest.mark.parametrize("name", ["meta.properties", "orders-0/partition.metadata", "logs/file", "ottla-cluster-cache"])
+def test_other_data_is_opened_only_on_request(container, name):
+    container.mount(CONFLUENT)
+    container.write(f"{CONFLUENT}/{name}", BY_KAFKA)
+    log_dir, warning = container.configure()
+    assert log_dir == OWN
+    assert warning.endswith(f"to open the data that the volume already holds, set KAFKA_LOG_DIRS={CONFLUENT}")
+    assert container.configure("-o", f"log.dirs={container.root}{CONFLUENT}") == (CONFLUENT, "")
+
+
+def test_a_volume_that_is_not_writable_is_reported(container):
+    container.mount("/bitnami")
+    container.unwritable.add("/bitnami")
+    log_dir, warning = container.configure()
+    assert log_dir == OWN
+    assert "make the volume writable" in warning
+
+
+def test_of_two_volumes_the_one_with_the_data_is_used(container):
+    container.mount(CONFLUENT)
+    container.mount("/bitnami")
+    assert container.configure()[0] == CONFLUENT
+    container.write(f"{BITNAMI}/meta.properties", BY_OTTLA)
+    log_dir, warning = container.configure()
+    assert log_dir == BITNAMI
+    assert warning.startswith(f"the volume in {CONFLUENT} is not used")
+
+
+@pytest.mark.parametrize("setting", ["log.dirs", "log.dir"])
+def test_a_configured_directory_takes_precedence(container, setting):
+    container.mount(CONFLUENT)
+    log_dir, warning = container.configure("-o", f"{setting}={container.root}{CONFLUENT}-other")
+    assert log_dir == f"{CONFLUENT}-other"
+    assert warning.endswith(f"; set KAFKA_LOG_DIRS={CONFLUENT}")
+
+
+@pytest.mark.parametrize("volume", ["/tmp/kraft-combined-logs", "/tmp/kafka-logs", "/kafka"])
+def test_a_volume_for_another_image_is_only_reported(container, volume):
+    container.mount(volume)
+    log_dir, warning = container.configure()
+    assert log_dir == OWN
+    assert warning.startswith(
+        f"the volume in {volume} is not used: data is written to {OWN}; set KAFKA_LOG_DIRS={volume}"
+    )
+
+
+def test_a_cluster_broker_keeps_its_cache_out_of_the_volume(container):
+    container.mount(CONFLUENT)
+    cluster = ("-oottla.cluster.database=postgresql://database/ottla", "-oottla.cluster.store=s3://bucket")
+    assert container.configure(*cluster) == (OWN, "")
