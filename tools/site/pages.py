@@ -17,7 +17,7 @@ DOCS: Final = PurePosixPath("docs")
 INDEX: Final = DOCS / "index.md"
 OUTSIDE_DOCS: Final = PurePosixPath("repository")
 PICTURES: Final = {".png", ".svg", ".jpg", ".gif"}
-NOT_SEARCHED: Final = "---\nsearch:\n  exclude: true\n---\n"
+SOURCE_SETTINGS: Final = "---\nhide: [toc]\nsearch: {exclude: true}\n---\n"
 
 
 def linked_file(page: PurePosixPath, target: str) -> PurePosixPath | None:
@@ -60,11 +60,11 @@ class Pages:
         if file.suffix in PICTURES:
             return path.read_bytes()
         if path.is_dir():
-            page = NOT_SEARCHED + self._translate(file, self._listing(file))
+            page = SOURCE_SETTINGS + self._translate(file, self._listing(file))
         elif file.suffix == ".md":
             page = self._translate(file, path.read_text(encoding="utf-8"))
         else:
-            page = NOT_SEARCHED + _source_page(file, path.read_text(encoding="utf-8"))
+            page = SOURCE_SETTINGS + _source_page(file, path.read_text(encoding="utf-8"))
         return page.encode()
 
     def _listing(self, folder: PurePosixPath) -> str:
