@@ -14,6 +14,7 @@ import shutil
 import subprocess
 import sys
 from contextlib import contextmanager
+from importlib.util import cache_from_source
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -33,7 +34,6 @@ class SourceCopy:
 
     def __init__(self, directory, package=PACKAGE):
         self._directory = Path(directory)
-        self._original = package
         self._copy = shutil.copytree(package, self._directory / package.name, ignore=shutil.ignore_patterns("*.so"))
 
     def why_missed(self, safeguard):
@@ -48,15 +48,15 @@ class SourceCopy:
     def planted(self, safeguard):
         """Plant the fault, and yield a path that exists once a process has imported the changed file."""
         path = self._copy / safeguard.file
+        original = path.read_text(encoding="utf-8")
         with TemporaryDirectory() as directory:
             mark = Path(directory, "imported")
-            source = safeguard.disabled_in(path.read_text(encoding="utf-8"))
-            path.write_text(f"{source}\n__import__('os').makedirs({str(mark)!r}, exist_ok=True)\n", encoding="utf-8")
+            leave_mark = f"__import__('os').makedirs({str(mark)!r}, exist_ok=True)"
+            _write_module(path, f"{safeguard.disabled_in(original)}\n{leave_mark}\n")
             try:
                 yield mark
             finally:
-                # This restores the file's time too, by which Python sees that the fault's bytecode is stale.
-                shutil.copy2(self._original / safeguard.file, path)
+                _write_module(path, original)
 
     def run_python(self, *arguments):
         """Run Python on the copy, and return all that it has printed."""
@@ -66,6 +66,12 @@ class SourceCopy:
         command = [sys.executable, *arguments]
         done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
         return done.stdout + done.stderr
+
+
+def _write_module(path, source):
+    path.write_text(source, encoding="utf-8")
+    # Python would reuse the bytecode of an earlier version that has the same size and was written in the same second.
+    Path(cache_from_source(path)).unlink(missing_ok=True)
 
 
 def _arguments(safeguard, scratch):
