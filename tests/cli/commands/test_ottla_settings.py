@@ -95,18 +95,60 @@ def test_unsetting_an_inherited_value_names_the_default(ottla):
     ("name", "meant"),
     [
         ("size.cap.policy", POLICY),
-        ("log.max.total.bytes", CAP),
         ("required.groups", REQUIRED),
-        ("ottla.size.cap.polcy", POLICY),
         ("ottla.size.cap", ""),
     ],
 )
-def test_a_name_that_was_meant_for_ottla_draws_a_warning_and_stops_nothing(ottla, name, meant):
+def test_a_name_that_was_meant_for_ottla_but_is_no_near_miss_draws_only_a_warning(ottla, name, meant):
     (warning,) = BrokerConfig.from_properties({name: "1"}).warnings
     assert warning.startswith(f"{name} is not a setting")
     assert meant in warning
     assert ottla(f"configs set broker 1 {name}=1").err == f"ottla: warning: {warning}\n"
     assert ottla(f"configs unset broker 1 {name}").err == ""
+
+
+@pytest.mark.parametrize("broker", ["1", "default"])
+@pytest.mark.parametrize(
+    ("name", "meant"),
+    [
+        ("ottla.size.cap.polcy", POLICY),
+        ("OTTLA.SIZE.CAP.POLICY", POLICY),
+        ("log.max.total.bytes", CAP),
+        ("log.retension.ms", "log.retention.ms"),
+    ],
+)
+def test_a_near_miss_stops_a_strict_command(ottla, broker, name, meant):
+    assert f"did you mean {meant}?" in ottla(f"configs set broker {broker} {name}=1", code=1).err
+    assert name not in listed(ottla, f"broker {broker}")
+
+
+def test_a_near_miss_stops_a_forced_change_that_would_delete_records(ottla, ottla_broker):
+    ottla("topics create t")
+    ottla_broker.produce("t", "old", timestamp_ms=1_000_000_000_000)
+    stopped = ottla("configs set broker default log.retention.ms=3600000 ottla.size.cap.polcy=block --force", code=1)
+    assert f"did you mean {POLICY}?" in stopped.err
+    assert "log.retention.ms" not in listed(ottla, "broker default")
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "topics create u -c cleanup.policy=compact -c cleanup.policy=delete",
+        "topics alter t -c cleanup.policy=compact -c cleanup.policy=delete",
+        "topics alter t -c cleanup.policy=compact -c cleanup.policy=delete --force",
+        "configs set topic t cleanup.policy=compact cleanup.policy=delete",
+        "configs set broker default log.cleanup.policy=compact log.cleanup.policy=delete",
+    ],
+)
+def test_a_list_in_two_options_draws_a_warning_and_stops_nothing(ottla, command):
+    ottla("topics create t")
+    (warning,) = ottla(command).err.splitlines()
+    assert "cleanup.policy is given twice" in warning
+    assert "write a list as one value, with commas" in warning
+
+
+def test_a_list_that_includes_the_earlier_one_draws_no_warning(ottla):
+    assert ottla("topics create t -c cleanup.policy=delete -c cleanup.policy=compact,delete").err == ""
 
 
 def test_a_plugins_setting_draws_no_warning(ottla):

@@ -227,15 +227,16 @@ def _alter(
     if resource.type is ResourceType.TOPIC:
         with unless_forced(force):
             check_topic_settings(resource.name, changes)
-    for name, value in changes.items() if resource.type is ResourceType.BROKER else ():
-        if value is not None and not is_known_setting(name):
-            _report_unknown(name)
+    unknown_names = _unknown_names(resource, changes)
+    for name in unknown_names:
+        _report_unknown(name)
+    mistakes = [*contradictions, *filter(None, map(_describe_near_miss, unknown_names))]
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             await check_are_set(admin, resource, [key for key, value in changes.items() if value is None])
             if force:
-                await check_forced_change(admin, resource, changes, contradictions)
+                await check_forced_change(admin, resource, changes, mistakes)
             else:
                 await check_change(admin, resource, changes)
             results = await admin.alter_configs({resource: changes})
@@ -248,14 +249,24 @@ def _alter(
     run(work())
 
 
+def _unknown_names(resource: ConfigResource, changes: Mapping[str, str | None]) -> list[str]:
+    """Return the names that a change sets on a broker, although brokers have no such setting."""
+    if resource.type is not ResourceType.BROKER:
+        return []
+    return [name for name, value in changes.items() if value is not None and not is_known_setting(name)]
+
+
 def _report_unknown(name: str) -> None:
     """A broker stores a setting of any name, as Kafka does for its plugins. So only a likely slip is reported."""
-    if misplaced := misplaced_setting(name):
-        doubt(misplaced)
+    if problem := misplaced_setting(name) or _describe_near_miss(name):
+        doubt(problem)
     elif is_meant_for_ottla(name):
         warn(unknown_setting(name))  # no doubt, because a strict script may set what only a later release knows
-    elif meant := similar_setting(name):
-        doubt(f"{name} is no broker setting, so it would have no effect; did you mean {meant}?")
+
+
+def _describe_near_miss(name: str) -> str | None:
+    meant = similar_setting(name)
+    return meant and f"{name} is no broker setting, so it would have no effect; did you mean {meant}?"
 
 
 async def check_change(admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None]) -> None:
@@ -272,20 +283,21 @@ async def check_change(admin: Admin, resource: ConfigResource, changes: Mapping[
 
 
 async def check_forced_change(
-    admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None], contradictions: Sequence[str]
+    admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None], mistakes: Sequence[str]
 ) -> None:
-    """Report the contradictions in a forced change, but only if the change may cost records or harm a group.
+    """Report a forced change's contradictions and misspelled names, but only if it may cost records or harm a group.
 
     --force confirms the harm of the change that the user meant. After `-u retention.ms -c retention.ms=-1`, the user
-    probably meant to keep all records, but the default retention would delete them.
+    probably meant to keep all records, but the default retention would delete them. A lower size cap together
+    with a misspelled `ottla.size.cap.policy=block` would likewise delete a required group's unread records.
     """
-    if not contradictions:
+    if not mistakes:
         return
     losing_topics = await topics_losing_records(admin, resource, changes, SystemClock().wall_ms())
     if losing_topics is None or losing_topics or (await impact_of_settings(admin, resource, changes)).harms:
         with strict_despite_force():
-            for contradiction in contradictions:
-                doubt(contradiction)
+            for mistake in mistakes:
+                doubt(mistake)
 
 
 async def _warn_of_deletion(admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None]) -> None:

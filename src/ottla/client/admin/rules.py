@@ -17,11 +17,14 @@ from ottla.client.admin.controller import only
 from ottla.client.admin.topic_settings import required_groups, source_in, topic_settings
 from ottla.client.network.metadata import TopicInfo
 from ottla.config.broker_config import PLAUSIBLE_LIMIT_BYTES
+from ottla.config.broker_settings import broker_setting
+from ottla.config.group_settings import GROUP_SETTINGS
 from ottla.config.required_groups import describe_misspelling, looks_misspelled, parse_groups, stored_form
+from ottla.config.setting import LIST
 from ottla.config.size_cap import CLUSTER_CAP, SINGLE_CAP
-from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
+from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS, TOPIC_SETTINGS
 from ottla.errors import InvalidTopicException, InvalidTxnState, KafkaError, PolicyViolation
-from ottla.inputs.doubts import doubt
+from ottla.inputs.doubts import doubt, only_warning
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
 from ottla.security.acl_checks import (
     host_problem,
@@ -143,11 +146,15 @@ def collect_settings(
     """Return the settings that a person has typed. The last value of a name counts, so scripts can override defaults.
 
     `unset` has the names that the same command unsets. Each contradiction is a doubt, unless it is confirmed.
+    A list that loses items to a later value draws a warning.
     """
     pairs = list(pairs)
     if not is_confirmed:
         for contradiction in find_contradictions(pairs, unset):
             doubt(contradiction)
+    with only_warning():  # a strict script may mean to override its default list
+        for name in _find_replaced_lists(pairs):
+            doubt(_describe_repeated_list(name))
     # A broker up to 0.11.0 would take the brackets around a list as part of the names.
     return {name: stored_form(name, text) for name, text in pairs}
 
@@ -160,12 +167,33 @@ def find_contradictions(pairs: Sequence[tuple[str, str]], unset: Collection[str]
     found = []
     lists_of_groups = {stored_form(name, text) for name, text in pairs if name == REQUIRED_GROUPS}
     if len(lists_of_groups) > 1:
-        found.append(
-            f"{REQUIRED_GROUPS} is given twice, and only the last value counts; write a list as one value, with commas"
-        )
+        found.append(_describe_repeated_list(REQUIRED_GROUPS))
     if both := [name for name, _ in pairs if name in unset]:
         found.append(f"{min(both)} is both set and unset, so it gets its default")
     return found
+
+
+def _find_replaced_lists(pairs: Sequence[tuple[str, str]]) -> list[str]:
+    """Return the list settings whose last value lacks an item of an earlier value.
+
+    The required groups are left out, because `find_contradictions` reports them.
+    """
+    last_values = dict(pairs)
+    replaced = [name for name, text in pairs if _items_of(text) - _items_of(last_values[name])]
+    return [name for name in dict.fromkeys(replaced) if name != REQUIRED_GROUPS and _takes_list(name)]
+
+
+def _items_of(text: str) -> set[str]:
+    return {item.strip() for item in text.split(",") if item.strip()}
+
+
+def _takes_list(name: str) -> bool:
+    setting = TOPIC_SETTINGS.get(name) or GROUP_SETTINGS.get(name) or broker_setting(name)
+    return setting is not None and setting.type is LIST
+
+
+def _describe_repeated_list(name: str) -> str:
+    return f"{name} is given twice, and only the last value counts; write a list as one value, with commas"
 
 
 async def check_group_names(admin: Admin, topic: str, settings: Mapping[str, str | None]) -> None:
