@@ -206,6 +206,7 @@ def test_members_are_shown_with_what_they_read(ottla: Ottla, address: str, proto
             commands = (("describe", name, "--json"), ("members", name, "--json"), ("reset", name, "--to", "end"))
             described, members, reset = await asyncio.to_thread(lambda: [ottla("groups", *words) for words in commands])
             assert (reset.code, "stop them first" in reset.err) == (1, True)
+            assert "a member that was killed leaves when its session times out" in reset.err
             return json.loads(described.out)[0], json.loads(members.out)
 
     described, members = asyncio.run(shown())

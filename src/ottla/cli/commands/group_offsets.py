@@ -25,6 +25,7 @@ from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.impact import impact_of_forgetting
 from ottla.client.admin.offset_reset import (
+    STOP_MEMBERS,
     PlannedOffset,
     ResetRefused,
     TopicRequired,
@@ -218,5 +219,5 @@ def forget(
 def _topics_in_use(group: GroupDescription) -> set[str]:
     """Return the topics that members read. Raises `NonEmptyGroup` if any member prevents deleting offsets."""
     if group.members and (group.group_type == SHARE or group.protocol_type not in ("consumer", "streams")):
-        raise NonEmptyGroup(f"group {group.group_id!r} has members; stop them first")
+        raise NonEmptyGroup(f"group {group.group_id!r} has members; {STOP_MEMBERS}")
     return {partition.topic for member in group.members for partition in member.assignment or ()}

@@ -19,6 +19,7 @@ from ottla.inputs.doubts import doubt, only_warning
 from ottla.model import TopicPartition
 
 EMPTY: Final = "Empty"
+STOP_MEMBERS: Final = "stop them first (a member that was killed leaves when its session times out, usually after 45 s)"
 
 
 class ResetRefused(Exception):
@@ -174,7 +175,7 @@ async def _has_share_settings(admin: Admin, name: str) -> bool:
 def _check_is_idle(group: GroupDescription | None) -> None:
     if group is not None and group.state != EMPTY:
         members = "1 member" if len(group.members) == 1 else f"{len(group.members):,} members"
-        raise ResetRefused(f"group {group.group_id!r} is {group.state} with {members}; stop them first")
+        raise ResetRefused(f"group {group.group_id!r} is {group.state} with {members}; {STOP_MEMBERS}")
 
 
 async def _rows_of(admin: Admin, name: str, topics: Sequence[str], partitions: Sequence[int]) -> Sequence[PartitionLag]:
