@@ -255,6 +255,30 @@ def test_a_decimal_comma_stays_in_a_key_so_that_the_key_keeps_its_partition(ottl
     assert (done.code, "keys are not rewritten" in done.err) == (0, True)
 
 
+@pytest.mark.parametrize(
+    ("words", "rows"),
+    [
+        ("-i csv --schema id.avsc", "id\n7\n7.0\n8.0\n"),
+        ("-i csv --schema id.avsc --key-schema text.avsc", "id\n7\n7.0\n8.0\n"),
+        ("--schema id.avsc", '\n{"id": 7}\n{"id": 7.0}\n{"id": 8.0}\n'),
+    ],
+)
+def test_a_key_that_is_spelled_unlike_the_integer_in_its_value_is_kept_with_one_warning(ottla, words, rows):
+    Path("id.avsc").write_text(avro(id=["null", "long"]))
+    Path("rows").write_text(rows)
+    done = ottla(f"produce t rows {words} --key-field id --strict -q")
+    (warning,) = done.err.splitlines()
+    assert "line 3: 'id' becomes 7 in the value, but stays '7.0' in the key" in warning
+    assert (done.code, "write it as 7" in warning) == (0, True)
+    assert [(one["key"], one["value"]["id"]) for one in decoded(ottla)] == [("7", 7), ("7.0", 7), ("8.0", 8)]
+
+
+@pytest.mark.parametrize(("kind", "words"), [("string", ""), ("double", ""), ("long", "--key-schema long.avsc")])
+def test_a_key_that_agrees_with_its_value_draws_no_warning(ottla, kind, words):
+    Path("id.avsc").write_text(avro(id=kind))
+    assert ottla(f"produce t -i csv --schema id.avsc {words} --key-field id -q", "id\n7.0\n") == (0, "", "")
+
+
 @pytest.mark.parametrize(("option", "warnings"), [("", 1), ("--decimal-mark ,", 1), ("--decimal-mark .", 0)])
 def test_a_decimal_comma_only_warns_in_a_field_for_strings(ottla, option, warnings):
     """A schema that is derived from a model declares a `Decimal` in the same way as a `str`."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final
 
@@ -103,6 +104,28 @@ class SchemaEncoder:
             except ValueError as error:
                 raise ValueError(f"column {shown(column)}: {error}") from None
         return self._encode(record)
+
+    def integer_of(self, column: str, text: str, separator: str | None) -> int | None:
+        """Return what a cell becomes in an integer field, and None for any other field or an invalid cell.
+
+        Without a `separator`, the text is a JSON number.
+        """
+        numbers = Numbers(".") if separator is None else self._numbers._replace(separator=separator)
+        with suppress(ValueError, Doubt):
+            shape = self._shape_of(column)
+            if Kind.INTEGER in shape.kinds and type(value := convert(text, shape, numbers)) is int:
+                return value
+        return None
+
+    def keeps_text(self, column: str) -> bool:
+        """Return whether a column's cells can be stored as they are spelled."""
+        return _takes_text(self._shape_of(column))
+
+    def _shape_of(self, column: str) -> Shape:
+        if self.is_scalar:
+            return self._shape
+        name = column if column in self._shape.fields else self._by_spelling.get(_spelling(column), column)
+        return self._shape.fields.get(name, _UNDECLARED)
 
     def _convert(self, text: str, shape: Shape, numbers: Numbers, column: str | None = None) -> Any:
         try:

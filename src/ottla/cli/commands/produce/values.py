@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 from ottla.cli.commands.produce.input_record import InputRecord
 from ottla.cli.commands.produce.json_input import DecodedRecord, fields_of, load_line
 from ottla.cli.common.output import Refused
-from ottla.inputs.doubts import Doubt
+from ottla.inputs.doubts import Doubt, doubt, only_warning
 from ottla.records.record import Headers
-from ottla.schemas.json_text import compact
+from ottla.schemas.json_text import Number, compact, shown
 from ottla.schemas.wire import KEY_HEADER, VALUE_HEADER
 
 if TYPE_CHECKING:
@@ -88,7 +88,7 @@ class Conversion:
         cells = {name: None if text == null else text for name, text in row.cells.items()}
         try:
             if self.key_fields:
-                record.key = self._key_of_row(cells, row.separator)
+                record.key = self._key_of_row(cells, row.separator, record.where)
             elif self.key_encoder is not None and record.key is not None:
                 record.key = _encode("key", self.key_encoder, record.key)
             for name in {_column(name, cells, "to drop") for name in row.dropped}:
@@ -101,10 +101,13 @@ class Conversion:
             raise _refused(record.where, error) from None
         return self._without_schema_headers(record)
 
-    def _key_of_row(self, cells: dict[str, str | None], separator: str) -> bytes | None:
+    def _key_of_row(self, cells: dict[str, str | None], separator: str, where: str) -> bytes | None:
         chosen = {name: cells[_column(name, cells, "for the key")] for name in self.key_fields}
         if not any(chosen.values()):
             return None
+        for name, text in chosen.items():
+            if text:
+                self._warn_of_respelled_key(where, name, text, separator)
         if self.key_encoder is not None:
             return self.key_encoder.from_row(chosen, separator)
         return (_ENCODER.encode(chosen) if len(chosen) > 1 else str(*chosen.values())).encode()
@@ -125,6 +128,9 @@ class Conversion:
         first = next(iter(chosen.values()))
         if len(chosen) == 1 and first is None:
             return None
+        for path, part in zip(self.key_fields, chosen.values(), strict=False):
+            if isinstance(part, Number):
+                self._warn_of_respelled_key(record.where, path, part.text, separator=None)
         is_bare = len(chosen) == 1 and (not self.key_encoder or self.key_encoder.is_scalar or isinstance(first, dict))
         text = compact(chosen) if not is_bare else first if isinstance(first, str) else compact(first)
         if self.key_encoder is None:
@@ -132,6 +138,24 @@ class Conversion:
         if not self.key_encoder.is_scalar:
             return self.key_encoder.from_json(text)
         return self.key_encoder.from_cell(text, ",") if isinstance(first, str) else self.key_encoder.from_literal(text)
+
+    def _warn_of_respelled_key(self, where: str, name: str, text: str, separator: str | None) -> None:
+        """Warn if the value gets the integer 7 from a cell such as `7.0`, while the key keeps the cell's text.
+
+        The id then has two keys, which may be in different partitions. But rewriting the key would move the records of
+        every script that has always sent `7.0`.
+        """
+        if self.value_encoder is None or (self.key_encoder is not None and not self.key_encoder.keeps_text(name)):
+            return
+        number = self.value_encoder.integer_of(name, text, separator)
+        if number is None or str(number) == text:
+            return
+        with only_warning():
+            doubt(
+                f"{where}: {shown(name)} becomes {shown(number)} in the value, but stays {shown(text)} in the key, "
+                f"so one id can get two keys; write it as {shown(number)} (in pandas, use the type Int64)",
+                "respelled key",
+            )
 
     def _without_schema_headers(self, record: InputRecord) -> InputRecord:
         if record.headers:
