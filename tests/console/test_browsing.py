@@ -112,3 +112,53 @@ def test_a_stalled_fetch_ends_the_page_with_what_was_found(ottla_broker, monkeyp
         ottla_broker.produce("t", "v")
     found = pages(ottla_broker, [10], Search(50, False, seconds=60), Stalling())
     assert [(len(page.rows), page.is_partial) for page in found] == [(8, True), (2, False)]
+
+
+def fill_with_ages(broker, *ages_by_partition):
+    """Give each partition records that are this many seconds old, with their ages as values. Return the sizes."""
+    broker.create_topic("t", partitions=len(ages_by_partition))
+    now_ms = broker.now_ms
+
+    async def fill(producer):
+        for partition, ages in enumerate(ages_by_partition):
+            for age in ages:
+                await producer.send("t", b"<%d>" % age, partition=partition, timestamp_ms=now_ms - 1000 * age)
+        await producer.flush()
+
+    with Producer(broker.address) as producer:
+        producer.call(fill)
+    return [len(ages) for ages in ages_by_partition]
+
+
+DAY = 86_400
+EVEN_AGES, ODD_AGES = list(range(200, 0, -2)), list(range(199, 0, -2))
+
+
+@pytest.mark.parametrize(("copies", "later_records"), [(1, 0), (1, 1), (1, 7), (1, 8), (20, 0), (20, 3)])
+def test_records_with_old_timestamps_do_not_hide_their_partition(ottla_broker, copies, later_records):
+    copied_at = len(ODD_AGES) - later_records
+    sizes = fill_with_ages(ottla_broker, EVEN_AGES, [*ODD_AGES[:copied_at], *[DAY] * copies, *ODD_AGES[copied_at:]])
+    found = pages(ottla_broker, sizes, Search(50, seconds=60))
+    assert Counter(row.partition for row in found[0].rows) == {0: (50 - copies) // 2, 1: (51 + copies) // 2}
+    for partition, size in enumerate(sizes):
+        offsets = [row.offset for page in found for row in page.rows if row.partition == partition]
+        assert offsets == list(reversed(range(size)))
+
+
+def test_an_old_record_that_does_not_match_does_not_hide_the_matches_before_it(ottla_broker):
+    """The old record is the last of the first window, which has no match."""
+    sizes = fill_with_ages(ottla_broker, [*range(199, 99, -1)], [15, DAY, *range(9, 2, -1)])
+    first_page = pages(ottla_broker, sizes, Search(5, filter=RecordFilter("<1"), seconds=60))[0]
+    assert (first_page.rows[0].partition, first_page.rows[0].offset) == (1, 0)
+
+
+def test_a_timestamp_in_the_future_does_not_lift_the_later_records_of_its_partition(ottla_broker):
+    sizes = fill_with_ages(ottla_broker, EVEN_AGES, [-1800, *[DAY] * 10])
+    assert {row.partition for row in pages(ottla_broker, sizes, Search(50, seconds=60))[0].rows} == {0}
+
+
+def test_records_that_are_too_large_to_look_back_on_are_all_shown(ottla_broker, monkeypatch):
+    monkeypatch.setattr(browsing, "RESPONSE_BYTES", 1)
+    sizes = fill_with_ages(ottla_broker, EVEN_AGES[-10:], ODD_AGES[-10:])
+    rows = [row for page in pages(ottla_broker, sizes, Search(50, seconds=60)) for row in page.rows]
+    assert [(row.offset, row.partition) for row in rows] == [(n, p) for n in range(9, -1, -1) for p in (1, 0)]

@@ -4,6 +4,12 @@ Each partition is read in windows that grow until they contain enough matches. A
 bounded buffer, and then examines their records in display order, so it can stop after any record and keep its work. A
 page returns the ranges that it has not covered, which make the next page. A long search is a series of such pages, so
 it has no state here and ends when the browser stops requesting them.
+
+The merge keeps each partition's records in the order of their offsets, so that one offset says where the next page
+begins. But timestamps need not rise with offsets. If a record from yesterday was copied to the end of a partition, a
+plain merge from the newest record down would show the other partitions back to yesterday before it got past the copy.
+A record has arrived after those before it, so that merge sorts it by the latest timestamp among itself and them. For
+that it *looks back* up to a page of records beyond each window, of which it keeps only the timestamps.
 """
 
 from __future__ import annotations
@@ -34,6 +40,8 @@ from ottla.system.timeouts import timeout_after
 
 FIRST_WINDOW: Final = 8
 WINDOW_GROWTH: Final = 3
+LOOK_BACK_DIVISOR: Final = 4
+"""Shortens the look back after a round that was too large, so that large records are not fetched for their time."""
 MAX_BUFFERED_ROWS: Final = 10_000
 ROUND_PARTITIONS: Final = RESPONSE_BYTES // PARTITION_BYTES
 ROUND_RECORDS: Final = 16_000
@@ -122,48 +130,66 @@ class _Pacer:
         self.due = time.monotonic() + SLICE_SECONDS
 
 
+_SortKey = tuple[float, ...]
+
+
+class _Match(NamedTuple):
+    sort_key: _SortKey
+    row: RecordRow
+
+
 class _PartitionScan:
     """One partition's matches in display order, and the offsets that are still to be read."""
 
-    def __init__(self, partition: TopicPartition, offsets: range, search: Search, capacity: int) -> None:
+    def __init__(
+        self, partition: TopicPartition, offsets: range, search: Search, capacity: int, look_back: int
+    ) -> None:
         self.partition = partition
         self.unread = offsets
-        self.rows: deque[RecordRow] = deque()
+        self.matches: deque[_Match] = deque()
         self.unexamined: list[tuple[int, str]] = []
         self._search = search
         self._capacity = capacity
         self._width = FIRST_WINDOW
         self._buffer: list[tuple[RecordRun, Record]] = []
+        self._look_back = look_back
+        self._timestamps: list[int] = []
+        """Those of the buffer and the look back. After `end_reading` they are in display order, like the buffer."""
         self._bytes = 0
         self._growth = 1.0
-        self._frontier: tuple[float, ...] = (math.inf if search.is_newest_first else -math.inf,)
+        self._frontier: _SortKey = (math.inf if search.is_newest_first else -math.inf,)
 
     @property
     def window(self) -> range:
         return self.unread[-self._width :] if self._search.is_newest_first else self.unread[: self._width]
 
     @property
-    def rest(self) -> range:
-        if not self.rows:
-            return self.unread
-        if self._search.is_newest_first:
-            return range(self.unread.start, self.rows[0].offset + 1)
-        return range(self.rows[0].offset, self.unread.stop)
+    def window_with_look_back(self) -> range:
+        window = self.window
+        return range(max(window.start - self._look_back, self.unread.start), window.stop)
 
-    def head(self) -> tuple[float, ...]:
+    @property
+    def rest(self) -> range:
+        if not self.matches:
+            return self.unread
+        offset = self.matches[0].row.offset
+        return range(self.unread.start, offset + 1) if self._search.is_newest_first else range(offset, self.unread.stop)
+
+    def head(self) -> _SortKey:
         """Return the sort key of the next match or, if that is still to be found, of the record nearest to `unread`."""
-        return self.rows[0][:3] if self.rows else self._frontier
+        return self.matches[0].sort_key if self.matches else self._frontier
 
     @property
     def has_buffer(self) -> bool:
         return bool(self._buffer)
 
-    def add(self, run: RecordRun) -> int:
-        """Buffer the next records of the window, and return their size."""
-        size = sum(map(_size, run.records))
-        self._buffer += [(run, record) for record in run.records]
-        self._bytes += size
-        return size
+    def add(self, run: RecordRun) -> None:
+        """Take the next records of the look back or the window."""
+        window_start = self.window.start
+        in_window = [record for record in run.records if record.offset >= window_start]
+        self._timestamps += [record.timestamp for record in run.records]
+        self._buffer += [(run, record) for record in in_window]
+        self._bytes += sum(map(_size, in_window))
 
     def end_reading(self, share: float, *, is_complete: bool) -> range:
         """Return the offsets that can be examined now, and note how the window compares with `share` of a round."""
@@ -171,39 +197,42 @@ class _PartitionScan:
         load = max(len(buffer) / ROUND_RECORDS, self._bytes / RESPONSE_BYTES) / share
         self._bytes = 0
         if not is_complete:
+            self._look_back //= LOOK_BACK_DIVISOR
             if not buffer:
+                self.drop_buffer()
                 return range(0)
             window = range(window.start, buffer[-1][1].offset + 1)
             if is_newest_first and window.stop < self.unread.stop:  # the records that come first were not reached
                 self._width = math.ceil(min(len(buffer), self._width / 2, len(window) / load))
-                buffer.clear()
+                self.drop_buffer()
                 return range(0)
         self._growth = 1 / load if load else WINDOW_GROWTH
         if is_newest_first:
             buffer.reverse()
+            self._timestamps.reverse()
         if buffer:
-            self._move_frontier(buffer[0][1])
+            self._frontier = self._sort_key(0)
         return window
 
     async def examine(self, window: range, decoder: Decoder, pacer: _Pacer, deadline: float) -> None:
         """Examine the buffered records of `window`: at least one, and then until the deadline or enough matches."""
         search, buffer, width = self._search, self._buffer, len(window)
         for index, (run, record) in enumerate(buffer):
-            if index and (len(self.rows) == self._capacity or time.monotonic() >= deadline):
+            if index and (len(self.matches) == self._capacity or time.monotonic() >= deadline):
                 offset = record.offset
                 window = range(offset + 1, window.stop) if search.is_newest_first else range(window.start, offset)
                 break
             fields = Fields(*await decoder.decode(record), record.headers)
             try:
                 if await search.filter.examine(fields):
-                    self.rows.append(row_of(run, record, fields, search.columns))
+                    self.matches.append(_Match(self._sort_key(index), row_of(run, record, fields, search.columns)))
             except Unexaminable as error:
                 self.unexamined.append((record.offset, str(error)))
             if time.monotonic() > pacer.due:
                 await pacer.pause()
         if buffer:
-            self._move_frontier(record)
-        limit = 1 if len(window) < width else WINDOW_GROWTH if self.rows else math.inf
+            self._frontier = self._sort_key(index)
+        limit = 1 if len(window) < width else WINDOW_GROWTH if self.matches else math.inf
         self._width = math.ceil(width * min(self._growth, limit))
         if search.is_newest_first:
             self.unread = range(self.unread.start, window.start)
@@ -211,10 +240,15 @@ class _PartitionScan:
             self.unread = range(window.stop, self.unread.stop)
 
     def drop_buffer(self) -> None:
-        self._buffer = []
+        self._buffer, self._timestamps = [], []
 
-    def _move_frontier(self, record: Record) -> None:
-        self._frontier = (int(record.timestamp), int(record.offset), self.partition.partition)
+    def _sort_key(self, index: int) -> _SortKey:
+        """Return the place of a buffered record in the merge."""
+        _, record = self._buffer[index]
+        # A timestamp in the future says nothing about the arrival of later records. It would put them all on top.
+        now_ms = time.time() * 1000
+        earlier = [one for one in self._timestamps[index + 1 : index + 1 + self._look_back] if one <= now_ms]
+        return max([record.timestamp, *earlier]), record.offset, self.partition.partition
 
 
 def _size(record: Record) -> int:
@@ -225,10 +259,12 @@ def _size(record: Record) -> int:
 async def _read_windows(cluster: Cluster, scans: Sequence[_PartitionScan], isolation: IsolationLevel) -> bool:
     """Buffer each scan's window. Returns False if that was too much for one round."""
     by_partition, records, size = {scan.partition: scan for scan in scans}, 0, 0
-    async with aclosing(read_ranges(cluster, {scan.partition: scan.window for scan in scans}, isolation)) as runs:
+    ranges = {scan.partition: scan.window_with_look_back for scan in scans}
+    async with aclosing(read_ranges(cluster, ranges, isolation)) as runs:
         async for run in runs:
+            by_partition[run.partition].add(run)
             records += len(run.records)
-            size += by_partition[run.partition].add(run)
+            size += sum(map(_size, run.records))
             if max(records / ROUND_RECORDS, size / RESPONSE_BYTES) > MAX_ROUND_LOAD:
                 return False
     return True
@@ -237,7 +273,10 @@ async def _read_windows(cluster: Cluster, scans: Sequence[_PartitionScan], isola
 async def browse(cluster: Cluster, ranges: Ranges, search: Search, decoder: Decoder | None = None) -> Found:
     """Return the first page of matches within `ranges`. It always covers some offsets. Raises `KafkaError`."""
     capacity = min(search.limit, MAX_BUFFERED_ROWS // (len(ranges) + 1) + 1)
-    every = [_PartitionScan(key, offsets, search, capacity) for key, offsets in sorted(ranges.items()) if offsets]
+    look_back = capacity if search.is_newest_first and len(ranges) > 1 else 0
+    every = [
+        _PartitionScan(key, offsets, search, capacity, look_back) for key, offsets in sorted(ranges.items()) if offsets
+    ]
     decoder, pacer, scans = decoder or Decoder(), _Pacer(), list(every)
 
     async def run_round(chosen: Sequence[_PartitionScan], patience: float | None) -> None:
@@ -255,15 +294,15 @@ async def browse(cluster: Cluster, ranges: Ranges, search: Search, decoder: Deco
         await run_round(scans, None)
     deadline = time.monotonic() + search.seconds
     rows: list[RecordRow] = []
-    while len(rows) < search.limit and (scans := [scan for scan in scans if scan.rows or scan.unread]):
+    while len(rows) < search.limit and (scans := [scan for scan in scans if scan.matches or scan.unread]):
         scans.sort(key=_PartitionScan.head, reverse=search.is_newest_first)
-        if scans[0].rows:
-            rows.append(scans[0].rows.popleft())
+        if scans[0].matches:
+            rows.append(scans[0].matches.popleft().row)
             continue
         has_advanced, left = any(scan.rest != ranges[scan.partition] for scan in every), deadline - time.monotonic()
         if has_advanced and left <= 0:
             break
-        chosen = [scan for scan in scans if not scan.rows][:ROUND_PARTITIONS]
+        chosen = [scan for scan in scans if not scan.matches][:ROUND_PARTITIONS]
         try:
             await run_round(chosen, left + OVERRUN_SECONDS if has_advanced else None)
         except (TimeoutError, RequestTimedOut):
