@@ -13,7 +13,9 @@ dead-letter topic before it takes a risk, and the next replay reads which mark w
 Most replays that die have met no such letter, but only a scheduler's time limit. A search would slow down each of their
 runs. So there is one exception to the table: no search follows a replay that has made *progress*, which means that it
 has stored a receipt. A letter that kills is still found, because the letters around it run out, and then a replay dies
-without progress. New letters could hide that for ever, so `needs_search` does not count their receipts.
+without progress. New letters could hide that for ever, so `needs_search` does not count their receipts. If the letter
+kills only after a moment, a concurrent replay finishes some other letters in each run, and they can last for dozens of
+runs. The manual therefore advises `concurrency=1`.
 
 A search may spend all of its time on letters that are still bad, although a usual replay would get past them. It then
 stores no receipt, and neither would any later search. So a usual replay follows the second search in a row, if that
