@@ -20,8 +20,15 @@ from tests.support.process import started
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the script needs bash and GNU's tools")
 
 STAND_INS = """
+start_check() ( # runs the unit as systemd would, if it has no quotes
+  unit=run/systemd/system/ottla-check.service
+  set -a
+  eval "$(sed -n 's/^Environment=//p' $unit)"
+  eval "$(sed -nE 's/^ExecStart=!?//p' $unit)" >opt/ottla-releases/check.log
+)
 systemctl() {
   case "$*" in
+    "start --quiet ottla-check") start_check ;;
     is-active*) test -e running ;;
     try-restart*) touch restarted-mirror ;;
     stop*) rm -f running ;;
@@ -127,6 +134,7 @@ def test_installing_the_last_release_again_after_a_failed_upgrade_keeps_the_one_
 
 
 POLICY = "ottla.size.cap.policy"
+REAL_PYTHON = f'#!/bin/sh\nPYTHONPATH={ROOT}/src exec {sys.executable} "$@"'  # the host's clone has no source
 
 
 def upgrade_from_a_release_without(host, *unknown):
@@ -162,7 +170,7 @@ def refuses_rollback(host):
 def test_a_rollback_is_refused_if_a_file_has_a_setting_that_the_previous_release_lacks(host, file, text):
     upgrade_from_a_release_without(host, POLICY)
     host.write("etc/systemd/system/ottla.service.d/b.conf", host.moved("EnvironmentFile=-/etc/ottla/variables"))
-    host.write(file, text)
+    host.write(file, host.moved(text))
     assert re.findall("release ignores (.*)", refuses_rollback(host)) == [f"{POLICY} in {host.root / file}"]
     assert host.roll_back("--no-check") == "1"
 
@@ -170,12 +178,47 @@ def test_a_rollback_is_refused_if_a_file_has_a_setting_that_the_previous_release
 @pytest.mark.slow
 def test_a_rollback_is_refused_if_the_previous_release_lacks_a_setting_that_was_set_at_run_time(host):
     upgrade_from_a_release_without(host, POLICY, "ottla.required.groups")
-    host.write("opt/ottla/bin/python", f'#!/bin/sh\nexec {sys.executable} "$@"')
+    host.write("opt/ottla/bin/python", REAL_PYTHON)
     topics = "plain orders:ottla.required.groups=billing"
     with started(host.root / "var/lib/ottla", f"ottla.topics={topics}") as broker, sync.Admin(broker.address) as admin:
         admin.alter_configs({ConfigResource.broker(None): {POLICY: "block", "ottla.log.max.total.bytes": "9000000"}})
         ignored = re.findall("release ignores (.*)", refuses_rollback(host))
     assert ignored == ["ottla.required.groups of topic orders", f"{POLICY} of broker default"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "drop_in",
+    [
+        "Environment=KAFKA_LOG_DIRS=/var/lib/elsewhere",
+        "ExecStart=\nExecStart=/opt/ottla/bin/ottla serve -o log.dirs=/var/lib/elsewhere",
+    ],
+)
+def test_a_rollback_finds_the_metadata_through_the_environment_and_options_of_the_service(host, drop_in):
+    upgrade_from_a_release_without(host, "ottla.required.groups")
+    host.write("opt/ottla/bin/python", REAL_PYTHON)
+    host.write("etc/systemd/system/ottla.service.d/a.conf", host.moved(drop_in))
+    host.write(
+        "opt/ottla/contrib/ottla.service",
+        host.moved("ExecStart=/opt/ottla/bin/ottla serve /etc/ottla/server.properties"),
+    )
+    with started(host.root / "var/lib/elsewhere", "ottla.topics=orders:ottla.required.groups=billing"):
+        assert "ignores ottla.required.groups of topic orders" in refuses_rollback(host)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("drop_in", "file", "text"),
+    [
+        ("EnvironmentFile=/etc/ottla/*.env", "etc/ottla/a.env", "KAFKA_OTTLA_SIZE_CAP_POLICY=block"),
+        ("ExecStart=/opt/ottla/bin/ottla serve /etc/ottla/b.properties", "etc/ottla/b.properties", f"{POLICY}=block"),
+    ],
+)
+def test_a_rollback_reads_the_files_that_a_drop_in_names(host, drop_in, file, text):
+    upgrade_from_a_release_without(host, POLICY)
+    host.write("etc/systemd/system/ottla.service.d/a.conf", host.moved(drop_in))
+    host.write(file, text)
+    assert re.findall("release ignores (.*)", refuses_rollback(host)) == [f"{POLICY} in {host.root / file}"]
 
 
 @pytest.mark.slow
@@ -192,7 +235,7 @@ def test_a_rollback_accepts_every_setting_that_the_previous_release_has(host):
 def test_a_rollback_sees_the_settings_although_the_broker_is_down_and_its_release_is_broken(host):
     upgrade_from_a_release_without(host, "ottla.required.groups")
     host.write("opt/ottla/bin/python", "exit 1")
-    host.write("opt/ottla-releases/1-sum/bin/python", f'#!/bin/sh\nexec {sys.executable} "$@"')
+    host.write("opt/ottla-releases/1-sum/bin/python", REAL_PYTHON)
     with started(host.root / "var/lib/ottla", "ottla.topics=orders:ottla.required.groups=billing"):
         pass
     assert "ignores ottla.required.groups of topic orders" in refuses_rollback(host)

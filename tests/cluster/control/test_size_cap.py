@@ -4,6 +4,7 @@ import asyncio
 import os
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from unittest.mock import patch
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -114,9 +115,22 @@ async def test_a_broker_joins_with_the_explicit_policy_delete_and_health_names_i
 
 
 @clustered
-async def test_a_rollback_sees_the_policy_in_the_database(nodes):
+async def test_a_rollback_sees_the_policy_in_the_database_wherever_the_url_is_set(nodes):
     (node,) = await nodes.start_all(1)
     await (await nodes.admin(node)).alter_configs({ConfigResource.broker(None): {POLICY_SETTING: "block"}})
     settings = Path(nodes.cleanup.enter_context(TemporaryDirectory()), "server.properties")
-    settings.write_text(f"ottla.cluster.database={nodes.services['ottla.cluster.database']}")
-    assert await asyncio.to_thread(find_dynamic_settings, [str(settings)]) == [f"{POLICY_SETTING} of broker default"]
+    name, url = "ottla.cluster.database", nodes.services["ottla.cluster.database"]
+    provider = (
+        "config.providers=env\nconfig.providers.env.class=org.apache.kafka.common.config.provider.EnvVarConfigProvider"
+    )
+    for lines, options, environment in [
+        (f"{name}={url}", [], {}),
+        ("", [], {"KAFKA_OTTLA_CLUSTER_DATABASE": url}),
+        ("", [], {"KAFKA_CFG_OTTLA_CLUSTER_DATABASE": url}),
+        (f"{name}=postgresql:///overridden", ["-o", f"{name}={url}"], {}),
+        (f"{provider}\n{name}=${{env:URL}}", [], {"URL": url}),
+    ]:
+        settings.write_text(f"ottla.cluster.store=database\n{lines}")
+        with patch.dict(os.environ, environment):
+            found = await asyncio.to_thread(find_dynamic_settings, [str(settings), *options])
+        assert found == [f"{POLICY_SETTING} of broker default"]

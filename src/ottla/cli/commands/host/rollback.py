@@ -1,7 +1,8 @@
 """Lists the `ottla.*` settings that were set at run time, for `contrib/install --rollback`, which runs this module.
 
-The arguments are those of `ottla serve`. Each line of the output has a setting's name and the place where it is set,
-such as `ottla.required.groups of topic orders`. The exit code is 1 if the metadata cannot be read.
+The arguments and the environment are those of the service's `ottla serve`, since either can say where the metadata is.
+Each line of the output has a setting's name and the place where it is set, such as `ottla.required.groups of topic
+orders`. The exit code is 1 if the metadata cannot be read.
 """
 
 from __future__ import annotations
@@ -15,7 +16,6 @@ from ottla.broker.metadata.state import MetadataState
 from ottla.cli.commands.host.machine import SETTINGS, STATE_DIRECTORY
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_storage_config
-from ottla.config.properties import read_properties
 from ottla.config.resource_type import ResourceType
 from ottla.engines.expected_logs import read_metadata
 from ottla.storage.fs.read_only import read_only_filesystem
@@ -27,10 +27,10 @@ def find_dynamic_settings(serve_arguments: Sequence[str]) -> list[str] | None:
 
     This reads the metadata where it is stored, so it needs no login, and the broker may be running or stopped.
     """
-    options = serve_parser().parse_args(serve_arguments)
-    if database_url := read_properties(options.properties).get("ottla.cluster.database"):
+    config = read_storage_config(serve_parser().parse_args(serve_arguments))
+    if database_url := config.text("ottla.cluster.database"):
         return sorted(_describe_settings(asyncio.run(_read_cluster_metadata(database_url))))
-    for directory in directory_paths(read_storage_config(options)):
+    for directory in directory_paths(config):
         if (metadata := read_metadata(read_only_filesystem(), directory)) is not None:
             return sorted(_describe_settings(metadata))
     return None
