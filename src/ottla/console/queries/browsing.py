@@ -248,7 +248,7 @@ class _PartitionScan:
         # A timestamp in the future says nothing about the arrival of later records. It would put them all on top.
         now_ms = time.time() * 1000
         earlier = [one for one in self._timestamps[index + 1 : index + 1 + self._look_back] if one <= now_ms]
-        return max([record.timestamp, *earlier]), record.offset, self.partition.partition
+        return max([int(record.timestamp), *earlier]), int(record.offset), self.partition.partition
 
 
 def _size(record: Record) -> int:
