@@ -95,6 +95,15 @@ async def test_a_name_that_is_derived_from_the_host_must_be_in_the_certificate_t
         await until(lambda: not problems(running))
 
 
+@pytest.mark.parametrize("names", [LOCAL_HOSTS, [*LOCAL_HOSTS, "broker4"]])
+@asynchronous
+async def test_a_host_name_that_does_not_resolve_does_not_hide_its_absence(store, monkeypatch, caplog, names):
+    monkeypatch.setattr("ottla.server.local_host_name", lambda: "127.0.0.1")
+    monkeypatch.setattr(socket, "gethostname", lambda: "broker4")
+    async with running_broker(store(issue_certificate(CA, "broker", names).pem) | {"listeners": "SSL://:0"}):
+        assert ("would reject the certificate" in caplog.text) == ("broker4" not in names)
+
+
 @asynchronous
 async def test_the_name_does_not_matter_where_it_is_not_verified(store):
     async with running_broker(store(GOOD) | {"ssl.endpoint.identification.algorithm": ""}) as running:

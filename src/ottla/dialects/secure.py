@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import logging
+import socket
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
@@ -18,10 +20,13 @@ from ottla.dialects.work_queue import WorkQueue
 from ottla.engine import Offload
 from ottla.health.health import Problem, ProblemKind
 from ottla.security.sasl.server import load_mechanisms
+from ottla.system.addresses import IPV4_LOOPBACK
 
 if TYPE_CHECKING:
     from ottla.dialects.tls import TlsDialect
     from ottla.security.tls.server import ServerTls
+
+_log = logging.getLogger("ottla.security.tls.server")
 
 
 class SecureListeners:
@@ -69,6 +74,8 @@ class SecureListeners:
         host = self._advertised_host(listener) or self._default_host()
         dialect = self.tls[listener.name] = TlsDialect(inner, tls, self._broker, self._tls_workers, host)
         verified_name = host if self._verifies_names(listener) else None
+        if verified_name == IPV4_LOOPBACK and self._advertised_host(listener) is None:
+            _check_unresolved_host_name(name, tls)
         audience = Audience(host, dialect.rejections)
         watch = CertificateWatch(name, tls, verified_name, health, self._tls_workers, audience)
         health.add_refresh(watch.refresh)
@@ -84,6 +91,24 @@ class SecureListeners:
         """Return None if the settings name no host, so that the listener advertises the machine's name."""
         advertised = self._broker.config.advertised_listeners
         return next((one.host for one in advertised if one.name == listener.name and one.host), None)
+
+
+def _check_unresolved_host_name(subject: str, tls: ServerTls) -> None:
+    """127.0.0.1 replaces a host name that does not resolve, and hides the fault, as many certificates have it."""
+    from ottla.security.tls.trial import lacks_name
+
+    host_name = socket.gethostname()
+    try:
+        is_missing = lacks_name(tls.key_store, host_name)
+    except ConfigError:  # `CertificateWatch` reports a certificate that cannot be tried
+        return
+    if is_missing:
+        _log.warning(
+            "%s advertises 127.0.0.1, because the host name %s does not resolve. If it did, clients would reject the "
+            "certificate, which lacks that name; set advertised.listeners",
+            subject,
+            host_name,
+        )
 
 
 def _check_expiry(subject: str, tls: ServerTls) -> list[Problem]:
