@@ -1,10 +1,8 @@
 """The image's entry point and its versions of Kafka's scripts. tests/interop compares kafka-topics with Kafka's."""
 
 import asyncio
-import os
 import re
 import shlex
-import subprocess
 import sys
 
 import pytest
@@ -15,6 +13,7 @@ from ottla.client.admin.admin import Admin
 from ottla.client.config.profiles import write_profile
 from ottla.client.errors import ClusterUnreachable
 from ottla.testing import broker_in_thread
+from tests.support.image_scripts import ImageScripts
 from tests.support.pages import ROOT
 from tests.support.ports import find_free_port
 from tests.support.process import OTTLA
@@ -23,20 +22,19 @@ PLAIN_MODULE = "org.apache.kafka.common.security.plain.PlainLoginModule"
 
 
 @pytest.fixture
-def run(tmp_path):
+def image(tmp_path):
+    return ImageScripts(tmp_path)
+
+
+@pytest.fixture
+def run(image):
     """Run a script under a name. `ottla` only prints its arguments, unless another `program` is given."""
 
     def run(script, line, program="echo ottla"):
-        name, *words = shlex.split(line)
-        (tmp_path / name).symlink_to(ROOT / "contrib" / script)
-        (tmp_path / "ottla").write_text(f'#!/bin/sh\nexec {program} "$@"\n')
-        (tmp_path / "ottla").chmod(0o755)
-        environment = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
-        done = subprocess.run(
-            [name, *words], env=environment, cwd=tmp_path, capture_output=True, text=True, check=False
-        )
-        (tmp_path / name).unlink()
-        return done.returncode, done.stdout + done.stderr
+        link = image.directory / line.split()[0]
+        link.unlink(missing_ok=True)
+        link.symlink_to(image.scripts / script)
+        return image.run(line, program)
 
     return run
 
@@ -48,12 +46,11 @@ def test_the_entry_point_passes_options_and_files_to_the_broker(run, tmp_path, w
     assert re.fullmatch(rf"ottla serve --container .*sock ?{words}\n", run("entrypoint", f"entrypoint {words}")[1])
 
 
-def test_the_broker_gets_variables_that_are_not_shell_names(tmp_path):
-    (tmp_path / "ottla").write_text(f"#!{sys.executable}\nimport os; print(*os.environ)")
-    (tmp_path / "ottla").chmod(0o755)
+@pytest.mark.parametrize("script", ["entrypoint", "start/run"])
+def test_the_broker_gets_variables_that_are_not_shell_names(image, script):
     names = {"KAFKA_LISTENER_NAME_A_SCRAM-SHA-256_SASL_JAAS_CONFIG", "log.retention.ms"}
-    environment = dict.fromkeys(names, "1") | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
-    assert names <= set(subprocess.check_output([ROOT / "contrib/entrypoint"], env=environment, text=True).split())
+    program = shlex.join([sys.executable, "-c", "import os; print(*os.environ)"])
+    assert names <= set(image.run(str(image.scripts / script), program, dict.fromkeys(names, "1"))[1].split())
 
 
 @pytest.mark.parametrize("shell", ["sh", "/bin/sh"])
@@ -84,8 +81,8 @@ def test_released_health_checks_that_kafka_rejects_still_list_topics(run, script
 
 
 def test_every_other_script_fails_and_names_a_command(run):
-    names = re.search(r"for name in (.*?);", (ROOT / "contrib/Containerfile").read_text(), re.DOTALL)[1]
-    for name in set(names.split()) - {"\\", "topics"}:
+    names = re.search(r"for name in (.*?);", (ROOT / "contrib/image/install-scripts").read_text(), re.DOTALL)[1]
+    for name in set(names.split()) - {"\\", "topics", "storage", "console-producer"}:
         code, printed = run("kafka-script", f"kafka-{name}.sh --list --bootstrap-server")
         assert code == 2
         assert set(re.findall(r"ottla ([\w-]+)", printed)) <= {*COMMANDS, "--help"}
