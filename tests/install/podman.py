@@ -1,14 +1,8 @@
-"""Podman with a private store, whose only image is a stand-in for the Containerfile's base. Needs root."""
+"""Podman with a private store. Needs root."""
 
-import re
-import subprocess
-import sys
-
-from tests.install.shell import environment, shell
-from tests.support.pages import ROOT
+from tests.install.engine import Engine
 from tests.support.polling import wait_until
 
-BASE = ROOT / ".cache/image-base"
 CONFIGURATION = """
 [containers]
 default_ulimits = ["nofile=4096:4096", "nproc=4096:4096"] # the defaults may exceed the machine's limits
@@ -26,27 +20,18 @@ driver = "overlay"
 graphroot = "{directory}/store"
 runroot = "{directory}/run"
 """
-BUILD_OPTIONS = "--pull=never --network host --ulimit nofile=4096:4096 --ulimit nproc=4096:4096"
 
 
-class Podman:
+class Podman(Engine):
+    program = "podman"
+    build_options = "--pull=never --network host --ulimit nofile=4096:4096 --ulimit nproc=4096:4096"
+
     def __init__(self, directory):
-        self.directory = directory
-        self.environment = environment(sys.prefix + "/bin")
+        super().__init__(directory)
         for variable, text in (("CONTAINERS_CONF", CONFIGURATION), ("CONTAINERS_STORAGE_CONF", STORAGE)):
             (directory / variable).write_text(text.format(directory=directory))
             self.environment[variable] = str(directory / variable)
-        (base,) = set(re.findall(r"(?m)^FROM (\S+)", (ROOT / "contrib/Containerfile").read_text()))
-        variables = "-c 'ENV PATH=/usr/local/py/bin:/usr/sbin:/usr/bin' -c 'ENV PIP_CERT=/etc/ssl/certs/pip.crt'"
-        self.shell(f"tar -C {BASE} -c . | podman import {variables} - {base}")
-
-    def shell(self, script):
-        return shell(script, ROOT, self.environment)
-
-    def attempt(self, script):
-        """Run a script that may fail."""
-        command = ["bash", "-c", script]
-        return subprocess.run(command, env=self.environment, capture_output=True, text=True, timeout=300, check=False)
+        self.import_base()
 
     def wait_until_healthy(self, name):
         """Without systemd nothing schedules health checks, so this runs them."""

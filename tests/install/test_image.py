@@ -1,13 +1,17 @@
-"""The image of docs/operations/containers.md, built and run by podman. `make soak` prepares its base."""
+"""The image of docs/operations/containers.md, built and run by podman. `make test-image` prepares its base.
+
+This is the only test that compiles the image. With OTTLA_COMPILE=0 it uses the pure build instead.
+"""
 
 import json
+import os
 import subprocess
 
 import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
 
-from tests.install.podman import BUILD_OPTIONS, Podman
+from tests.install.podman import Podman
 from tests.support.pages import ROOT, left_to
 from tests.support.polling import wait_until
 from tests.support.ports import find_free_port
@@ -15,6 +19,7 @@ from tests.support.registry import Api, protobuf
 
 pytestmark = pytest.mark.soak
 
+BUILD = "pure" if os.environ.get("OTTLA_COMPILE") == "0" else "compiled"
 PAGE_TEST = "tests/install/test_image.py::test_the_page_runs_a_broker_that_keeps_its_volume"
 COMPOSE = ROOT / ".cache/compose/bin/docker-compose"
 KAFKA_COMPOSE_FILE = """
@@ -56,10 +61,14 @@ def page_commands():
     return block.text.splitlines()
 
 
+def pure_build_command():
+    return page_commands()[0].replace(" -t ", " --build-arg OTTLA_COMPILE=0 -t ")
+
+
 @pytest.fixture(scope="module")
 def engine(tmp_path_factory):
     podman = Podman(tmp_path_factory.mktemp("i"))  # short, for the paths of sockets
-    podman.shell(page_commands()[0].replace("podman build", f"podman build {BUILD_OPTIONS}"))
+    podman.build(pure_build_command() if BUILD == "pure" else page_commands()[0])
     yield podman
     podman.shell("podman rmi --all --force")
 
@@ -102,12 +111,16 @@ def test_a_backup_is_taken_in_the_container_and_restored_into_a_new_volume(podma
     assert podman.shell("podman exec broker ottla consume t --until end").split()[0] == "kept"
 
 
-def test_the_image_has_the_compiled_build_and_its_extras_but_no_leftovers(podman):
-    assert "compiled build" in podman.shell("podman run ottla ottla --version")
+def test_the_image_has_the_chosen_build_and_its_extras_but_no_leftovers(podman):
+    assert f"{BUILD} build" in podman.shell("podman run ottla ottla --version")
     podman.shell("podman run ottla python -c 'import asyncpg, lz4, obstore, re2'")
     layers = json.loads(podman.shell("podman image inspect ottla"))[0]["GraphDriver"]["Data"]
     directories = [layers["UpperDir"], *layers["LowerDir"].split(":")[:-1]]
     assert not podman.shell(f"find {' '.join(directories)} -name '*.whl' -o -name '*_Packages*'")
+
+
+def test_a_second_build_has_the_new_source(podman, tmp_path):
+    assert podman.version_after_upgrade(pure_build_command(), tmp_path) == "99.0.0"
 
 
 @pytest.mark.parametrize("data", ["/var/lib/ottla", "/var/lib/kafka/data"])
