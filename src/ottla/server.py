@@ -92,6 +92,7 @@ class Server:
         self.timers = LoopTimers(loop, self.clock)
         self._offload = LoopOffload(loop)
         self._offload.stalls = self.timers.stalls
+        self._idle = IdleConnections(self.timers, self.clock, config.connections_max_idle_ms / 1000)
         self.request_memory: RequestMemory | None = None
         self._engine = self._create_engine(filesystem)
         self.waits = self._offload.waits = self._engine.health.waits
@@ -274,7 +275,6 @@ class Server:
             listener.disconnect_all()
 
     async def _bind(self, broker: Broker) -> None:
-        idle = IdleConnections(self.timers, self.clock, self.config.connections_max_idle_ms / 1000)
         memory = self.request_memory = RequestMemory(self.config, self.timers, self.clock, broker.heap)
         dialects = Dialects(broker, self._engine.jafka_logs, self.admission, memory.buffers)
         gate = ConnectionGate(broker.config, self.timers, self.clock, HostNames(self._offload).resolve)
@@ -291,7 +291,7 @@ class Server:
                 configured.name,
                 dialect,
                 gate=gate,
-                idle=idle,
+                idle=self._idle,
                 memory=memory,
                 responses=broker.responses,
                 offload=self._offload,

@@ -100,6 +100,15 @@ def test_the_report_of_a_test_says_why_a_connection_was_closed(ottla_broker, con
     assert reason not in ottla_broker.report()
 
 
+@pytest.mark.ottla({"connections.max.idle.ms": 600_000})
+def test_the_report_shows_that_an_idle_connection_was_closed(ottla_broker, connect):
+    wire = connect()
+    wire.request(metadata("t"), 12)
+    ottla_broker.advance(601)
+    assert wire.receive() is None
+    assert "connections.max.idle.ms" in ottla_broker.report()
+
+
 @pytest.mark.ottla(kafka_version="2.1")
 def test_the_report_names_a_request_that_is_too_new_for_the_imitated_kafka(ottla_broker, connect):
     assert connect().request(metadata("t"), 12) is None

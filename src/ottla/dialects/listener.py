@@ -61,7 +61,7 @@ def _non_negative(value: Value) -> int | None:
 class IdleConnections:
     """Closes connections that have been idle for `max_idle_seconds`, using a single timer."""
 
-    __slots__ = ("_clock", "_max_idle_seconds", "_streams", "_timer", "_timers")
+    __slots__ = ("_clock", "_max_idle_seconds", "_streams", "_timer", "_timers", "on_close")
 
     def __init__(self, timers: Timers, clock: Clock, max_idle_seconds: float) -> None:
         self._timers = timers
@@ -69,6 +69,8 @@ class IdleConnections:
         self._max_idle_seconds = max_idle_seconds
         self._streams: set[Stream] = set()
         self._timer: Timer | None = None
+        self.on_close: Callable[[], None] = lambda: None
+        """Called for each idle connection. A test broker shows them in its report."""
 
     def add(self, stream: Stream) -> None:
         """Watch a new connection."""
@@ -87,6 +89,7 @@ class IdleConnections:
         over = self._clock.monotonic() - self._max_idle_seconds
         for stream in [stream for stream in self._streams if stream.last_active <= over]:
             self._streams.discard(stream)
+            self.on_close()
             stream.abort()
         self._timer = None
         if self._streams:

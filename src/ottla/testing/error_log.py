@@ -61,6 +61,9 @@ class ErrorLog(Interceptor):
     def add_failed_handshake(self, reason: str) -> None:
         self.refused_logins.add(f"TLS handshake failed: {reason}")
 
+    def add_idle_connection(self) -> None:
+        self.closed_connections.add("a client was idle for longer than connections.max.idle.ms")
+
     def on_refusal(self, context: RequestContext, reason: str) -> None:
         self.closed_connections.add(reason)
 

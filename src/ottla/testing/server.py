@@ -49,7 +49,7 @@ class ControlledServer(Server):
         self._ports = ports
         self.nodes: NodeSet | None = None
         self.error_log: ErrorLog | None = None
-        """Records refused logins, which no interceptor sees. Set it before `start`."""
+        """Records refused logins and idle connections, which no interceptor sees. Set it before `start`."""
         self.localhost_listener: str | None = None
         """The name of an IPv4 listener that clients know as `localhost`. Set it before `start`."""
 
@@ -69,6 +69,8 @@ class ControlledServer(Server):
             self.nodes = NodeSet(self, self._topology)
             await self.nodes.open(self._find_router())
         await self._bind_ipv6_loopback()
+        if self.error_log is not None:
+            self._idle.on_close = self.error_log.add_idle_connection
         self._watch_logins()
         if self._ports is not None and CAN_SHARE_BOUND_PORTS:
             self._ports.reserve(self.listeners)  # before they listen
