@@ -280,9 +280,9 @@ def test_an_import_keeps_its_text_and_never_changes_the_meaning_of_an_id(api):
     api.purge("purged")
     assert api.error("PUT", "/mode", {"mode": "IMPORT"}) == 42205
     api.set_mode("", "IMPORT", "?force=true")
-    assert api.error("POST", "/subjects/s/versions", FIRST, saying="read-write mode") == 42205
+    assert api.error("POST", "/subjects/s/versions", FIRST, saying="needs an id") == 42205
     for used in (1, 2):
-        assert api.error("POST", "/subjects/s/versions", FIRST | {"id": used}, saying="Overwrite") == 42205
+        assert api.error("POST", "/subjects/s/versions", FIRST | {"id": used}, saying="another schema") == 42205
     for _ in range(2):
         assert api.register("s", avro("R", CITY) | {"id": 9, "version": 5}) == 9
     assert api.register("s", FIRST | {"id": 7, "version": 2}) == 7

@@ -20,7 +20,6 @@ def filled(shared_broker):
     api.register("user", USER)
     api.ok("DELETE", "/subjects/deleted")
     api.set_mode("frozen", "READONLY")
-    api.set_mode("imported", "IMPORT")
     return api
 
 
@@ -65,14 +64,6 @@ def filled(shared_broker):
         ),
         ("PUT /mode", {"mode": "x"}, 42204, "Invalid mode. Valid values are READWRITE, READONLY, and IMPORT."),
         ("POST /subjects/frozen/versions", OTHER, 42205, "Subject frozen is in read-only mode"),
-        ("POST /subjects/imported/versions", OTHER, 42205, "Subject imported is not in read-write mode"),
-        ("POST /subjects/new/versions", OTHER | {"id": 9}, 42205, "Subject new is not in import mode"),
-        (
-            "POST /subjects/imported/versions",
-            OTHER | {"id": 1},
-            42205,
-            "Overwrite new schema with id 1 is not permitted.",
-        ),
         ("PUT /mode/s", {"mode": "IMPORT"}, 42205, "Cannot import since found existing subjects"),
         (
             "DELETE /subjects/s",

@@ -1,7 +1,7 @@
 """The API's errors.
 
-Node's usual client passes on only an error's text, so programs compare that text. Where Confluent's registry has the
-same error, the text is therefore Confluent's, down to its punctuation.
+Node's usual client passes on only an error's text, so programs compare that text. The common errors therefore have
+the text of Confluent's registry, down to its punctuation.
 """
 
 from __future__ import annotations

@@ -193,9 +193,9 @@ def _check_mode(state: State, proposal: SchemaProposal) -> None:
     """Check a proposal that is not an import."""
     check_writable(state, proposal.subject)
     if mode_of(state, proposal.subject) == Mode.IMPORT:
-        raise ApiError(Code.NOT_PERMITTED, f"Subject {proposal.subject} is not in read-write mode")
+        raise ApiError(Code.NOT_PERMITTED, f"Subject {proposal.subject!r} is in IMPORT mode, so the schema needs an id")
     if proposal.id is not None:
-        raise ApiError(Code.NOT_PERMITTED, f"Subject {proposal.subject} is not in import mode")
+        raise ApiError(Code.NOT_PERMITTED, f"Subject {proposal.subject!r} must be in IMPORT mode to choose an id")
 
 
 def _decide(proposal: SchemaProposal, content: Content, basis: _Basis, state: State) -> Decision[Version | None]:
@@ -270,5 +270,5 @@ def _check_id(state: State, proposal: SchemaProposal, schema_id: int, content: C
     else:
         is_same = same.content == content and proposal.accepts(same)
     if not is_same:
-        raise ApiError(Code.NOT_PERMITTED, f"Overwrite new schema with id {schema_id} is not permitted.")
+        raise ApiError(Code.NOT_PERMITTED, f"The id {schema_id} was given to another schema, which records may name")
     return same
