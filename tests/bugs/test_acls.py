@@ -172,6 +172,17 @@ async def test_a_denied_produce_without_acks_closes_the_connection(broker, trans
     assert await broker.peer.is_ended()
 
 
+@pytest.mark.parametrize("acks", [1, -1])
+@pytest.mark.parametrize(("transactional_id", "code"), [(None, 29), ("x", 53)])
+@on_broker(AUTHORIZER)
+async def test_a_denied_produce_with_acks_gets_an_error_and_keeps_the_connection(broker, transactional_id, code, acks):
+    with_topic(broker)
+    records = batch(b"v", producer=(7, 0, 0), is_transactional=transactional_id is not None)
+    request = produce_request({TOPIC: {0: records}}, acks=acks, transactional_id=transactional_id)
+    for _ in range(2):
+        assert (await broker.request(request, 12)).responses[0].partition_responses[0].error_code == code
+
+
 @on_broker(AUTHORIZER)
 async def test_a_fetch_session_follows_changed_permissions(wire_broker):
     broker = with_topic(wire_broker, "READ")

@@ -41,6 +41,24 @@ def test_a_promoted_topic_is_an_ordinary_one(orders):
     assert "nothing to promote" in orders.promote().err
 
 
+def test_a_mirror_that_is_recreated_after_the_check_is_not_promoted(orders, monkeypatch):
+    prepare = promotion.Promotion._prepare
+
+    async def prepare_and_recreate(self, *arguments):
+        await prepare(self, *arguments)
+        mark = settings(orders.target)["ottla.mirror"]
+        with sync.Admin(orders.target.address) as admin:
+            admin.delete_topic("orders")
+        orders.target.create_topic("orders", configs={"ottla.mirror": mark})
+
+    orders.copy()
+    commit(orders.source, "billing", 3)
+    monkeypatch.setattr(promotion.Promotion, "_prepare", prepare_and_recreate)
+    result = orders.try_to_promote()
+    assert (result.code, committed(orders.target, "billing")) == (1, None), result.err
+    assert not is_writable(orders.target)
+
+
 def test_a_pattern_that_matches_no_topic_is_refused(orders):
     orders.copy()
     result = orders.try_to_promote("--topic", "odrers*")

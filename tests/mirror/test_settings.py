@@ -48,6 +48,15 @@ def test_a_topic_that_was_promoted_meanwhile_keeps_its_settings(orders):
     assert settings(orders.target)["retention.ms"] == "-1"
 
 
+def test_a_topic_that_was_promoted_meanwhile_keeps_its_required_groups(orders):
+    require(orders.source, "billing")
+    orders.copy()
+    orders.promote()
+    require(orders.target, "billing,audit")
+    assert copy_once(orders) == []
+    assert set(settings(orders.target)[REQUIRED_GROUPS].split(",")) == {"billing", "audit"}
+
+
 def test_the_defaults_of_a_served_backup_are_not_copied(orders):
     def serve_backup(source, target):
         source.is_backup_of = lambda _: True

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import count, islice
 
 import pytest
 
 from ottla.broker.groups.group import MemberClaim
+from ottla.broker.groups.offset_commits import GROUPS_PER_STEP
 from ottla.broker.groups.offsets import (
     CommittedOffset,
     CommittedOffsets,
@@ -30,7 +32,7 @@ from ottla.errors import (
 )
 from ottla.model import TopicPartition
 from tests.broker.groups.harness import TOPIC_ID, GroupHarness, subscription
-from tests.support.turns import start
+from tests.support.turns import finish, start
 
 MINUTE = 60.0
 CHECK = 600.0
@@ -257,6 +259,26 @@ def test_offsets_of_a_simple_group_expire_by_their_commit_time() -> None:
     harness.advance(10 * MINUTE)
     assert (harness.committed(), harness.states()) == ({}, {})
     assert harness.restart().states() == {}
+
+
+@pytest.mark.parametrize("change", ["commit", "join"])
+def test_a_group_that_returns_between_two_steps_of_the_expiry_keeps_its_offset(change: str) -> None:
+    harness = GroupHarness(offsets_retention_minutes=RETENTION_MINUTES)
+    shard_of = harness.coordinator.shards.for_key
+    neighbours = (name for name in map(str, count()) if shard_of(name) is shard_of("g"))
+    for group_id in (*islice(neighbours, GROUPS_PER_STEP), "g"):
+        harness.commit(("t", 0, 1), group_id=group_id)
+    harness.clock.advance(60 * MINUTE)  # the harness runs no timer, so no check begins by itself
+
+    expiring = shard_of("g").offset_commits._expire_all()
+    next(expiring)
+    assert list(harness.states()) == ["g"]
+    if change == "commit":
+        harness.commit(("t", 0, 1))
+    else:
+        harness.member().join()
+    finish(expiring)
+    assert harness.committed() == {("t", 0): 1}
 
 
 def test_offsets_of_a_group_expire_after_its_last_member_left() -> None:

@@ -5,6 +5,7 @@ import pytest
 from ottla.broker.metadata.records import RemoveTopicRecord
 from ottla.errors import KafkaStorageError, NotCoordinator, RecordListTooLarge, UnknownTopicOrPartition
 from tests.broker.groups.consumer_harness import ConsumerHarness
+from tests.support.turns import finish
 
 DISK_FULL = KafkaStorageError("no space left")
 
@@ -86,6 +87,39 @@ def test_a_group_that_became_empty_on_a_full_disk_is_stored_later(harness):
     harness.store.failure = None
     harness.advance(1)
     assert harness.restarted().states() == {"g": "Empty"}
+
+
+def test_a_group_that_has_a_member_again_is_not_stored_as_empty_later(harness):
+    (member,) = harness.stable_group(1)
+    harness.store.failure = DISK_FULL
+    member.leave()
+    harness.store.failure = None
+    harness.stable_group(1)
+    stored = harness.store.records()
+    harness.advance(1)
+    assert harness.store.records() == stored
+
+
+def test_a_group_that_was_deleted_is_not_stored_as_empty_later(harness):
+    (member,) = harness.stable_group(1)
+    harness.store.failure = DISK_FULL
+    member.leave()
+    harness.store.failure = None
+    assert harness.delete_group() == [None]
+    harness.advance(1)
+    assert harness.restarted().states() == {}
+
+
+def test_a_topic_that_is_deleted_between_two_steps_of_a_load_loses_its_offsets(harness):
+    """A shard that is still loading is not told of deletions."""
+    harness.commit(("t", 0, 50))
+    loading = harness.coordinator.shards.for_key("g").offset_commits.forget_missing_topics()
+    next(loading)
+    harness.replay(RemoveTopicRecord(topic_id=harness.id_of("t")))
+    harness.coordinator.on_topics_changed(are_new=False)
+    assert harness.committed() == {("t", 0): 50}
+    finish(loading)
+    assert harness.committed() == {}
 
 
 @pytest.mark.parametrize("disk", ["full", "slow"])

@@ -481,6 +481,20 @@ def test_deleting_topics_in_steps_gives_the_same_result_as_at_once() -> None:
     assert {topic.name for topic in controllers[0].view.topics()} == {f"t{n}" for n in [*range(11), 99]}
 
 
+def test_a_deletion_by_id_spares_a_topic_that_takes_the_name_between_its_steps() -> None:
+    controller = start(MemoryStore(format_records()))
+    controller.create_topics([TopicSpec(f"t{number}", 1, 1) for number in range(20)])
+    ids = [controller.view.topic(f"t{number}").topic_id for number in range(20)]
+    deleting = controller.delete_topics_in_steps([TopicReference(topic_id=topic_id) for topic_id in ids])
+    next(deleting)
+
+    assert controller.delete_topics([TopicReference("t19")]).result[0].error is None
+    controller.create_topics([TopicSpec("t19", 1, 1)])
+    committed, _ = finish(deleting)
+    assert [row.error is None for row in committed.result] == [True] * 19 + [False]
+    assert list(controller.view.topic_names()) == ["t19"]
+
+
 def test_a_storage_error_between_steps_fails_only_the_remaining_deletions() -> None:
     store = MemoryStore(format_records())
     controller = start(store)

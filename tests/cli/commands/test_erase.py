@@ -188,6 +188,21 @@ def test_a_key_that_is_written_again_is_noticed(broker, erase, monkeypatch, roun
     assert "written" in result.err
 
 
+def test_an_erasure_goes_on_if_another_one_restores_the_settings_before_the_compaction(broker, erase, monkeypatch):
+    write_tombstones = Erasure._write_tombstones
+
+    async def restore_and_write(self, scans):
+        await TemporarySettings(self._side, "orders").restore(is_mirror=False)
+        assert overrides(broker) == OWN
+        await write_tombstones(self, scans)
+
+    monkeypatch.setattr(Erasure, "_write_tombstones", restore_and_write)
+    monkeypatch.setattr(erasure, "ROLL_AGAIN_SECONDS", 0)
+    fill(broker, OWN)
+    result = erase("--key", "ann", "--timeout", "20")
+    assert (result.code, stored(broker), overrides(broker), groups(broker)) == (0, [b"kept"], OWN, []), result.err
+
+
 @pytest.mark.parametrize("denied", ["READ TOPIC", "WRITE TOPIC", "ALTER_CONFIGS TOPIC", "READ GROUP"])
 def test_without_a_permission_nothing_changes(broker, erase, denied):
     fill(broker, OWN)

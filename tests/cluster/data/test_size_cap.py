@@ -1,5 +1,6 @@
 """The cap on a cluster's size, check by check. `test_full_database.py` has one on a real disk."""
 
+import asyncio
 import math
 from types import SimpleNamespace
 
@@ -298,6 +299,53 @@ async def test_a_change_of_settings_during_a_check_saves_the_chosen_segments(clu
     monkeypatch.setattr(node.jobs.cap, "_shorten", change_and_shorten)
     await node.jobs.cap.check()
     assert (start_of(node), start_of(node, OTHER)) == (1, 0)
+
+
+class ChangeDuringReview(GuardWithoutBroker):
+    """Stands for the coordinators, and makes a change while they are asked about the segments to delete."""
+
+    def __init__(self, change):
+        self._change = change
+        self.task = None
+
+    def review(self, deletions, done):
+        async def change_and_respond():
+            await self._change()
+            done(self)
+
+        if deletions:
+            self.task = asyncio.create_task(change_and_respond())
+        else:
+            done(self)
+
+
+@pytest.mark.parametrize("store_url", ["database"])
+@pytest.mark.parametrize("job", ["cap", "retention"])
+@pytest.mark.parametrize("change", ["nothing", "unlimited retention", "required group", "compacted", "handover"])
+@on_loop
+async def test_a_change_while_the_groups_are_asked_saves_the_chosen_segments(cluster, job, change):
+    async def make_change():
+        if change == "handover":
+            await durable(node.log.resign(TP))
+        else:
+            node.log.configure(TP, configs[change])
+
+    config = cluster.config._replace(retention_ms=1 if job == "retention" else 3_600_000)
+    configs = {
+        "nothing": config,
+        "unlimited retention": config._replace(retention_ms=-1),
+        "required group": config._replace(ottla_required_groups=("billing",)),
+        "compacted": config._replace(cleanup_policy=COMPACTED.cleanup_policy),
+    }
+    node = await cluster.start(TP, settings=cap_of(1.5))
+    node.log.configure(TP, config)
+    await write_segments(node, 2)
+    guard = ChangeDuringReview(make_change)
+    node.log.consult(guard)
+
+    await (node.jobs.cap.check() if job == "cap" else node.jobs.apply_retention())
+    await guard.task
+    assert await cluster.count("partition where log_start > 0") == (change == "nothing")
 
 
 @on_loop
