@@ -33,7 +33,7 @@ from ottla.errors import KafkaStorageError
 from ottla.health.health import Problem, ProblemKind
 from ottla.health.waits import TICK_SECONDS
 from ottla.storage.fs.files import FileSystem
-from ottla.system.addresses import describe_taken_twin, format_address
+from ottla.system.addresses import IPV4_LOOPBACK, describe_taken_twin, format_address
 
 __all__ = ["DRAIN_SECONDS", "METADATA_FORMAT_LEVEL", "PortInUse", "Server", "StartError"]
 
@@ -194,6 +194,9 @@ class Server:
         (listener,) = self.listeners
         try:
             if twin := await listener.bind_ipv6_twin():
+                # The machine decides at which address a client of `localhost` arrives. If that changed the client's
+                # host, an ACL that allows 127.0.0.1 would lock the client out, and one that denies it would let it in.
+                twin.client_host = IPV4_LOOPBACK
                 self.listeners.append(twin)
                 await twin.start()
         except OSError:

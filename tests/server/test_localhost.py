@@ -11,21 +11,23 @@ from starlette.responses import Response
 
 from ottla.client.admin import Admin
 from ottla.config.broker_config import BrokerConfig
+from ottla.protocol.messages.api_versions import ApiVersionsRequest
 from ottla.server import Server
 from ottla.web.http_server import serve_http
 from ottla.web.listening import listen, url_of, with_twin
 from tests.support.ports import find_free_port
 from tests.support.process import command, refused
 from tests.support.web import serve_with_http
+from tests.support.wire import Peer
 
 needs_ipv6 = pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="needs IPv6")
 BOTH = ("127.0.0.1", "::1")
 
 
 @asynccontextmanager
-async def default_broker(directory, port):
+async def default_broker(directory, port, settings=None):
     """Leaves `listeners` unset, but moves the default listener away from Kafka's port."""
-    config = BrokerConfig.from_properties({"log.dirs": str(directory)})
+    config = BrokerConfig.from_properties({"log.dirs": str(directory), **(settings or {})})
     config.listeners = config.advertised_listeners = (config.listeners[0]._replace(port=port),)
     server = Server(config, with_metrics=True)
     await server.start()
@@ -74,6 +76,20 @@ def test_a_default_broker_answers_at_both_addresses_and_names_only_the_first(tmp
             assert server.address == f"127.0.0.1:{port}"
             assert await advertised_host(server.address) == await advertised_host(f"[::1]:{port}") == "127.0.0.1"
             assert (await server.metrics.render()).count(b"\nottla_connections{") == 1
+
+    asyncio.run(scenario(find_free_port()))
+
+
+@needs_ipv6
+@pytest.mark.parametrize("client", BOTH)
+def test_a_rule_for_the_first_address_also_applies_to_clients_at_the_second(tmp_path, client):
+    limits = {"max.connections.per.ip": "0", "max.connections.per.ip.overrides": "127.0.0.1:10"}
+
+    async def scenario(port):
+        async with default_broker(tmp_path, port, limits):
+            peer = await Peer.connect(f"{client}:{port}")
+            assert (await peer.request(ApiVersionsRequest(), 0)).error_code == 0
+            await peer.close()
 
     asyncio.run(scenario(find_free_port()))
 

@@ -167,6 +167,8 @@ class ProtocolListener:
         self.host = ""
         self.port = 0
         self.dialect = dialect
+        self.client_host: str | None = None
+        """If set, ACLs, limits and logs see this host instead of each client's own address."""
         self._gate = gate
         self._idle = idle
         self._memory = memory
@@ -286,7 +288,7 @@ class ProtocolListener:
 
     def _on_accepted(self, stream: Stream, transport: asyncio.Transport) -> None:
         host, port = (transport.get_extra_info("peername") or ("", 0))[:2]
-        connection = self._connections[stream] = AcceptedConnection(self, stream, host, port)
+        connection = self._connections[stream] = AcceptedConnection(self, stream, self.client_host or host, port)
         self._all_closed.clear()
         self._gate.arrive(connection)
 
