@@ -169,6 +169,23 @@ def test_missing_segments_are_reported(data, caplog, pattern, problem, logged):
         assert logged in caplog.text
 
 
+@pytest.mark.parametrize(
+    ("pattern", "remaining"),
+    [("*0.log", [2, 3, 4]), ("*2.log", [0, 1, 4]), ("*2.*", [0, 1, 4]), ("*4.log", [0, 1, 2, 3])],
+)
+def test_a_missing_segment_is_not_reported_again_after_a_repair(data, caplog, pattern, remaining):
+    for path in (data / "t-0").glob(pattern):
+        path.unlink()
+    assert CliRunner().invoke(cli, ["storage", "repair", str(data)]).exit_code == 1
+    assert problems(data) == []
+    caplog.clear()
+    with serve(data) as broker, Consumer(broker.address) as consumer:
+        consumer.assign([TP])
+        consumer.seek_to_beginning()
+        assert [record.offset for batch in consumer.batches(until_end=True) for record in batch.records] == remaining
+    assert warnings(caplog) == []
+
+
 def test_a_repaired_log_is_not_reported_as_incomplete(data):
     os.truncate(data / f"t-0/{2:020d}.log", 80)
     assert CliRunner().invoke(cli, ["storage", "repair", str(data)]).exit_code == 0

@@ -130,6 +130,7 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
                     filesystem,
                     path,
                     durable_offset,
+                    lost_segments=[one.path for one in missing if os.path.dirname(one.path) == path],
                     was_clean=was_clean,
                     was_running=_was_running(filesystem, directory),
                     is_dry_run=dry_run,
