@@ -30,7 +30,7 @@ from ottla.web.logins import MECHANISMS
     )
 )
 @click.option(
-    "--listen", "address", default="127.0.0.1:9081", show_default=True, metavar="HOST:PORT", help="The HTTP address."
+    "--listen", "address", default="localhost:9081", show_default=True, metavar="HOST:PORT", help="The HTTP address."
 )
 @click.option("--read-only", is_flag=True, help="Refuse all changes.")
 @click.option("--login", is_flag=True, help="Ask each visitor for SASL credentials, even if some are configured.")

@@ -26,7 +26,7 @@ from ottla.web.logins import MECHANISMS, LoginListener
 
 @click.command(epilog=examples("ottla registry", "ottla registry --listen 0.0.0.0:8081 --allow-anonymous"))
 @click.option(
-    "--listen", "address", default="127.0.0.1:8081", show_default=True, metavar="HOST:PORT", help="The HTTP address."
+    "--listen", "address", default="localhost:8081", show_default=True, metavar="HOST:PORT", help="The HTTP address."
 )
 @click.option(
     "--login/--no-login", default=None, help="Require each caller's Kafka credentials; the default with SASL."
