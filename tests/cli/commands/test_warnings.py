@@ -96,10 +96,10 @@ def test_a_dry_run_predicts_refusals_by_the_registry(ottla, ottla_broker, monkey
     monkeypatch.setenv("OTTLA_REGISTRY", ottla_broker.registry_url)
     ottla("schemas register two two.proto")
     ottla("schemas register user user.proto --reference two.proto=two")
-    assert_predicted(ottla, "schemas delete two", "reference")
+    assert_predicted(ottla, "schemas delete two", "is referenced by")
     assert "add --force" in ottla("schemas delete user --permanent --dry-run").err
     httpx.put(f"{ottla_broker.registry_url}/mode/user", json={"mode": "READONLY"}, timeout=60, trust_env=False)
-    assert_predicted(ottla, "schemas delete user", " mode")
+    assert_predicted(ottla, "schemas delete user", "READONLY mode")
 
 
 @pytest.mark.slow

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
+from http import HTTPStatus
 from itertools import chain
 from typing import Final, NoReturn, TypeVar
 
@@ -408,9 +409,14 @@ def delete(
             remove: Callable[..., Awaitable[object]] = partial(registry.delete_subject, subject)
             if version is not None:
                 remove = partial(registry.delete_version, subject, numbers[0])
-            await (unless_missing(remove()) if permanent else remove())  # a soft deletion must come first
-            if permanent:
-                await remove(permanent=True)
+            try:
+                await (unless_missing(remove()) if permanent else remove())  # a soft deletion must come first
+                if permanent:
+                    await remove(permanent=True)
+            except RegistryError as error:
+                if error.status == HTTPStatus.UNPROCESSABLE_ENTITY:
+                    await _check_deletable(registry, subject, numbers)  # the registry's text names no referring schema
+                raise
         if as_json:
             print_json({"subject": subject, "versions": numbers, "is_permanent": permanent, "is_applied": not dry_run})
         else:
