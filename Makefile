@@ -21,6 +21,7 @@ DEPENDENCIES := $(VENV)/.dependencies
 BUILT := $(VENV)/.built-$(if $(filter 1,$(OTTLA_PURE)),pure,$(OTTLA_COMPILE)-O$(OTTLA_OPT_LEVEL))
 INSTALLED := $(DEPENDENCIES) $(BUILT)
 WHEELS := build/wheels
+SITE_TOOLS := .venv-site/.dependencies
 SOURCES := $(shell find src/ottla -type f -not -path '*/__pycache__/*')
 WORKERS ?= 3
 # PART=2/4 runs the second quarter of a target's tests.
@@ -57,6 +58,7 @@ STORE = database
 PORT ?= 9092
 HTTP ?= 127.0.0.1:9080
 REGISTRY ?= 127.0.0.1:8081
+SITE_PORT ?= 8000
 UPGRADE ?=
 STEPS ?=
 KAFKA_VERSION ?= 4.4.0
@@ -65,7 +67,7 @@ FILES ?=
 SAMPLE ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve cluster build test test-all test-pure test-install test-pins test-lowest test-newest test-free-threaded test-arm64 test-image test-host test-released test-cluster windows test-windows clients interop interop-ottla interop-kafka suites fuzz simulate simulate-client coverage mutate lint lint-platforms docs golden bench gate crash soak lock clean
+.PHONY: help serve cluster build test test-all test-pure test-install test-pins test-lowest test-newest test-free-threaded test-arm64 test-image test-host test-released test-cluster windows test-windows clients interop interop-ottla interop-kafka suites fuzz simulate simulate-client coverage mutate lint lint-platforms docs site site-serve golden bench gate crash soak lock clean
 
 EVERYDAY := serve|test|test-pure|lint|docs|site-serve
 DESCRIBED = grep -hE '^[a-z0-9-]+:.*\#\# ' $(MAKEFILE_LIST) | sed -E 's/^/  /; s/:.*\#\# /\t/' | expand -t 22
@@ -129,7 +131,7 @@ test-python-%: .cache/python-%/bin/python
 
 test-install: $(INSTALLED) .cache/python-$(NEWEST_PYTHON)/bin/python ## install as users do (sdist, wheel) and use each result
 	@PATH="$$PATH:$(CURDIR)/.cache/python-$(NEWEST_PYTHON)/bin" $(PYTEST) --timeout 900 -m '' tests/install \
-		$(addprefix --ignore=tests/install/,test_arm64.py test_image.py test_host.py test_kubernetes.py)
+		$(addprefix --ignore=tests/install/,test_arm64.py test_image.py test_image_on_docker.py test_host.py test_kubernetes.py)
 
 test-pins: $(DEPENDENCIES) ## check that the pure build can be installed beside pins that are two years old
 	@OTTLA_PURE=1 $(BIN)/python -m uv pip compile -q pyproject.toml --constraints tests/install/old-pins.txt >/dev/null
@@ -171,8 +173,10 @@ $(IMAGE_BASE): tools/image-base
 $(COMPOSE):
 	@micromamba create -q -y -p $(CURDIR)/.cache/compose -c conda-forge docker-compose
 
-test-image: $(INSTALLED) $(IMAGE_BASE) $(COMPOSE) ## build the image and run it with podman and Docker Compose; needs root
-	@$(BIN)/python -m pytest -q --timeout 1800 -m soak tests/install/test_image.py
+include tests/install/libraries/libraries.mk
+
+test-image: $(INSTALLED) $(IMAGE_BASE) $(COMPOSE) $(TESTCONTAINERS) ## build the image, and run it with podman, Docker, Compose and Testcontainers; needs root
+	@$(BIN)/python -m pytest -q --timeout 1800 -m soak tests/install/test_image.py tests/install/test_image_on_docker.py
 
 test-released: $(INSTALLED) ## run the latest release's examples, manual and public tests on this code; needs git and a full clone
 	@$(BIN)/python -m tests.released -n $(WORKERS) --dist worksteal
@@ -203,7 +207,7 @@ clients: $(SEAWEEDFS) $(KAFKA)/complete $(FRANZ) $(FRANZ_SHARE) $(FRANZ_TRANSACT
 interop: interop-ottla interop-kafka ## run third-party clients against the broker; needs the programs that .ci/run installs
 
 # Each file stays on one worker, so that its Kafka or its browser starts once. Files share a broker, so they keep their order.
-interop-ottla: $(INSTALLED) clients $(CLASS_ARCHIVE)
+interop-ottla: $(INSTALLED) $(SITE_TOOLS) clients $(CLASS_ARCHIVE)
 	@KAFKA_HOME=$(CURDIR)/$(KAFKA) $(PYTEST) --dist loadfile --no-loadscope-reorder --timeout 300 \
 		-m '$(IN_CI) and $(WITH_CLIENTS)' tests/cluster tests/interop
 
@@ -255,12 +259,24 @@ lint-platforms: $(DEPENDENCIES) ## check types as on macOS and Windows
 docs: $(DEPENDENCIES) ## generate docs/reference/ from the code
 	PYTHONPATH=src $(BIN)/python -m tools.reference
 
+$(SITE_TOOLS): requirements/site.lock
+	@echo "ottla: installing the site's generator into $(@D)"
+	@test -x $(@D)/bin/pip || $(PYTHON) -m venv $(@D)
+	@$(@D)/bin/python -m pip --disable-pip-version-check install -q --no-compile --no-deps --require-hashes -r $<
+	@touch $@
+
+site: $(SITE_TOOLS) ## build the manual as a site in build/site/html; a broken link or anchor fails; needs git and npm
+	@.venv-site/bin/python -m tools.site
+
+site-serve: site ## build the site, and serve it on localhost:8000 (SITE_PORT)
+	@.venv-site/bin/python -m http.server --bind 127.0.0.1 --directory build/site/html $(SITE_PORT)
+
 golden: $(DEPENDENCIES) ## record tests/golden/messages and behaviour again from KAFKA_VERSION, and print what changed; GOLDEN=--check writes nothing
 	@$(if $(filter newest,$(KAFKA_VERSION)),rm -rf .cache/kafka-newest)
 	@tools/kafka-home .cache/kafka-$(KAFKA_VERSION) $(patsubst newest,RELEASE,$(KAFKA_VERSION))
 	@PYTHONPATH=src $(BIN)/python -m tools.golden .cache/kafka-$(KAFKA_VERSION) $(GOLDEN)
 
-bench: $(INSTALLED) ## measure and rewrite every table of docs/performance.md and benchmarks/README.md (about 90 minutes, or SECTIONS=defaults)
+bench: $(INSTALLED) $(if $(filter image,$(or $(SECTIONS),image)),$(IMAGE_BASE) $(TESTCONTAINERS)) ## measure and rewrite every table of docs/performance.md and benchmarks/README.md (about 90 minutes, or SECTIONS=defaults)
 	$(BIN)/python -m benchmarks.page $(SECTIONS)
 
 gate: $(INSTALLED) ## check broker CPU per request and per GB against the C baseline of the same run

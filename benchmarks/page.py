@@ -37,6 +37,7 @@ COMMANDS: Final = {
     "model-checks": "model_checks",
     "required-groups": "required_groups",
     "testing": "testing --tests 200",
+    "image": "image",
     "cluster-s3": "cluster.defaults --rounds 1",
     "cluster-database": "cluster.defaults --store database --rounds 1",
     "cluster-latency": "cluster.latency",
