@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.safeguards.catalogue import read_catalogue
+from tests.safeguards.catalogue import read_catalogue, why_outdated
 from tests.safeguards.runner import SourceCopy
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(600)]  # longer than the limit of the test that an entry runs
@@ -15,5 +15,5 @@ def source_copy(tmp_path_factory):
 
 @pytest.mark.parametrize("safeguard", read_catalogue(), ids=str)
 def test_its_fault_is_caught(safeguard, source_copy):
-    if reason := source_copy.why_missed(safeguard):
+    if reason := why_outdated(safeguard) or source_copy.why_missed(safeguard):
         pytest.fail(f"{safeguard.place}: {reason}", pytrace=False)

@@ -150,6 +150,7 @@ class Node:
                 last_stable_offset=end,
                 aborted_transactions=result.aborted_transactions,
             )
+            assert decoded.next_fetch_offset > offset, f"a consumer cannot decode the batch at offset {offset}"
             values += [record.value for record in decoded.records]
             offset = decoded.next_fetch_offset
         return values
