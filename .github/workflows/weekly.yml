@@ -43,7 +43,7 @@ jobs:
       - run: git config --global --add safe.directory '*'
       - run: .ci/run
       - run: >-
-          apt-get install -y --no-install-recommends wine wine64 podman runc netavark aardvark-dns iptables debootstrap
+          apt-get install -y --no-install-recommends wine wine64 podman runc netavark aardvark-dns iptables debootstrap docker.io
           systemd-container iproute2 nftables vde-switch vde-wirefilter
       - run: make soak
       - if: always()
