@@ -246,11 +246,12 @@ coverage: $(DEPENDENCIES) $(SEAWEEDFS) ## measure what the unit tests and the cl
 mutate: $(DEPENDENCIES) ## plant faults in the source FILES, and print those that their nearest tests (or TESTS) miss; SAMPLE=100 tries so many; needs bubblewrap
 	@$(BIN)/python -m tools.mutate $(FILES) --workers $(WORKERS) $(if $(TESTS),--tests $(TESTS)) $(if $(SAMPLE),--sample $(SAMPLE))
 
-lint: $(DEPENDENCIES) ## check style, types and import contracts
+lint: $(DEPENDENCIES) ## check style, types, import contracts and the catalogue of safeguards
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
 	$(BIN)/mypy
 	PYTHONPATH=src $(BIN)/lint-imports
+	$(BIN)/python -m tests.safeguards
 
 lint-platforms: $(DEPENDENCIES) ## check types as on macOS and Windows
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
