@@ -337,6 +337,16 @@ async def test_a_job_is_unfinished_if_its_handler_returns_because_of_lock_lost(s
 # ---- the worker stops
 
 
+@staged
+async def test_a_stop_stores_no_letter_for_a_job_whose_lock_it_has_lost(script):
+    """Another worker may have finished the job, and a letter behind its receipt would make a replay repeat it."""
+    await prepare_last_delivery(script)
+    async with working(handler := Jobs(default=FOREVER), on_error=POLICY, drain_timeout_ms=0):
+        cut_off(script)
+        await asyncio.sleep(5)
+    assert (handler.started, await kinds_of_letters()) == ([0], ["provisional"])
+
+
 @pytest.mark.parametrize("state", ["running", "undecoded", "cancelled", "exiting"])
 @staged
 async def test_any_stop_stores_accepts_and_counts_an_unfinished_job(script, state):

@@ -191,6 +191,38 @@ async def test_compaction_continues_where_its_last_pass_ended(cluster, monkeypat
 
 
 @on_loop
+async def test_compaction_ends_when_its_policy_is_removed_during_a_pass(cluster, monkeypatch):
+    async def remove_policy_and_rewrite(*arguments):
+        node.log.configure(TP, LogConfig())
+        return await rewrite(*arguments)
+
+    cluster.config = COMPACTED
+    node = await cluster.start(TP)
+    await write_segments(node, [b"a0", b"b0"], [b"a1"])
+    rewrite = compactor.Compactor._rewrite
+    monkeypatch.setattr(compactor.Compactor, "_rewrite", remove_policy_and_rewrite)
+    await node.jobs.compact()
+    assert (node.log.log(TP).config.is_compacted, await node.values()) == (False, [b"a0", b"b0", b"a1"])
+
+
+@on_loop
+async def test_a_retention_that_is_raised_during_a_load_keeps_the_records(cluster):
+    cluster.config = LogConfig(retention_ms=1)
+    old = await cluster.start(TP)
+    await write_segments(old, [b"a"])
+    new = await cluster.fail_over(old, OTHER)
+    leading = asyncio.create_task(new.lead(TP))
+    while TP not in new.log.leadership.loader._loads and not leading.done():  # a poll could miss so short a load
+        await asyncio.sleep(0)
+    new.log.configure(TP, LogConfig(retention_ms=-1))
+    await leading
+
+    cluster.clock.advance(1)
+    await new.jobs.apply_retention()
+    assert await new.values() == [b"a"]
+
+
+@on_loop
 async def test_compaction_does_not_restore_a_segment_that_was_deleted_during_its_upload(cluster):
     cluster.config = COMPACTED
     node = await cluster.start(TP)

@@ -14,6 +14,7 @@ from ottla.config.log_config import LogConfig
 from ottla.config.size_cap import POLICY_SETTING, SINGLE_CAP
 from ottla.errors import OutOfSpace
 from ottla.model import TopicId
+from ottla.storage.log.guard_without_broker import GuardWithoutBroker
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch
@@ -27,6 +28,16 @@ CAP = {SINGLE_CAP: str(SEGMENTS * len(make_batch()) - 1)}
 """One byte less than the log has, which is within the allowance for a backup."""
 
 opened_or_not = pytest.mark.parametrize("is_opened", [True, False], ids=["opened", "unopened"])
+
+
+class SlowCoordinators(GuardWithoutBroker):
+    """They respond in a later step, so that a change can also come while they are asked."""
+
+    def __init__(self, offload):
+        self._offload = offload
+
+    def review(self, deletions, done):
+        self._offload.call_soon(partial(done, self))
 
 
 def fill(harness, config, timestamp_ms, topic_id=TOPIC_ID):
@@ -60,6 +71,7 @@ def interrupted_passes(config, timestamp_ms, properties, *, is_opened):
         offload = harness.offload
         offload.run_all()
 
+        harness.manager.consult(partial(SlowCoordinators, offload))
         harness.manager.configure_maintenance(BrokerConfig.from_properties(properties))
         clock.advance(PASS_SECONDS)
         harness.timers.run_due(clock.monotonic())
@@ -105,6 +117,7 @@ def recreate(harness):
 CHANGES = {
     "unlimited retention": reconfigure(FOR_EVER),
     "compacted": reconfigure(HOURLY._replace(cleanup_policy=frozenset({"compact"}))),
+    "required group": reconfigure(HOURLY._replace(ottla_required_groups=("billing",))),
     "recreated": recreate,
     "backup": lambda harness: harness.manager.hold.begin(),
 }
