@@ -72,7 +72,7 @@ def test_a_warning_that_the_page_does_not_show_is_noticed(block: str, reader: Re
 
 
 def test_a_block_that_nobody_runs_says_so() -> None:
-    shown = {"console", "sh", "python", "text", "properties", "ini", "yaml", "mermaid"}
+    shown = {"console", "sh", "python", "text", "properties", "ini", "yaml", "toml", "mermaid"}
     for page in PAGES:
         for block in blocks(page):
             known = block.language in shown or block.mark in ("elsewhere", "file")
