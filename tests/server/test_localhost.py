@@ -13,6 +13,9 @@ from ottla.client.admin import Admin
 from ottla.config.broker_config import BrokerConfig
 from ottla.protocol.messages.api_versions import ApiVersionsRequest
 from ottla.server import Server
+from ottla.testing import host as test_host
+from ottla.testing.options import Options
+from ottla.testing.service import BrokerService
 from ottla.web.http_server import serve_http
 from ottla.web.listening import listen, url_of, with_twin
 from tests.support.ports import find_free_port
@@ -24,11 +27,16 @@ needs_ipv6 = pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="needs I
 BOTH = ("127.0.0.1", "::1")
 
 
+def with_default_listener(properties, port):
+    """Leaves `listeners` unset, but moves the default listener away from Kafka's port."""
+    config = BrokerConfig.from_properties(properties)
+    config.listeners = config.advertised_listeners = (config.listeners[0]._replace(port=port),)
+    return config
+
+
 @asynccontextmanager
 async def default_broker(directory, port, settings=None):
-    """Leaves `listeners` unset, but moves the default listener away from Kafka's port."""
-    config = BrokerConfig.from_properties({"log.dirs": str(directory), **(settings or {})})
-    config.listeners = config.advertised_listeners = (config.listeners[0]._replace(port=port),)
+    config = with_default_listener({"log.dirs": str(directory), **(settings or {})}, port)
     server = Server(config, with_metrics=True)
     await server.start()
     try:
@@ -138,3 +146,9 @@ def test_a_broker_serves_localhost_at_both_addresses_and_a_given_address_only_th
             assert status(host, console, "/healthz") == status(host, registry, "/subjects") == 200
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection(("::1", int(broker.address.partition(":")[2])))
+
+
+def test_a_test_broker_with_several_nodes_starts_on_the_default_listener(monkeypatch):
+    monkeypatch.setattr(test_host, "parse_config", lambda properties: with_default_listener(properties, 0))
+    with closing(BrokerService(Options(brokers=2), None)) as broker:
+        assert broker.start({"listeners": None}).nodes.keys() == {1, 2}

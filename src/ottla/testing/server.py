@@ -75,6 +75,9 @@ class ControlledServer(Server):
         if self._ports is not None and CAN_SHARE_BOUND_PORTS:
             self._ports.reserve(self.listeners)  # before they listen
 
+    async def _listen_at_ipv6_loopback(self) -> None:
+        """Do nothing, since each node has a listener here. `_bind_ipv6_loopback` adds the twins that are needed."""
+
     async def _bind_ipv6_loopback(self) -> None:
         """Some clients try only the first address of `localhost`, which is ::1 on many machines."""
         for listener in [one for one in self.listeners if one.name == self.localhost_listener]:
