@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -115,7 +115,7 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
         journals = _replay_journals(filesystem, directory)
         findings = journals.applied + journals.remaining
         missing = _find_missing(filesystem, directory)
-        errors = [f"{finding.path}: {finding.problem}; only a backup can restore this" for finding in missing]
+        errors = [_describe_missing(finding, paths) for finding in missing]
         errors += [f"{finding.path} was not fully applied" for finding in journals.remaining]
         log_directory = LocalLogDirectory(filesystem, str(directory))
         was_clean, durable_offsets = log_directory.read_clean_shutdown(), read_recovery_points(log_directory)
@@ -146,6 +146,17 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
     for message in errors:
         say_error(message)
     sys.exit(1 if errors else 0)
+
+
+def _describe_missing(finding: Finding, partitions: Collection[str]) -> str:
+    """A repair fills a partition's gap, and consumers would then skip a file that is put back into it."""
+    message = f"{finding.path}: {finding.problem}; only a backup can restore this"
+    if finding.path in partitions or os.path.dirname(finding.path) in partitions:
+        message += (
+            ". A repair gives up these offsets, so put the backup's file back only before a repair; "
+            "afterwards, see docs/operations/repair.md#copy-lost-records-from-a-backup"
+        )
+    return message
 
 
 def _was_running(filesystem: FileSystem, directory: Path) -> bool:
