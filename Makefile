@@ -11,8 +11,8 @@ PYTHON ?= python3
 PYTHONS_BETWEEN := 3.12 3.13 3.14
 NEWEST_PYTHON := 3.15
 VENV := .venv
-# `make test` does not wait for a compiler, unless another target has already installed the compiled build.
-OTTLA_COMPILE ?= $(if $(filter-out test,$(MAKECMDGOALS))$(wildcard $(VENV)/.built-auto-* $(VENV)/.built-1-*),auto,0)
+# `make test` and `make coverage` do not wait for a compiler, unless another target has already installed the compiled build.
+OTTLA_COMPILE ?= $(if $(filter-out test coverage,$(MAKECMDGOALS))$(wildcard $(VENV)/.built-auto-* $(VENV)/.built-1-*),auto,0)
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check
 RUNTIME := $(VENV)/.runtime
@@ -234,9 +234,10 @@ simulate-client: $(INSTALLED) ## simulate applications of the client under fault
 	@$(BIN)/python -m tests.simulation.applications $(SEED) --count $(SEED_COUNT) --workers $(WORKERS)
 
 # Each Python process that finds COVERAGE_PROCESS_START measures itself, and writes a file of its own.
+# The tests need the installed command, but PYTHONPATH makes it run the source.
 # Measuring slows the tests, so one with a time limit may fail. The report is written all the same.
 coverage: export COVERAGE_FILE = $(CURDIR)/build/coverage/data
-coverage: $(DEPENDENCIES) $(SEAWEEDFS) ## measure what the unit tests and the cluster's tests reach, into build/coverage/html; needs what test-cluster needs
+coverage: $(INSTALLED) $(SEAWEEDFS) ## measure what the unit tests and the cluster's tests reach, into build/coverage/html; needs what test-cluster needs
 	@rm -rf build/coverage && mkdir -p build/coverage
 	@COVERAGE_PROCESS_START=$(CURDIR)/pyproject.toml PYTHONPATH=$(CURDIR)/src:$(CURDIR)/tests/coverage_hooks \
 		$(PYTEST) -p measure_children --timeout 600 $(or $(TESTS),-m '$(IN_CI) and not $(WITH_CLIENTS)'); status=$$?; \
