@@ -6,6 +6,7 @@ Needs root, and what `make test-image` installs. Docker runs with a private stor
 from __future__ import annotations
 
 import argparse
+import json
 import tempfile
 import time
 from datetime import datetime
@@ -54,15 +55,22 @@ def healthy_seconds(docker: Docker) -> float:
     return (datetime.fromisoformat(times[1]) - datetime.fromisoformat(times[0])).total_seconds()
 
 
-def idle_percent(docker: Docker, options: str) -> float:
-    """Return the share of a core that an idle container takes, together with Docker's own work for it."""
+def container_cpu_seconds(docker: Docker) -> float:
+    url = "http://docker/containers/broker/stats?stream=false&one-shot=true"
+    stats = json.loads(docker.shell(f"curl --silent --unix-socket {docker.directory}/api '{url}'"))
+    return int(stats["cpu_stats"]["cpu_usage"]["total_usage"]) / 1e9
+
+
+def idle_percent(docker: Docker, options: str) -> tuple[float, float]:
+    """Return the share of a core that an idle container takes: by itself, and together with Docker's work for it."""
     docker.shell(f"docker run --detach --name broker {options} {IMAGE}")
     time.sleep(10)  # the broker loads code for a while after it is ready
-    before = docker.cpu_seconds()
+    own_before, all_before = container_cpu_seconds(docker), docker.cpu_seconds()
     time.sleep(IDLE_SECONDS)
-    used = docker.cpu_seconds() - before
+    all_seconds = docker.cpu_seconds() - all_before
+    own_seconds = container_cpu_seconds(docker) - own_before
     docker.remove_containers()
-    return used / IDLE_SECONDS * 100
+    return own_seconds / IDLE_SECONDS * 100, all_seconds / IDLE_SECONDS * 100
 
 
 def main() -> None:
@@ -81,8 +89,10 @@ def main() -> None:
         with docker.running():
             put("From `start()` to a new topic, s", median(start_seconds(docker) for _ in range(ROUNDS)), 2)
             put("From `docker run` to healthy, s", median(healthy_seconds(docker) for _ in range(ROUNDS)), 3)
-            checks = idle_percent(docker, "") - idle_percent(docker, "--no-healthcheck")
-            put("The health checks of an idle broker, % of a core", checks, 2)
+            own, with_docker = idle_percent(docker, "")
+            own_unchecked, with_docker_unchecked = idle_percent(docker, "--no-healthcheck")
+            put("Health checks, % of a core in the container", own - own_unchecked, 2)
+            sheet.put("Result", "The same with Docker's own work, %", with_docker - with_docker_unchecked)
     publish(sheet.format(), options.write, "image", ROUNDS)
 
 
