@@ -28,9 +28,6 @@ class DeletionQueue:
         self.on_add: Callable[[], None] | None = None
         """Called when paths are added."""
 
-    def __len__(self) -> int:
-        return len(self._heap)
-
     def add(self, paths: Sequence[str], delay_ms: int) -> None:
         """Schedule files or directories for deletion."""
         deadline = self._clock.monotonic() + delay_ms / 1000

@@ -70,7 +70,10 @@ class LeaderEpochs:
     def truncate_from_end(self, end_offset: int) -> None:
         """Remove epochs that begin at or above the new log end offset."""
         kept = [entry for entry in self._entries if entry.start_offset < end_offset]
-        self._replace(kept)
+        if kept != self._entries:
+            self._entries = kept
+            self.latest_epoch = kept[-1].epoch if kept else NO_LEADER_EPOCH
+            self.store()
 
     def truncate_from_start(self, start_offset: int) -> bool:
         """Truncate the entries to a new log start offset, in memory. Returns True if `store` is needed."""
@@ -79,9 +82,6 @@ class LeaderEpochs:
             return False
         self._entries[: len(below)] = [EpochEntry(below[-1].epoch, start_offset)]
         return True
-
-    def clear(self) -> None:
-        self._replace([])
 
     def load(self) -> None:
         """Read the file, if there is one. Raises `CorruptCheckpoint`."""
@@ -98,9 +98,3 @@ class LeaderEpochs:
 
     def store(self, *, durable: bool = True) -> None:
         self._filesystem.replace(self.path, self.encode(), durable=durable)
-
-    def _replace(self, entries: list[EpochEntry]) -> None:
-        if entries != self._entries:
-            self._entries = entries
-            self.latest_epoch = entries[-1].epoch if entries else NO_LEADER_EPOCH
-            self.store()
