@@ -5,19 +5,21 @@ import struct
 from contextlib import suppress
 from functools import partial
 from itertools import count
+from pathlib import Path
 from random import Random
 
 import pytest
 
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicId
-from ottla.records.batch import BATCH_LENGTH_AT, HEADER_BYTES, LEADER_EPOCH_AT, MAGIC_AT
+from ottla.records.batch import BATCH_LENGTH_AT, HEADER_BYTES, LEADER_EPOCH_AT, MAGIC_AT, split_batches
 from ottla.records.jafka import GZIP, build_set
+from ottla.storage.tools.gaps import MARKER_BYTES
 from ottla.storage.tools.repair import repair_partition
 from ottla.testing.faults import Faults, FaultyFileSystem, PowerCut
 from ottla.testing.memory import MemoryFile
-from tests.storage.disks import SimulatedPartition
-from tests.storage.harness import TP, trim
+from tests.storage.disks import FaultyDisk, SimulatedPartition
+from tests.storage.harness import TP, LogHarness, trim
 from tests.support.batches import batch
 
 VALUES = {offset: b"value-%d" % offset for offset in range(8)}
@@ -547,3 +549,73 @@ def test_a_corrupt_compressed_jafka_message_keeps_its_record_count():
     log.flip(*log.files(".jafka"), 30)
     assert "100 placeholder" in log.repair()
     assert log.read_committed()[100] == b"last"
+
+
+def test_a_transaction_index_is_not_rebuilt_from_a_marker_that_has_turned_into_a_commit():
+    log = SimulatedPartition()
+    log.append_transactional(1, b"aborted")
+    log.end_transaction(1, commit=False)
+    log.manager.log(TP).roll()
+    log.append(b"later")
+    log.stop()
+    path, position, _ = log.locate(1)
+    log.flip(path, position + 69)  # the type of the marker
+    for index in log.files("index"):
+        log.disk.remove(index)
+    check_starts_offline(log)
+    log.repair()
+    assert log.read_committed() == {2: b"later"}
+
+
+def test_an_abort_marker_that_is_lost_with_the_records_before_it_is_restored_at_its_offset():
+    log = SimulatedPartition()
+    log.append_transactional(1, b"aborted")
+    log.append(b"lost")
+    log.end_transaction(1, commit=False)
+    log.append(b"kept")
+    zero(log, 1, 2)
+    assert "marker at offset 2 is restored" in log.repair()
+    assert log.read_committed() == {3: b"kept"}
+    ((_, data),) = log.files(".log").items()
+    assert [(one.base_offset, one.is_control) for one in split_batches(data)][1:3] == [(1, False), (2, True)]
+
+
+def test_a_corrupt_batch_of_a_markers_size_is_not_taken_for_a_marker():
+    log = SimulatedPartition()
+    log.append(b"before")
+    log.append(b"x" * 10)
+    log.append(b"after")
+    path, position, size = log.locate(1)
+    assert size == MARKER_BYTES
+    log.flip(path, position + 70)
+    assert "lost offset 1" in log.repair()
+    assert log.read_committed() == {0: b"before", 2: b"after"}
+
+
+def test_a_repair_that_cannot_save_the_corrupt_bytes_changes_no_segment():
+    log = filled()
+    zero(log, 2, 3)
+    log.kill()
+    before = log.files(".log")
+    full = FaultyDisk(log.disk)
+    full.fill("append", path=".removed")
+    with pytest.raises(OSError):
+        repair_partition(full, log.directory)
+    assert log.files(".log", ".removed") == before
+
+
+def test_a_producer_snapshot_that_lists_a_lost_batch_is_deleted_if_the_disk_is_too_full_to_replace_it():
+    """A later startup would load it, and take the retry of that batch for a duplicate."""
+    log = SimulatedPartition()
+    for sequence in range(2):
+        log.append(b"old", producer=(1, 0, sequence))
+    log.manager.log(TP).roll()
+    log.advance(0)
+    log.cut_power()
+    path, position, _ = log.locate(1)
+    log.disk.open(path).truncate(position)
+    assert log.files(".snapshot")
+    full = FaultyDisk(log.disk)
+    full.fill("write", path=".snapshot")
+    LogHarness(Path("/data"), log.config, filesystem=full, fsync=True)
+    assert not log.files(".snapshot")

@@ -73,3 +73,21 @@ def test_corruption_in_an_obsolete_batch_fails_the_load(tmp_path):
     path.write_bytes(path.read_bytes().replace(b"second", b"secund"))
     with pytest.raises(KafkaStorageError, match="offset 1 fails its checksum"):
         replay(store)
+
+
+def test_records_without_a_key_do_not_hide_each_other(tmp_path):
+    _, store = open_store(tmp_path)
+    records = [StateRecord(None, b"first"), StateRecord(None, b"second"), StateRecord(b"key", b"third")]
+    for record in records:
+        store.append(SHARD, [record], 0)
+    assert [record for batch in store.load(SHARD) for record in batch.records] == records
+
+
+def test_a_later_value_does_not_hide_a_tombstone_in_a_transaction(tmp_path):
+    _, store = open_store(tmp_path)
+    producer = ProducerIdentity(1, 0)
+    tombstone, value = StateRecord(b"key", None), StateRecord(b"key", b"value")
+    store.append_transactional(SHARD, [tombstone], 0, producer)
+    store.append_marker(SHARD, TxnMarker(producer, True, 0, 0), 0)
+    store.append(SHARD, [value], 0)
+    assert [record for batch in store.load(SHARD) for record in batch.records] == [tombstone, value]

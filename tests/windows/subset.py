@@ -30,6 +30,10 @@ LEFT_OUT = {
     "it uses descriptors as on Linux": [
         "test_leased_bytes_outlive_the_log",
         "test_pieces_are_written_whole",
+        "test_short_writes_and_reads_are_continued",
+        "test_no_change_reaches_a_hard_linked_backup",
+        "test_a_hard_linked_file_that_cannot_be_copied",
+        "test_a_move_is_abandoned_if_a_segment_is_cut_short",
         "test_nothing_leaks",
         "test_the_lock_is_the_one_that_kafka_takes",
     ],
@@ -38,6 +42,7 @@ LEFT_OUT = {
         "test_a_forbidden_partition_is_not_skipped",
         "test_a_linked_log_is_kept_while_another_link_may_use_it",
         "test_startup_does_not_skip_the_journal",
+        "test_a_move_keeps_the_original_if_the_destination_cannot_store",
     ],
     "Windows does not preallocate": ["test_preallocated_blocks_are_released_on_close"],
     "it sends POSIX signals; see test_processes.py": ["test_an_interrupted_consume_prints_its_positions"],

@@ -2,13 +2,14 @@
 
 import errno
 import json
+import os
 import shutil
 from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
-from ottla.storage.backup.files import LocalBackupFiles
+from ottla.storage.backup.files import CHUNK_BYTES, LocalBackupFiles
 from ottla.storage.backup.state import RETENTION_FILE, STATE_FILE
 from ottla.storage.logdir.directory import BOOT_ID, CLUSTER_CACHE_MARKER
 from ottla.testing import EmbeddedBroker
@@ -126,3 +127,37 @@ def test_only_a_brokers_own_data_is_taken_for_a_snapshot(ottla, harm):
     harm()
     assert ottla("backup", "restore", "data", "--snapshot").code == 1
     assert not Path("data", STATE_FILE).exists()
+
+
+@pytest.mark.slow
+def test_a_side_file_of_several_chunks_is_copied_whole(ottla):
+    name, data = f"ottla-journal.{'0' * 32}.unapplied", b"r" * CHUNK_BYTES + b"end"
+    with started("data"):
+        Path("data", name).write_bytes(data)
+        assert ottla("backup", "create", "backup", "--data", "data").code == 0
+    assert Path("backup", name).read_bytes() == data
+
+
+def test_a_directory_that_is_in_use_is_not_taken_for_a_snapshot(ottla):
+    lock = LocalBackupFiles().lock("data/.lock")
+    try:
+        result = ottla("backup", "restore", "data", "--snapshot")
+    finally:
+        lock.release()
+    assert result.code == 1 and "is in use" in result.err
+    assert not Path("data", STATE_FILE).exists()
+
+
+@pytest.mark.parametrize("words", ["verify backup", "restore backup --data restored"])
+def test_a_file_of_the_backup_that_cannot_be_read_is_named(ottla, monkeypatch, words):
+    assert ottla("backup", "create", "backup", "--data", "data").code == 0
+    segment, pread = Path(f"backup/orders-0/{0:020}.log").stat(), os.pread
+
+    def fail_for_segment(descriptor, size_bytes, position):
+        if os.path.samestat(os.fstat(descriptor), segment):
+            raise OSError(errno.EIO, "bad sector")
+        return pread(descriptor, size_bytes, position)
+
+    monkeypatch.setattr(os, "pread", fail_for_segment)
+    result = ottla("backup", *words.split())
+    assert result.code == 1 and "cannot be read: bad sector" in result.out + result.err

@@ -9,6 +9,8 @@ import os
 import random
 import shutil
 import signal
+import struct
+import zlib
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -23,8 +25,10 @@ from ottla.records.batch import RecordBatch, split_batches
 from ottla.records.builder import BatchBuilder
 from ottla.records.compression import Codec
 from ottla.records.control import ControlType, EndTransactionMarker, end_transaction_batch
+from ottla.records.legacy import split_any
 from ottla.storage import worker
 from ottla.storage.cleanup import cleaner
+from ottla.storage.cleanup.compaction import READ_BYTES
 from ottla.storage.cleanup.offset_map import OffsetMap
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.log.partition_log import PartitionLog
@@ -838,3 +842,58 @@ def test_a_step_that_outlives_its_topic_leaves_no_output_in_the_recreated_one():
     log.manager.create(TP, TOPIC_ID, LogConfig())
     log.append(b"new", key=b"k")
     assert (log.read_committed(), log.files(".cleaned")) == ({0: b"new"}, {})
+
+
+def test_a_batch_that_is_larger_than_one_read_is_compacted(tmp_path: Path) -> None:
+    large = b"x" * (READ_BYTES + 1)
+    topic = Compacted(tmp_path, internal_segment_bytes=4 * READ_BYTES)
+    topic.put((b"a", b"old"))
+    topic.put((b"a", b"new"), (b"b", large), (b"c", b"old"))
+    topic.put((b"c", b"new"))
+    topic.clean()
+    assert topic.records() == [(1, b"a", b"new"), (2, b"b", large), (4, b"c", b"new")]
+
+
+def test_a_segment_that_ends_within_a_batch_is_left_unchanged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    topic = Compacted(tmp_path)
+    for value in range(3):
+        topic.put((b"k", b"%d" % value))
+    topic.roll()
+    path = tmp_path / "t-0" / f"{0:020d}.log"
+    data = path.read_bytes()[:-1]
+    path.write_bytes(data)
+    topic.clean()
+    assert "is corrupt at position" in caplog.text
+    assert path.read_bytes() == data
+
+
+def legacy_message(offset: int, key: bytes, value: bytes | None) -> bytes:
+    """Return a record with magic 1, as Kafka wrote it before 0.11."""
+    body = struct.pack(">bbqi", 1, 0, START_MS, len(key)) + key
+    body += struct.pack(">i", -1) if value is None else struct.pack(">i", len(value)) + value
+    return struct.pack(">qiI", offset, 4 + len(body), zlib.crc32(body)) + body
+
+
+@pytest.mark.parametrize(("age_ms", "keeps_tombstone"), [(HOUR_MS // 2, True), (2 * HOUR_MS, False)])
+def test_records_in_an_old_format_are_compacted_and_their_tombstones_expire_with_the_file(
+    tmp_path: Path, age_ms: int, keeps_tombstone: bool
+) -> None:
+    first = Compacted(tmp_path)
+    first.put((b"replaced", b"below"))  # creates the files
+    first.stop()
+    records = [(0, b"a", b"old"), (1, b"b", b"old"), (2, b"a", b"new"), (3, b"b", None), (4, b"c", b"only")]
+    path = tmp_path / "t-0" / f"{0:020d}.log"
+    for other in path.parent.glob("0*"):
+        other.unlink()
+    path.write_bytes(b"".join(legacy_message(*record) for record in records))
+    topic = Compacted(tmp_path)
+    topic.roll()
+    modified_seconds = (topic.clock.wall_ms() - age_ms) / 1000
+    os.utime(path, (modified_seconds, modified_seconds))
+    topic.advance(1)
+    kept = [
+        (record.offset, record.key, record.value)
+        for batch in split_any(path.read_bytes())
+        for record in batch.records()
+    ]
+    assert kept == [record for record in records[2:] if record[2] is not None or keeps_tombstone]

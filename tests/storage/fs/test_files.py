@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from ottla.storage.fs.files import LocalFileSystem
+from ottla.storage.fs import links
+from ottla.storage.fs.files import File, LocalFileSystem
 
 FILES = LocalFileSystem()
 
@@ -107,3 +110,58 @@ def test_lock_ends_with_its_process(tmp_path: Path) -> None:
     assert lock is not None
     assert subprocess.run([sys.executable, "-c", program, path], check=False).returncode == 1
     lock.release()
+
+
+def test_short_writes_and_reads_are_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write, pwrite, pread = os.write, os.pwrite, os.pread
+    file = FILES.open(str(tmp_path / "f"), create=True)
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "write", lambda descriptor, data: write(descriptor, data[:2]))
+        patch.setattr(os, "pwrite", lambda descriptor, data, position: pwrite(descriptor, data[:2], position))
+        patch.setattr(os, "pread", lambda descriptor, size, position: pread(descriptor, min(size, 2), position))
+        file.append(b"one two six")
+        file.pwrite(b"E TWO", 2)
+        found = file.pread(9, 1)
+    file.close()
+    assert (tmp_path / "f").read_bytes() == b"onE TWO six"
+    assert found == b"nE TWO si"
+
+
+def open_with_linked_backup(directory: Path) -> File:
+    """Open `f`, which shares its contents with `backup`, as after `cp -al`."""
+    (directory / "f").write_bytes(b"old")
+    os.link(directory / "f", directory / "backup")
+    return FILES.open(str(directory / "f"))
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        pytest.param(lambda file: file.append(b"er"), b"older", id="append"),
+        pytest.param(lambda file: file.append_all([bytearray(b"e"), bytearray(b"r")]), b"older", id="append_all"),
+        pytest.param(lambda file: file.pwrite(b"dd", 1), b"odd", id="pwrite"),
+        pytest.param(lambda file: file.pwrite_all([b"d", b"d"], 1), b"odd", id="pwrite_all"),
+        pytest.param(lambda file: file.truncate(1), b"o", id="truncate"),
+    ],
+)
+def test_no_change_reaches_a_hard_linked_backup(
+    tmp_path: Path, change: Callable[[File], None], expected: bytes
+) -> None:
+    with closing(open_with_linked_backup(tmp_path)) as file:
+        change(file)
+    assert ((tmp_path / "f").read_bytes(), (tmp_path / "backup").read_bytes()) == (expected, b"old")
+
+
+def test_a_hard_linked_file_that_cannot_be_copied_refuses_the_write(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail_sync(_descriptor: int) -> None:
+        raise OSError(errno.ENOSPC, "disk full")
+
+    with closing(open_with_linked_backup(tmp_path)) as file:
+        with monkeypatch.context() as patch, pytest.raises(OSError, match="disk full"):
+            patch.setattr(links, "sync_data", fail_sync)
+            file.append(b"refused")
+        assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == {"f": b"old", "backup": b"old"}
+        file.append(b"er")
+    assert ((tmp_path / "f").read_bytes(), (tmp_path / "backup").read_bytes()) == (b"older", b"old")

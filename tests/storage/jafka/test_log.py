@@ -302,3 +302,21 @@ def test_the_index_of_a_mirror_does_not_grow_with_its_flushes():
     assert files.size("/data/jafka.positions") < 200 * ENTRY_BYTES
     again = open_copy(Path("/data"), host=make_host(fsync=True, filesystem=files.cut_power(Random(0)))[0])
     assert (again.start, again.readable_end, again.next_kafka_offset) == (0, 4200, 4200)
+
+
+@pytest.mark.parametrize("fsync", [False, True])
+def test_a_mirror_serves_a_message_only_once_its_index_entry_is_written(tmp_path, fsync):
+    """Otherwise a restart would convert the record again, and a client would read it twice."""
+    files = FaultyDisk()
+    host, offload = make_host(fsync=fsync, filesystem=files)
+    log = open_copy(tmp_path, host=host)
+    files.fill("append", path="jafka.positions", torn_bytes=5)
+    append(log)
+    offload.run_all()
+    assert log.readable_end == 0
+    files.heal()
+    log.flush()
+    offload.run_all()
+    assert log.readable_end == 100
+    again = open_copy(tmp_path)
+    assert (again.readable_end, again.next_kafka_offset) == (100, 1)

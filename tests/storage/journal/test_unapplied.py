@@ -12,6 +12,7 @@ from ottla.storage.journal.replay import replay_journal
 from ottla.storage.logdir.checkpoint_files import read_topic_id
 from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.testing.faults import PowerCut
+from tests.storage.harness import trim
 from tests.storage.journal.harness import JOURNAL, A, Storage, elect, flip, lose_last_records, segment, set_aside
 from tests.support.batches import writable_batch
 
@@ -180,3 +181,43 @@ def test_corrupt_waiting_entries_are_kept(unmounted):
     Storage(disk).stop()
     flip(disk, f"/data/{set_aside(disk)[0]}", 8192 + 100)
     assert problems(Storage(disk)) == ["data-loss"] and set_aside(disk)
+
+
+def test_entries_outlast_a_log_that_has_restarted_empty_and_deleted_their_segment(unmounted):
+    """The new log has passed the entries' offsets, but it has deleted only its own records."""
+    disk, _ = unmounted
+    storage = Storage(disk)
+    storage.create(A)
+    for _ in range(4):
+        storage.append(A, value=b"other")
+    storage.manager.log(A).roll()
+    trim(storage.manager, 4, A)
+    for _ in range(3):
+        storage.advance(300)
+    storage.stop()
+    assert not disk.exists(segment(A))
+    assert problems(Storage(disk)) == ["data-loss"] and set_aside(disk)
+
+
+def test_entries_do_not_extend_a_log_of_the_same_size_that_has_their_offsets(unmounted):
+    disk, expected = unmounted
+    size_bytes = disk.size(f"/volume/{0:020}.log")
+    batches = (writable_batch(b"a", b"b", b"c" * length) for length in range(size_bytes))
+    storage = Storage(disk)
+    storage.create(A)
+    storage.manager.begin_append(A, next(one for one in batches if len(one) == size_bytes), 0)
+    storage.stop()
+    Storage(disk).stop()
+    assert disk.size(segment(A)) == size_bytes
+    mount(disk)
+    assert Storage(disk).contents() == expected
+
+
+def test_a_file_that_was_set_aside_and_is_unreadable_is_kept_and_does_not_stop_the_startup(unmounted, caplog):
+    disk, _ = unmounted
+    Storage(disk).stop()
+    (name,) = set_aside(disk)
+    for header in (0, 4096):
+        flip(disk, f"/data/{name}", header + 20)
+    Storage(disk)
+    assert set_aside(disk) == [name] and f"{name} may hold acknowledged records" in caplog.text

@@ -370,3 +370,14 @@ def test_a_clean_shutdown_completes_pending_appends_and_removes_the_journal():
     assert ticket.is_durable
     assert storage.disk.exists("/data/.kafka_cleanshutdown") and not storage.disk.exists(JOURNAL)
     storage.check_durable(expected)
+
+
+def test_an_append_that_the_journal_cannot_read_back_is_made_durable_by_a_flush():
+    storage = journaling()
+    storage.failing.add(("pread", segment(A)))
+    ticket = storage.begin(A)
+    storage.manager.log(A).journal.drop_copies()
+    storage.offload.run_all()
+    storage.failing.clear()
+    assert ticket.is_durable
+    storage.check_durable()

@@ -109,3 +109,9 @@ def test_bytes_that_cannot_begin_a_batch_are_corruption(tmp_path: Path) -> None:
     write(tmp_path, 0, batch_at(0), b"\0" * 100)
     with pytest.raises(KafkaStorageError, match="corrupt"):
         offsets(tmp_path)
+
+
+def test_offsets_that_are_skipped_within_a_segment_are_corruption_unless_a_snapshot_covers_them(tmp_path: Path) -> None:
+    write(tmp_path, 0, batch_at(0), batch_at(1), batch_at(3), batch_at(4))
+    assert segments_of(tmp_path).find_valid_prefix() == ValidPrefix(2, Corruption(0, 2 * len(batch_at(0)), True))
+    assert segments_of(tmp_path).find_valid_prefix(snapshot_offset=3) == ValidPrefix(5, None)

@@ -58,3 +58,15 @@ def test_a_file_forgets_its_descriptor_although_closing_fails(tmp_path):
     file.close()
     assert other.size() == 0
     other.close()
+
+
+def test_the_journal_stays_if_the_records_have_come_back_corrupt(monkeypatch):
+    storage = journaling()
+    storage.append(A)
+    expected = storage.contents()
+    close_with_an_error(storage, monkeypatch)
+    storage.disk.open(segment(A)).pwrite(b"?", storage.disk.size(segment(A)) - 3)
+    storage.advance(60)
+    with pytest.raises(KafkaStorageError):
+        storage.begin(A)
+    storage.check_durable(expected)

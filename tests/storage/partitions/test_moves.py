@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 from pathlib import Path
@@ -18,6 +19,7 @@ from ottla.errors import (
     LogDirNotFound,
     OutOfOrderSequenceNumber,
 )
+from ottla.health.health import ProblemKind
 from ottla.model import TopicId, TopicPartition
 from ottla.storage.fs.file_names import MOVED_MARKER
 from ottla.storage.fs.files import LocalFileSystem
@@ -534,3 +536,49 @@ def test_a_finished_move_removes_its_marker(tmp_path):
     both.run()
     assert both.names() == (["delete"], ["t-0"])
     assert not (both.there / "t-0" / MOVED_MARKER).exists()
+
+
+@pytest.mark.parametrize("side", ["here", "there"], ids=["original", "copy"])
+def test_a_move_is_abandoned_if_a_segment_is_cut_short_meanwhile(tmp_path: Path, side: str) -> None:
+    both = TwoDirectories(tmp_path, rate=20_000, log={"internal_segment_bytes": 100_000})
+    both.append(700)
+    both.move()
+    both.run(0.3)
+    (path,) = (tmp_path / side).glob(f"t-0*/{0:020}.log")
+    os.truncate(path, path.stat().st_size - 1)
+    both.run(10)
+    assert both.manager.directory_of(TP).path == str(both.here)
+    assert [problem.kind for problem in both.manager.health.problems()] == [ProblemKind.MOVE]
+
+
+def test_a_move_keeps_the_original_if_the_destination_cannot_store_a_trim(tmp_path: Path) -> None:
+    """After a crash, the destination would serve the deleted records again."""
+    files = FaultyDisk()
+    both = TwoDirectories(tmp_path, filesystem=files)
+    both.append(30)
+    trim(both.manager, 3)
+    both.run()
+    files.fail(path=f"{both.there}/log-start-offset-checkpoint")
+    both.move()
+    both.run()
+    assert both.manager.directory_of(TP).path == str(both.here)
+
+
+def test_a_log_whose_flush_has_failed_is_not_moved(tmp_path: Path) -> None:
+    both = TwoDirectories(tmp_path, fsync=True)
+    both.append(3)
+    both.run()
+    both.manager.log(TP).fail_flush(OSError(errno.EIO, "bad sector"))
+    with pytest.raises(KafkaStorageError, match="bad sector"):
+        both.move()
+    assert both.names() == (["t-0"], [])
+
+
+def test_a_partition_that_is_a_mount_point_is_not_moved(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its directory could not be renamed at the end, when the move can no longer be abandoned."""
+    both = TwoDirectories(tmp_path)
+    both.append(3)
+    monkeypatch.setattr(os.path, "ismount", lambda path: Path(path) == both.here / "t-0")
+    with pytest.raises(KafkaStorageError, match="mount point"):
+        both.move()
+    assert both.names() == (["t-0"], [])

@@ -1,11 +1,14 @@
 """A topic that is deleted and created again in another log directory."""
 
+import errno
+
 import pytest
 
 from ottla.config.log_config import LogConfig
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicId
-from tests.storage.harness import TOPIC_ID
+from tests.storage.disks import SimulatedPartition
+from tests.storage.harness import TOPIC_ID, TP
 from tests.storage.journal.harness import A, Storage
 
 
@@ -40,3 +43,14 @@ def test_the_successor_is_set_aside_durably_before_a_deletion_is_undone():
     set_aside = history.index(("rename", "/more/t-0"))
     restored = history.index(("rename", f"/data/t-0.{TOPIC_ID.hex()}-delete"))
     assert ("sync_directory", "/more") in history[set_aside:restored]
+
+
+def test_a_mount_point_with_the_log_of_another_topic_is_neither_emptied_nor_adopted():
+    log = SimulatedPartition()
+    log.append(b"only copy")
+    before = log.files(".log", "partition.metadata")
+    log.fail("rename", path=log.directory, error=errno.EBUSY)
+    with pytest.raises(KafkaStorageError) as refusal:
+        log.manager.create(TP, TopicId(bytes(15) + b"\x09"), log.config)
+    assert log.files(".log", "partition.metadata") == before
+    assert "mount point with another topic's log" in str(refusal.value)
