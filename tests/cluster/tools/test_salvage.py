@@ -271,3 +271,19 @@ def test_a_corrupt_tail_is_found_without_a_deep_check(tmp_path, tool, objects, c
     serve(tmp_path / "cache", write, cluster_settings)
     flip(objects("wal")[0], 1000)
     assert ranges(tool("accept-loss", "--yes")) == [(0, 0)]
+
+
+@pytest.mark.parametrize("checkpoint", ["'x'", "null"], ids=["corrupt", "missing"])
+def test_a_lost_checkpoint_is_listed_and_costs_no_record(tmp_path, tool, sql, cluster_settings, checkpoint):
+    serve(tmp_path / "source", fill)
+    tool("import", tmp_path / "source")
+    sql(f"update partition set checkpoint = {checkpoint} where number = 2")
+    (finding,) = tool("check", code=1)["findings"]
+    assert "checkpoint" in finding["problem"]
+
+    assert tool("accept-loss", "--yes")["losses"] == [
+        {"partition": "orders-2", "first_offset": 0, "last_offset": 1, "effect": "have lost their producer state"}
+    ]
+
+    assert not tool("check", "--deep")["findings"]
+    assert serve(tmp_path / "cache", contents, cluster_settings) == serve(tmp_path / "source", contents)

@@ -113,10 +113,13 @@ class _Salvage:
 
     async def _salvage_tail(self) -> None:
         manifest, now_ms = self._manifest, SystemClock().wall_ms()
+        is_checkpoint_lost = manifest.checkpoint is None and manifest.sealed_end > 0
         try:
             tail = TailSalvager(manifest.checkpoint, now_ms)
         except CorruptStoredLog:
             tail = TailSalvager(None, now_ms)
+            is_checkpoint_lost = True
+        if is_checkpoint_lost:
             self.losses.append((range(max(manifest.sealed_end, 1)), "have lost their producer state"))
         end = max(manifest.end_offset, manifest.log_start)
         bounds = {manifest.sealed_end, *(stored.run.segment_base for stored in manifest.tail), end}
