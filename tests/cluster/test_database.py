@@ -147,6 +147,31 @@ def test_tls_verifies_the_name_of_each_host():
         assert show(f"postgresql://ottla@localhost:{server.port},127.0.0.1:{rest}", "ssl") == "on"
 
 
+def test_a_url_with_ssl_true_never_connects_without_tls(database_url):
+    with pytest.raises(DatabaseError, match="rejected SSL"):
+        show(f"{database_url}?ssl=true", "ssl")
+
+
+@pytest.mark.postgres
+def test_the_systems_certificates_always_verify_the_name_of_the_host(monkeypatch):
+    """Anyone can get a certificate from one of those authorities, for a name of their own."""
+    with Postgres() as server:
+        monkeypatch.setenv("SSL_CERT_FILE", str(server.enable_tls()))
+        rest = f"{server.port}/postgres?sslrootcert=system"
+        assert show(f"postgresql://ottla@127.0.0.1:{rest}", "ssl") == "on"
+        with pytest.raises(DatabaseError, match="certificate verify failed"):
+            show(f"postgresql://ottla@localhost:{rest}", "ssl")
+        with pytest.raises(ClusterError, match="needs sslmode=verify-full"):
+            show(f"postgresql://ottla@localhost:{rest}&sslmode=require", "ssl")
+
+
+def test_a_read_only_host_is_used_only_if_it_is_the_only_one(postgres, database_url):
+    postgres.sql(f"alter database {database_url.rpartition('/')[2]} set default_transaction_read_only = on")
+    assert show(database_url, "transaction_read_only") == "on"
+    with pytest.raises(DatabaseError, match="read-only"):
+        show(database_url.replace("@", f"@127.0.0.1:{postgres.port},"), "transaction_read_only")
+
+
 def test_all_sessions_leave_a_silent_host_together(postgres, database_url):
     async def scenario(database):
         waiting = database.session()

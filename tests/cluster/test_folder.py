@@ -90,3 +90,13 @@ def test_a_deletion_that_has_missed_the_share_fails(share, monkeypatch):
             await store.delete(["a/old"])
 
     asyncio.run(scenario())
+
+
+def test_a_write_to_the_share_of_another_cluster_fails(share):
+    async def scenario():
+        store = await open_store(share)
+        (share.mount_point / MARKER_KEY).write_bytes(b"another cluster")
+        with pytest.raises(StoreError, match="lacks this cluster's"):
+            await store.put("a/new", b"records")
+
+    asyncio.run(scenario())

@@ -10,7 +10,7 @@ from ottla.cluster.control import leases
 from ottla.cluster.control.halt import halt, resume
 from ottla.cluster.control.leases import LeaseKeeper
 from ottla.cluster.control.metadata_log import Proposal, read_batches
-from ottla.cluster.database.schema import IMPORTING
+from ottla.cluster.database.schema import HALTED, IMPORTING
 from ottla.cluster.errors import ClusterError, CommitsLost, CorruptData
 from ottla.cluster.tools.stopped import fence_stopped_brokers
 from ottla.errors import NotLeaderOrFollower
@@ -71,6 +71,30 @@ async def test_a_lease_that_was_renewed_after_the_last_look_is_not_fenced(nodes,
     async with node.control._session.use() as connection:
         fenced = [await leases._fence_if_silent(connection, node.control.metadata.lease_id, beat) for beat in (6, 7)]
     assert fenced == [False, True]
+
+
+@clustered
+async def test_a_renewal_that_finds_commits_lost_halts_the_cluster(nodes, unaware):
+    node = await nodes.start(1)
+    await node.wire.create("t")
+    await node.wire.append("t", b"v")
+    await nodes.sql("delete from ottla.wal")
+    await node.control._keeper._renew(node.control.metadata.lease_id)
+    assert node.control.failure.done() and "0 of this broker's 1 commits" in node.control.failure.result()
+
+    async def is_halted():
+        return await nodes.sql("select state from ottla.cluster") == HALTED
+
+    await until(is_halted)
+
+
+@clustered
+async def test_a_renewal_that_finds_the_lease_fenced_ends_it(nodes, unaware):
+    node = await nodes.start(1)
+    expires_at = node.lease.expires_at
+    await nodes.expire(node)
+    await node.control._keeper._renew(node.control.metadata.lease_id)
+    assert (node.lease.incarnation_id, node.lease.expires_at) == (None, expires_at)
 
 
 def fencing(node):

@@ -272,6 +272,17 @@ async def test_compaction_drops_old_values_aborted_records_and_later_tombstones(
     assert len(await cluster.objects()) == 1
 
 
+@pytest.mark.parametrize("is_eager", [False, True])
+@on_loop
+async def test_only_eager_compaction_reaches_the_active_segment_of_a_mirrored_topic(cluster, is_eager):
+    cluster.config = COMPACTED._replace(ottla_mirror="source", ottla_mirror_eager_compaction=is_eager)
+    node = await cluster.start(TP)
+    await node.write(b"old", b"new", key=b"k")
+    for job in (node.jobs.compact, node.jobs.seal, node.jobs.compact):
+        await job()
+    assert await (await cluster.fail_over(node)).values() == ([b"new"] if is_eager else [b"old", b"new"])
+
+
 @on_loop
 async def test_an_archived_object_keeps_only_its_own_partition_from_being_compacted(cluster):
     async def refuse(key, *arguments):

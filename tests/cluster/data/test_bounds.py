@@ -206,6 +206,34 @@ async def test_compaction_ends_when_its_policy_is_removed_during_a_pass(cluster,
 
 
 @on_loop
+async def test_a_read_passes_offsets_that_compaction_has_removed_from_the_end_of_a_segment(cluster):
+    cluster.config = COMPACTED._replace(segment_bytes=200)  # too small to merge the two segments
+    node = await cluster.start(TP)
+    await write_segments(node, [b"a0", b"b0"], [b"b1", b"c0"])
+    await node.jobs.compact()
+    assert await (await cluster.fail_over(node)).values() == [b"a0", b"b1", b"c0"]
+
+
+@on_loop
+async def test_nothing_is_compacted_while_the_cleaner_is_disabled(cluster):
+    cluster.config = COMPACTED
+    node = await cluster.start(TP, settings={"log.cleaner.enable": "false"})
+    await write_segments(node, [b"a0", b"a1"])
+    await node.jobs.compact()
+    assert await node.values() == [b"a0", b"a1"]
+
+
+@on_loop
+async def test_a_pack_whose_cached_records_have_gone_keeps_its_rows(cluster):
+    node = await cluster.start(TP)
+    await node.write(b"0", b"1")
+    os.remove(node.log.log(TP).active.file.path)  # as when the partition moves while the pack is being chosen
+    await node.jobs.pack()
+    assert await cluster.count("wal") == 2
+    assert await (await cluster.fail_over(node)).values() == [b"0", b"1"]
+
+
+@on_loop
 async def test_a_retention_that_is_raised_during_a_load_keeps_the_records(cluster):
     cluster.config = LogConfig(retention_ms=1)
     old = await cluster.start(TP)

@@ -14,9 +14,11 @@ import pytest
 from ottla.cluster.data import committer, sealer
 from ottla.cluster.errors import StoreError
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower
-from ottla.model import TopicPartition
-from tests.cluster.data.harness import LARGE, OTHER, TP, durable, on_loop, settled, topic_id
+from ottla.model import OFFSETS_TOPIC, TopicPartition
+from ottla.records.validation import ProduceRules, validate_produced
+from tests.cluster.data.harness import BUDGET, LARGE, OTHER, TP, durable, on_loop, settled, topic_id
 from tests.cluster.proxy import Proxy
+from tests.support.batches import writable_batch
 from tests.support.polling import until
 
 
@@ -150,6 +152,23 @@ async def test_a_cache_that_is_deleted_in_use_corrupts_nothing(cluster):
     assert await (await cluster.fail_over(node)).values() == [b"kept"]
 
 
+@pytest.mark.parametrize("is_grouped", [False, True], ids=["one batch", "several batches"])
+@on_loop
+async def test_a_failed_write_to_the_cache_ends_the_lease_and_stores_nothing(cluster, is_grouped):
+    node = await cluster.start(TP, OTHER)
+    await node.write(b"kept")
+    file = node.log.log(TP).active.file
+    with open(file.path, "rb") as read_only:
+        os.dup2(read_only.fileno(), file.get().descriptor)
+    batches = [validate_produced(writable_batch(b"refused"), ProduceRules(), cluster.clock.wall_ms()) for _ in range(2)]
+    with pytest.raises(KafkaStorageError) as refusal:
+        node.log.begin_appends(TP, batches, node.epoch) if is_grouped else node.append(b"refused")
+    with pytest.raises(NotLeaderOrFollower):
+        await node.write(b"after the failure", partition=OTHER)
+    assert node.events == [str(refusal.value)]
+    assert await (await cluster.fail_over(node)).values() == [b"kept"]
+
+
 @on_loop
 async def test_a_partition_returns_to_its_earlier_leader(cluster):
     nodes = [await cluster.start(), await cluster.start()]
@@ -194,6 +213,32 @@ async def test_a_corrupt_partition_is_not_served_and_spares_the_others(cluster, 
     with pytest.raises(KafkaStorageError, match=message):
         await cluster.fail_over(node, OTHER, TP)
     assert await cluster.nodes[-1].values(OTHER) == [b"intact"]
+
+
+@on_loop
+async def test_a_truncated_object_spares_the_partitions_whose_records_are_still_in_it(cluster):
+    node = await cluster.start(TP, OTHER, settings={BUDGET: "0"})
+    await asyncio.gather(durable(node.append(b"intact")), durable(node.append(b"cut short", OTHER)))
+    (key,) = await cluster.objects()
+    await node.store.put(key, (await node.store.get(key))[:-1])
+    with pytest.raises(KafkaStorageError, match=f"{OTHER} cannot be restored"):
+        await cluster.fail_over(node, TP, OTHER)
+    assert await cluster.nodes[-1].values() == [b"intact"]
+
+
+@on_loop
+async def test_a_coordinators_log_with_a_corrupt_segment_is_not_served_and_spares_the_others(cluster):
+    offsets = TopicPartition(OFFSETS_TOPIC, 0)
+    node = await cluster.start(TP, offsets)
+    await node.write(b"intact")
+    await node.write(b"value", partition=offsets)
+    await node.seal(offsets)
+    (key,) = await cluster.objects()
+    await node.store.put(key, (await node.store.get(key)).replace(b"value", b"VALUE"))
+    with pytest.raises(KafkaStorageError, match="fails its checksum"):
+        await cluster.fail_over(node, TP, offsets)
+    successor = cluster.nodes[-1]
+    assert (await successor.values(), successor.events) == ([b"intact"], [])
 
 
 @on_loop

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import ExitStack
+from unittest.mock import AsyncMock
 
 import pytest
 
 from ottla.cluster.data import writer
-from ottla.cluster.errors import CommitsLost, DatabaseError, DatabaseFull
+from ottla.cluster.errors import ClusterError, CommitsLost, DatabaseError, DatabaseFull
 from ottla.errors import NotLeaderOrFollower
 from tests.cluster.data.harness import LARGE, TP, durable, on_loop, settled
 from tests.cluster.proxy import Proxy
@@ -192,6 +193,21 @@ async def test_a_number_is_not_skipped_while_a_delayed_commit_is_taking_it(clust
         skipping = asyncio.create_task(lease_writer._skip_number(1))
         await cluster.until_exists("pg_locks where not granted")
     assert not await skipping, "the records would be committed again"
+
+
+@on_loop
+async def test_a_commit_is_not_repeated_if_a_full_database_hides_its_outcome(cluster):
+    """The first attempt may still arrive, so the same records could be committed under two numbers."""
+    node = await cluster.start(TP)
+    await cluster.sql(
+        """create function refuse() returns trigger language plpgsql
+           as 'begin if new.beat > old.beat then raise disk_full; end if; return new; end'"""
+    )
+    await cluster.sql("create trigger refuse before update on lease for each row execute function refuse()")
+    attempt = AsyncMock(side_effect=[DatabaseError("no response"), DatabaseFull("full")])
+    with pytest.raises(ClusterError, match="the outcome of a commit is unknown") as failure:
+        await node.log.leadership.writer._commit(attempt)
+    assert not isinstance(failure.value, DatabaseError), "callers retry such an error"
 
 
 @on_loop

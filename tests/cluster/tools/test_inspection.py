@@ -41,6 +41,14 @@ def test_check_names_each_damaged_partition(imported, tmp_path, tool, sql, clust
     assert "orders-2" in tool("export", tmp_path / "out", code=1)
 
 
+def test_segments_that_overlap_are_found_and_not_exported(imported, tmp_path, tool, sql):
+    sql("update segment set end_offset = 3 where number = 1")
+    assert tool("check", code=1)["findings"] == [
+        {"partition": "orders-1", "problem": "segments overlap from offset 2 to 2"}
+    ]
+    assert "overlap" in tool("export", tmp_path / "out", code=1)
+
+
 def test_health_follows_the_brokers_and_export_fences_a_crashed_one(imported, tmp_path, tool, sql, cluster_settings):
     def states(code):
         return [(one["state"], one["partitions"]) for one in tool("health", code=code)["brokers"]]

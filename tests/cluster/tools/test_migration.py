@@ -13,9 +13,15 @@ from unittest.mock import patch
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from ottla.cluster.errors import StoreError
+from ottla.broker.metadata.records import ConfigRecord, PartitionChangeRecord
+from ottla.cluster.data import restore
+from ottla.cluster.errors import ClusterError, StoreError
 from ottla.cluster.tools import exporter, importer
+from ottla.cluster.tools.export_directory import exporting_to
+from ottla.config.broker_config import BrokerConfig
+from ottla.engines.stopped_broker import open_stopped_broker
 from ottla.model import LATEST_TIMESTAMP
+from ottla.protocol.internal.framing import encode_metadata_record
 from ottla.server import StartError
 from ottla.storage.logdir.directory import EXPORT_MARKER, LOCK_FILE
 from tests.cluster.brokers import Node
@@ -219,6 +225,42 @@ def test_an_unusable_source_changes_nothing(source, tmp_path, tool, sql):
     shutil.rmtree(source / "orders-3")
     assert "found no log for orders-3" in tool("import", source, code=1)
     assert sql("select count(*) from pg_tables where schemaname = 'ottla'") == "0"
+
+
+@pytest.mark.parametrize("elsewhere", ["tiered storage", "other brokers have replicas of orders-2"])
+def test_a_source_that_may_have_records_elsewhere_is_refused(source, elsewhere):
+    """Only Kafka writes such metadata."""
+
+    async def open_logs():
+        async with open_stopped_broker(BrokerConfig.from_properties({"log.dirs": str(source)})) as stopped:
+            (topic,) = stopped.metadata.topics()
+            if elsewhere == "tiered storage":
+                record = ConfigRecord(
+                    resource_type=2, resource_name="orders", name="remote.storage.enable", value="TRUE"
+                )
+            else:
+                record = PartitionChangeRecord(topic_id=topic.topic_id, partition_id=2, replicas=[1, 2])
+            stopped.metadata.replay(encode_metadata_record(record, 0))
+            stopped.open_logs(converts_jafka=False)
+
+    with pytest.raises(ClusterError, match=elsewhere):
+        asyncio.run(open_logs())
+
+
+def test_an_export_leaves_a_directory_alone_that_another_export_is_filling(source, tmp_path, tool):
+    out = tmp_path / "out"
+    tool("import", source)
+    with exporting_to(str(out), "another cluster"):
+        files = files_of(out)
+        assert "in use by another process" in tool("export", out, code=1)
+        assert files_of(out) == files
+
+
+def test_an_export_does_not_advise_giving_up_a_tail_that_cannot_be_read_for_now(tmp_path, tool, cluster_settings):
+    serve(tmp_path / "cache", fill, cluster_settings | {"ottla.cluster.inline.bytes.per.second": "0"})
+    with failing_after(0, restore, "download_range"):
+        error = tool("export", tmp_path / "out", code=3)
+    assert "the store is down" in error and "accept-loss" not in error
 
 
 def test_jafka_topics_are_converted_on_request(source, tmp_path, tool, cluster_settings):

@@ -13,6 +13,7 @@ from ottla.cluster.store.object_store import ObjectStore
 from ottla.cluster.tools import store_move
 from ottla.server import StartError
 from tests.cluster.tools.harness import contents, fill, serve
+from tests.support.ports import find_free_port
 
 STORE = "ottla.cluster.store"
 pytestmark = pytest.mark.usefixtures("database_store")
@@ -137,6 +138,13 @@ def test_an_unsuitable_target_or_missing_data_changes_nothing(expected, tool, sq
     assert "orders-2" in tool("move-store", folder.as_uri(), code=1)
     assert sql("select format_version from cluster") == "2"
     assert [one["partition"] for one in tool("accept-loss", "--yes")["losses"]] == ["orders-2"]
+
+
+def test_objects_do_not_move_to_an_endpoint_that_the_url_does_not_name(expected, tool, sql, seaweedfs, monkeypatch):
+    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", seaweedfs.endpoint)
+    target = seaweedfs.create_store().replace(f":{seaweedfs.port}", f":{find_free_port()}")
+    assert "AWS_ENDPOINT_URL_S3 overrides" in tool("move-store", target, code=1)
+    assert sql("select format_version from cluster") == "2"
 
 
 def test_held_objects_move_too(expected, tool, sql, folder):
