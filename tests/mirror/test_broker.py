@@ -8,6 +8,7 @@ import pytest
 
 from ottla import errors
 from ottla.acls import ANONYMOUS, Acl, Operation, Resource
+from ottla.broker.metadata.change_mirrors import MirrorChange, decide_mirror_changes
 from ottla.broker.mirror import BATCHES_PER_STEP, append_copies
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client import Producer, ProducerSettings
@@ -16,8 +17,9 @@ from ottla.client.lite import LiteClient
 from ottla.config.mirror_mark import PROMOTING, MirrorMark
 from ottla.config.values import ConfigError
 from ottla.mirror.side import Copy, Side
-from ottla.model import EARLIEST_TIMESTAMP
+from ottla.model import EARLIEST_TIMESTAMP, FIRST_RESERVED_PRODUCER_ID
 from ottla.protocol.messages.alter_configs import AlterConfigsRequest, AlterConfigsResource
+from ottla.protocol.messages.delete_topics import DeleteTopicsRequest
 from ottla.protocol.messages.produce import ProduceRequest
 from ottla.protocol.mirror import ChangedTopic, CopiedPartition, MirrorRequest, MirrorResponse, as_tags, from_payload
 from ottla.protocol.mirror_tag import MIRROR_TAG, find_payload
@@ -109,6 +111,28 @@ async def test_a_log_can_start_at_five_billion(target):
     await target.copy(at(start, batch(b"a")), source_start=start)
     assert (await target.wire.list_offset("orders", EARLIEST_TIMESTAMP)).offset == start
     assert await target.wire.read_all("orders", start=start) == [(start, b"a")]
+
+
+@on_target()
+async def test_a_long_copy_stops_when_its_mirror_is_created_again_between_its_steps(target):
+    broker = target.running.server.broker
+    records = bytearray().join(at(offset, batch(b"old")) for offset in range(2 * BATCHES_PER_STEP))
+    steps = append_copies(broker, broker.partition(*ORDERS), memoryview(records), 0, 0)
+    next(steps)
+    await target.wire.request(DeleteTopicsRequest(topic_names=["orders"], timeout_ms=5000), 5)
+    target.topic_id = await target.wire.create("orders", configs={"ottla.mirror": MARK.format()})
+    await target.copy(batch(*[b"new"] * BATCHES_PER_STEP))  # now the new log ends where the old copy would go on
+    with pytest.raises(errors.PolicyViolation, match="created again"):
+        run_to_completion(steps)
+    assert await target.wire.bounds("orders") == (0, BATCHES_PER_STEP)
+
+
+@on_target()
+async def test_a_mirror_deletes_what_its_source_has_deleted_but_only_up_to_its_own_end(target):
+    await target.copy(batch(b"a") + at(1, batch(b"b")) + at(2, batch(b"c")))
+    for source_start, start in ((1, 1), (0, 1), (100, 3)):
+        await target.copy(b"", 3, source_start=source_start)
+        assert await target.wire.bounds("orders") == (start, 3)
 
 
 @on_target()
@@ -255,6 +279,38 @@ async def test_a_transaction_that_tried_to_write_to_a_mirror_can_end(target):
             await producer.send("other", b"y")
     assert await asyncio.to_thread(end_transaction, target.wire, 2**40, commit=False) == 0
     assert await target.wire.bounds("orders") == (0, 0)
+
+
+@on_target()
+async def test_no_mirror_is_changed_if_one_change_of_the_request_is_refused(target):
+    sealing = ChangedTopic(topic_id=target.topic_id, expected_mark=MARK.format(), mark=SEALED.format())
+    other_id = await target.wire.create("other", configs={"ottla.mirror": MARK.format()})
+    for topic_id, mark, partitions, error in (
+        (target.topic_id, MARK.format(), 0, errors.InvalidRequest),
+        (b"a deleted topic.", MARK.format(), 0, errors.UnknownTopicId),
+        (other_id, "no mark", 0, errors.InvalidConfig),
+        (other_id, MARK.format(), 2**31 - 1, errors.PolicyViolation),
+    ):
+        refused = ChangedTopic(topic_id=topic_id, expected_mark=MARK.format(), mark=mark, partitions=partitions)
+        with pytest.raises(error):
+            await target.side.change_mirrors([sealing, refused])
+    assert (await target.copy(batch(b"a"))).high_watermark == 1
+
+
+@on_target()
+async def test_a_mark_does_not_change_if_its_mirror_cannot_grow(target):
+    change = MirrorChange(target.topic_id, MARK.format(), SEALED.format(), partitions=2)
+    with pytest.raises(errors.InvalidReplicationFactor):
+        decide_mirror_changes(target.running.broker.image, [change], directory_id=bytes(16), is_closed=True)
+
+
+@on_target()
+async def test_producer_ids_cannot_be_raised_into_the_reserved_range(target):
+    image = target.running.server.broker.image
+    before = image.next_producer_id
+    with pytest.raises(errors.InvalidRequest, match="no range of producer ids"):
+        await target.side.raise_producer_ids(FIRST_RESERVED_PRODUCER_ID - 1)
+    assert image.next_producer_id == before
 
 
 @on_target()

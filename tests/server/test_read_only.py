@@ -323,6 +323,17 @@ def test_produce_is_rejected_with_a_message(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
+def test_a_transactional_producer_cannot_start(tmp_path: Path) -> None:
+    directories = unpack("transactions", tmp_path)
+
+    async def scenario() -> None:
+        async with served(directories) as broker:
+            request = InitProducerIdRequest(transactional_id="x", transaction_timeout_ms=1000)
+            assert (await broker.request(request, 4)).error_code == REFUSED
+
+    asyncio.run(scenario())
+
+
 def test_members_join_and_read_and_may_not_commit(tmp_path: Path) -> None:
     """Of a classic group that Kafka kept offsets of. Its members are in memory, its offsets stay as they are."""
     directories = unpack("groups", tmp_path)

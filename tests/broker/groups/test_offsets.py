@@ -21,6 +21,7 @@ from ottla.errors import (
     GroupIdNotFound,
     GroupSubscribedToTopic,
     IllegalGeneration,
+    InvalidCommitOffsetSize,
     InvalidGroupId,
     KafkaError,
     KafkaStorageError,
@@ -28,6 +29,7 @@ from ottla.errors import (
     NotCoordinator,
     OffsetMetadataTooLarge,
     RebalanceInProgress,
+    RecordListTooLarge,
     UnknownMemberId,
 )
 from ottla.model import TopicPartition
@@ -245,6 +247,14 @@ def test_the_offsets_of_many_groups_are_deleted_in_small_batches(cause: str) -> 
 
 
 # -- expiry -----------------------------------------------------------------------------------------------------------
+
+
+def test_a_commit_that_is_too_large_for_the_log_is_refused_and_changes_nothing(harness: GroupHarness) -> None:
+    harness.commit(("t", 0, 1))
+    harness.store.failure = RecordListTooLarge()
+    with pytest.raises(InvalidCommitOffsetSize):
+        harness.commit(("t", 0, 2), ("t", 1, 2))
+    assert harness.committed() == {("t", 0): 1}
 
 
 def test_offsets_of_a_simple_group_expire_by_their_commit_time() -> None:

@@ -5,12 +5,13 @@ from random import Random
 
 import pytest
 
-from ottla.acls import AclFilter
+from ottla.acls import Acl, AclFilter, Operation, Permission, Resource
 from ottla.broker.metadata.acls import acl_record
-from ottla.broker.metadata.alter_acls import decide_create_acls, decide_delete_acls, match_acls
-from ottla.broker.metadata.records import RemoveAccessControlEntryRecord, encode_record
+from ottla.broker.metadata.alter_acls import CIDR_METADATA_VERSION, decide_create_acls, decide_delete_acls, match_acls
+from ottla.broker.metadata.records import FeatureLevelRecord, RemoveAccessControlEntryRecord, encode_record
 from ottla.broker.metadata.registration import format_records
 from ottla.broker.runtime.time_slices import run_to_completion
+from ottla.errors import UnsupportedVersion
 from tests.broker.metadata.harness import LEVEL, MemoryStore, start, state_of
 from tests.support import naive_acls as naive
 
@@ -90,3 +91,10 @@ def test_a_deletion_removes_every_id_of_an_acl():
     for record in decide_delete_acls(rules, [[acl], [acl]]).records:
         rules.replay_removal(record)
     assert list(rules) == []
+
+
+def test_an_address_range_needs_the_metadata_version_that_introduced_ranges():
+    state = state_of(FeatureLevelRecord(name="metadata.version", feature_level=CIDR_METADATA_VERSION - 1))
+    acl = Acl("User:ann", Operation.READ, Resource.TOPIC, "t")._replace(host="10.0.0.0/8", permission=Permission.DENY)
+    records, (error,) = decide_create_acls(state, [acl], lambda: bytes(16))
+    assert (list(records), type(error)) == ([], UnsupportedVersion)

@@ -142,3 +142,21 @@ def test_a_feature_upgrade_needs_the_support_of_every_broker():
         decide_update_features(
             view, [FeatureUpdate("transaction.version", 2, 1)], kraft_version=1, min_insync_replicas=1
         )
+
+
+def test_a_repeated_join_of_one_incarnation_changes_nothing_even_after_its_fence():
+    cluster = Cluster(1, 2)
+    identity = BrokerIdentity("c", 1, bytes(16), cluster.view.broker(1).incarnation_id, ())
+    cluster.apply(leaders.decide_join(cluster.view, identity, broker_epoch=0, balances=True))
+    cluster.fence(1)
+    cluster.apply(leaders.decide_join(cluster.view, identity, broker_epoch=0, balances=True))
+    assert live_brokers(cluster.view) == {2}
+
+
+def test_a_replaced_incarnation_cannot_shut_down_its_successor():
+    cluster = Cluster(1)
+    cluster.view.node_id, replaced = 1, cluster.view.broker(1).incarnation_id
+    cluster.fence(1)
+    cluster.join(1)
+    cluster.apply(leaders.decide_shutdown(cluster.view, replaced))
+    assert eligible_brokers(cluster.view) == {1}

@@ -19,12 +19,14 @@ from ottla.broker.metadata.records import (
     ConfigRecord,
     EndTransactionRecord,
     FeatureLevelRecord,
+    FenceBrokerRecord,
     PartitionChangeRecord,
     PartitionRecord,
     RegisterBrokerRecord,
     RemoveAccessControlEntryRecord,
     RemoveTopicRecord,
     TopicRecord,
+    UnfenceBrokerRecord,
     encode_record,
 )
 from ottla.broker.metadata.refusal import MetadataRefused
@@ -363,3 +365,22 @@ def test_deleted_topics_and_removed_quotas_leave_no_index_entries() -> None:
         quota({"user": "job"}, "producer_byte_rate", 0.0, remove=True),
     )
     assert (state._collisions, dict(state.client_quotas._by_user)) == ({}, {})
+
+
+def test_the_fence_records_of_older_kafka_versions_are_applied() -> None:
+    registration, fence = RegisterBrokerRecord(broker_id=2, fenced=True), FenceBrokerRecord(id=2)
+    assert not state_of(registration, UnfenceBrokerRecord(id=2)).broker(2).is_fenced
+    assert state_of(registration, UnfenceBrokerRecord(id=2), fence).broker(2).is_fenced
+
+
+@pytest.mark.parametrize(
+    ("record", "problem"),
+    [
+        (TopicRecord(name="t", topic_id=topic_id(2)), "creates the topic t twice"),
+        (TopicRecord(name="other", topic_id=T1), "creates the topic other twice"),
+        (PartitionChangeRecord(topic_id=T1, partition_id=1), "unknown partition t-1"),
+    ],
+)
+def test_metadata_that_contradicts_an_existing_topic_is_refused(record: Any, problem: str) -> None:
+    with pytest.raises(MetadataRefused, match=problem):
+        state_of(TOPIC, partition(), record)

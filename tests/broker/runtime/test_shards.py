@@ -63,6 +63,15 @@ def test_steps_wait_for_a_ticket_without_polling(error, result):
     assert runtime.results == [result]
 
 
+def test_an_unloaded_shard_does_not_report_its_appends_as_durable():
+    runtime = Runtime()
+    log = runtime.shards.get(0).log
+    log.append([RECORD])
+    runtime.shards.unload(0)
+    log.when_durable(runtime.results.append)
+    assert list(map(type, runtime.results)) == [NotCoordinator]
+
+
 def test_repeated_and_late_replies_are_ignored():
     runtime, repeated, late = Runtime(), Promise(), Promise()
     for reply in (repeated, late):

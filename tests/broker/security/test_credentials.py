@@ -1,6 +1,7 @@
 """Which SCRAM users and delegation tokens can log in, and who may change a token."""
 
 from base64 import b64encode
+from hashlib import pbkdf2_hmac
 
 import pytest
 
@@ -9,6 +10,7 @@ from ottla.broker.metadata.decision import Decision
 from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.broker.security.credentials import MetadataCredentials, create_initial_users
 from ottla.broker.security.delegation_tokens import DelegationTokens
+from ottla.config.values import ConfigError
 from ottla.errors import DelegationTokenExpired, DelegationTokenNotFound, DelegationTokenOwnerMismatch
 from ottla.security.sasl.exchange import Identity
 from ottla.testing.clock import START_WALL_MS, ManualClock
@@ -101,3 +103,23 @@ def test_a_deleted_credential_is_gone_at_once_and_initial_users_do_not_restore_i
     assert known() == [(512, "bob")]
     run_to_completion(create_initial_users(metadata, text))
     assert known() == [(512, "bob")]
+
+
+def test_an_initial_user_can_be_given_a_salted_password_instead_of_the_password():
+    salted = b64encode(pbkdf2_hmac("sha256", b"secret", b"salt", 4096)).decode()
+    common = f"name=ann,salt={b64encode(b'salt').decode()},iterations=4096"
+    stored = []
+    for secret in ("password=secret", f"saltedpassword={salted}"):
+        metadata = start()
+        run_to_completion(create_initial_users(metadata, f"SCRAM-SHA-256=[{common},{secret}]"))
+        stored.append(MetadataCredentials(metadata, ManualClock()).user("SCRAM-SHA-256", "ann"))
+    assert stored[0] is not None
+    assert stored[0] == stored[1]
+
+
+def test_no_initial_user_is_created_if_one_of_them_is_invalid():
+    """Initial users are created only while there is no user, so the corrected setting would have no effect."""
+    metadata, text = start(), "SCRAM-SHA-256=[name=ann,password=a],SCRAM-SHA-256=[name=bob,password=b,iterations=1]"
+    with pytest.raises(ConfigError, match="iterations"):
+        run_to_completion(create_initial_users(metadata, text))
+    assert MetadataCredentials(metadata, ManualClock()).user("SCRAM-SHA-256", "ann") is None

@@ -1,6 +1,7 @@
 """Delivery on a manual clock. The seeded comparison with Kafka covers acquisition and validation in more depth."""
 
 import asyncio
+from pathlib import Path
 
 import pytest
 
@@ -9,11 +10,12 @@ from ottla.broker.metadata.alter_client_quotas import QuotaAlteration
 from ottla.broker.runtime.time_slices import SLICE_SECONDS, run_to_completion
 from ottla.broker.security.quotas import FETCH
 from ottla.broker.share.log_reader import FIRST_READ_BYTES
+from ottla.records.batch import MAGIC_AT
 from ottla.storage.log import timestamp_search
 from tests.broker.harness import batch
 from tests.support.acls import AUTHORIZER
 from tests.support.polling import until
-from tests.support.share import ACCEPT, GAP, REJECT, RELEASE, RENEW, Queue, on_manual_clock
+from tests.support.share import ACCEPT, GAP, REJECT, RELEASE, RENEW, Queue, error_name, on_manual_clock
 from tests.support.transactions import KIP_890, WireProducer, find_coordinators
 from tests.support.wire import batches_of
 
@@ -55,6 +57,29 @@ async def test_a_record_is_acknowledged_only_once(broker):
     assert await worker.ack((1, 1, RELEASE)) == "INVALID_RECORD_STATE"
     assert await worker.ack((2, 2, ACCEPT), (2, 3, RELEASE)) == "INVALID_RECORD_STATE"
     assert await worker.fetch() == []
+
+
+@on_manual_clock()
+async def test_a_fetch_reports_an_acknowledgement_that_it_could_not_apply(broker):
+    queue = await Queue.create(broker)
+    await queue.add(1, 1)
+    a, b = await queue.worker("a"), await queue.worker("b")
+    assert (await a.fetch(1), await b.fetch(1)) == ([(0, 0, 1)], [(1, 1, 1)])
+    await b.fetch(acknowledgements=[(0, 0, ACCEPT)])
+    assert [(row.error_code, error_name(row.acknowledge_error_code)) for row in b.rows] == [(0, "INVALID_RECORD_STATE")]
+    assert await queue.progress() == {0: (0, 2)}
+
+
+@on_manual_clock()
+async def test_a_fetch_cannot_acknowledge_as_it_opens_a_session_nor_acquire_as_it_renews(broker):
+    queue = await Queue.create(broker)
+    await queue.add(1, 1)
+    worker = await queue.worker()
+    assert await worker.fetch(1) == [(0, 0, 1)]
+    assert await worker.fetch(acknowledgements=[(0, 0, RENEW)]) == "INVALID_REQUEST"
+    assert await worker.fetch(acknowledgements=[(0, 0, ACCEPT)], share_session_epoch=0) == "INVALID_REQUEST"
+    assert await queue.progress() == {0: (0, 2)}
+    assert await worker.fetch(acknowledgements=[(0, 0, ACCEPT)]) == [(1, 1, 1)]
 
 
 @on_manual_clock()
@@ -250,6 +275,18 @@ async def test_a_waiting_fetch_is_woken_in_the_next_time_slice_if_this_one_is_us
     assert core.append(core.partition("q", 0), batch(b"job")).is_durable
     assert len(core.shares.purgatory) == 1
     assert await fetch == [(1, 1, 1)]
+
+
+@on_manual_clock()
+async def test_an_unreadable_batch_gets_an_error_and_its_records_are_not_skipped(broker):
+    queue = await Queue.create(broker)
+    await queue.add(1, 1)
+    (segment,) = Path(broker.running.directory, "q-0").glob("*.log")
+    with segment.open("r+b") as file:
+        file.seek(MAGIC_AT)
+        file.write(b"\x09")
+    assert await (await queue.worker()).fetch() == "CORRUPT_MESSAGE"
+    assert await queue.progress() == {0: (0, 2)}
 
 
 @on_manual_clock()

@@ -50,6 +50,19 @@ async def test_silent_members_expire_but_the_group_does_not(broker):
 
 
 @on_manual_clock()
+async def test_a_member_is_fenced_unless_it_has_its_current_or_previous_epoch(broker):
+    queue, epochs = await Queue.create(broker), []
+    await queue.join("a")
+    for newcomer in "bcd":
+        epochs.append((await queue.heartbeat("a", epochs[-1] if epochs else 0)).member_epoch)
+        await queue.join(newcomer)
+    oldest, previous, current = epochs
+    for epoch in (oldest, current + 100):
+        assert error_name((await queue.heartbeat("a", epoch)).error_code) == "FENCED_MEMBER_EPOCH"
+    assert (await queue.heartbeat("a", previous)).error_code == 0
+
+
+@on_manual_clock()
 async def test_added_partitions_are_read_from_their_beginning(broker):
     queue = await Queue.create(broker, start=None)
     await queue.join("a")

@@ -285,3 +285,16 @@ def test_state_that_a_newer_release_wrote_is_not_skipped(tmp_path, monkeypatch, 
 
     settings = SETTINGS | {"log.dirs": str(tmp_path)}
     asyncio.run(run())
+
+
+@on_manual_clock()
+async def test_no_state_is_stored_for_a_partition_that_does_not_exist_or_with_a_negative_epoch(broker):
+    queue = await Queue.create(broker)
+    for values, error in (
+        ({"partition": 1}, "UNKNOWN_TOPIC_OR_PARTITION"),
+        ({"partition": -1}, "INVALID_REQUEST"),
+        ({"state_epoch": -1}, "INVALID_REQUEST"),
+    ):
+        result = await queue.state("INITIALIZE_SHARE_GROUP_STATE", start_offset=5, **values)
+        assert error_name(result.error_code) == error
+    assert await queue.progress() == {0: (0, 0)}

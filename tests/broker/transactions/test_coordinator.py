@@ -8,7 +8,10 @@ import pytest
 from ottla import errors
 from ottla.broker.transactions.participant import Participant
 from ottla.broker.transactions.state import LAST_EPOCH
+from ottla.engine import StateRecord
 from ottla.model import OFFSETS_TOPIC, TRANSACTION_TOPIC
+from ottla.protocol.internal.framing import encode_coordinator_key, encode_versioned
+from ottla.protocol.internal.transaction_records import TransactionLogKey, TransactionLogValue
 from ottla.protocol.messages.produce import ProduceResponse
 from ottla.protocol.messages.update_features import FeatureUpdateKey, UpdateFeaturesRequest
 from ottla.protocol.messages.write_txn_markers import WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest
@@ -52,6 +55,36 @@ async def test_a_commit_at_the_last_epoch_can_be_retried_after_a_crash(broker, m
     await retry.end(True)
     assert producer.identity == retry.identity == (old_id + 1, 0)
     await producer.write(b"new id")
+    await producer.end(True)
+    assert await committed(broker.wire) == [b"old id", b"new id"]
+
+
+@both_protocols
+@on_simulated_broker()
+async def test_a_repeated_commit_succeeds_only_once_the_markers_are_written(broker, protocol):
+    producer = await broker.producer(protocol)
+    await producer.write(b"value")
+    retry = copy(producer)
+    broker.on_markers = drop
+    await producer.end(True)
+    with pytest.raises(errors.ConcurrentTransactions):
+        await retry.end(True)
+    broker.on_markers = deliver
+    await retrying(retry.end, True)
+    assert await committed(broker.wire) == [b"value"]
+
+
+@on_simulated_broker()
+async def test_a_new_producer_id_waits_for_the_markers_of_the_old_one(broker):
+    """INVALID_PRODUCER_ID_MAPPING would be fatal for the producer, whose commit has just given it this id."""
+    producer = await exhausted_producer(broker, KIP_890)
+    await producer.write(b"old id")
+    broker.on_markers = drop
+    await producer.end(True)
+    with pytest.raises(errors.ConcurrentTransactions):
+        await producer.end(False)
+    broker.on_markers = deliver
+    await retrying(producer.write, b"new id")
     await producer.end(True)
     assert await committed(broker.wire) == [b"old id", b"new id"]
 
@@ -290,3 +323,18 @@ async def test_marker_results_are_grouped_by_producer(broker):
     codes = [(one.producer_id, [row.error_code for row in one.topics[0].partitions]) for one in response.markers]
     assert codes == [(5, [0, 0]), (-1, [errors.InvalidRequest.code])]
     assert await broker.wire.bounds("t", 2) == (0, 0)
+
+
+@pytest.mark.parametrize("damage", ["no key", "unknown status"])
+@on_simulated_broker({"transaction.state.log.num.partitions": "1"})
+async def test_a_shard_with_an_invalid_record_serves_no_producer(broker, damage):
+    """Skipping the record could bring back an older epoch, and so a producer that was fenced."""
+    producer = await broker.producer(KIP_98)
+    log = broker.server.broker.transactions.shards.for_key("x").log
+    key = encode_coordinator_key(TransactionLogKey(transactional_id="x"))
+    value = encode_versioned(TransactionLogValue(transaction_status=99), 0)
+    log.append([StateRecord(None if damage == "no key" else key, value)])
+    await asyncio.sleep(1)
+    await broker.fail()
+    with pytest.raises(errors.NotCoordinator):
+        await producer.write(b"value")

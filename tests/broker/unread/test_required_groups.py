@@ -5,9 +5,10 @@ from unittest.mock import patch
 
 import pytest
 
+from ottla.broker.unread.starts import RequiredStarts
 from ottla.client import OffsetAndMetadata, TopicPartition, sync
 from ottla.dialects.kafka.handlers.offset_fetch import NOT_COMMITTED
-from ottla.errors import InvalidConfig, KafkaStorageError
+from ottla.errors import CoordinatorLoadInProgress, InvalidConfig, KafkaStorageError
 from tests.broker.unread.harness import LASTING_OFFSETS, REQUIRED, on_scene
 from tests.simulation.loop import DAY, HOUR, MINUTE
 from tests.simulation.size_cap import set_cap, total_bytes
@@ -237,6 +238,23 @@ async def test_a_log_that_cannot_be_opened_gives_its_stored_start(scene, trimmed
     await scene.client.trim(scene.partition, trimmed)
     with patch.object(type(scene.world.machine.logs.loader), "log", side_effect=KafkaStorageError):
         assert [await fetch_named(scene, one, [0]) for one in ("new", "old")] == [[(0, start)]] * 2
+
+
+@on_scene()
+async def test_a_required_group_must_retry_while_its_start_is_unknown(scene):
+    """With the offset -1, a consumer would go to the end of the log and skip the backlog."""
+    await scene.create("new,old")
+    await scene.move("old", 5)
+
+    def without_database(starts, group_id, topic, numbers):
+        yield
+        return dict.fromkeys(numbers)
+
+    with patch.object(RequiredStarts, "find", without_database):
+        topics = [{"name": "t", "partition_indexes": [0]}]
+        response = await scene.client.call("OFFSET_FETCH", 7, group_id="new", topics=topics)
+        assert response.error_code == CoordinatorLoadInProgress.code
+        assert await fetch_named(scene, "old", [0]) == [(0, 5)]
 
 
 @on_scene()

@@ -12,8 +12,11 @@ from typing import Any
 
 import pytest
 
+from ottla.broker.adapters.jafka_topics import JafkaTopics, JafkaTopicSettings
 from ottla.broker.adapters.value_reader import read_values
 from ottla.broker.metadata.create_topics import TopicSpec
+from ottla.broker.runtime.time_slices import run_to_completion
+from ottla.errors import UnknownTopicOrPartition
 from ottla.records.jafka import PIECE_BYTES
 from ottla.testing.cluster import RunningBroker, running_broker
 from tests.dialects.jafka.harness import (
@@ -155,6 +158,23 @@ def test_a_large_set_with_a_corrupt_end_appends_nothing(run: Any, is_kafka_topic
         assert (running.broker.find_topic("t") is not None) == is_kafka_topic
         assert not is_kafka_topic or all_values(running, "t") == []
         client.close()
+
+    run(test)
+
+
+def test_a_set_is_refused_if_its_topic_is_created_in_kafkas_format_during_its_check(run: Any) -> None:
+    """The check has then collected no records, and the topic's limits have not been applied."""
+    data = message(bytes(1000)) * (4 * PIECE_BYTES // 1000)
+
+    async def test(running: RunningBroker) -> None:
+        broker = running.broker
+        topics = JafkaTopics(broker, None, JafkaTopicSettings.from_config(running.server.config))
+        steps = topics.produce("t", lambda: broker.partition("t", 0), data)
+        next(steps)
+        broker.metadata.create_topics([TopicSpec("t", 1)])
+        with pytest.raises(UnknownTopicOrPartition, match="recreated"):
+            run_to_completion(steps)
+        assert broker.partition("t", 0).offsets().log_end_offset == 0
 
     run(test)
 

@@ -5,6 +5,9 @@ be told the truth, on every path that a request can take. The tests of a cluster
 same for their own rules.
 """
 
+import errno
+from unittest.mock import patch
+
 import pytest
 
 from ottla.broker.metadata.alter_client_quotas import QuotaAlteration
@@ -126,6 +129,17 @@ def test_records_for_which_there_is_no_space_get_an_error(scene, acks, records):
     refused = {("a", 0): (KafkaStorageError.code, -1)}
     assert list(map(results, scene.flush())) == [stored_at(1, records) | refused, stored_at(2, records) | refused]
     assert (scene.high_watermark("a", 0), scene.connection.channel.is_closed) == (1, False)
+
+
+@with_acks
+def test_requests_whose_shared_write_fails_get_an_error_each_and_can_be_sent_again(scene, acks):
+    records, full = SHAPES["one partition"], OSError(errno.ENOSPC, "No space left on device")
+    with patch("os.write", side_effect=full), patch("os.writev", side_effect=full):
+        scene.send(records, acks, times=2)
+    assert list(map(results, scene.flush())) == [{("a", 0): (KafkaStorageError.code, -1)}] * 2
+    scene.harness.advance(60)
+    scene.send(records, acks, times=2)
+    assert list(map(results, scene.flush())) == [stored_at(1, records), stored_at(2, records)]
 
 
 @on_every_path

@@ -567,6 +567,16 @@ def test_after_a_restart_a_group_above_the_allowed_size_rebalances(harness: Grou
     assert harness.restart(group_max_size="2").states() == {"g": "PreparingRebalance"}
 
 
+def test_a_member_that_rejoins_too_late_for_a_lowered_size_limit_is_removed(harness: GroupHarness) -> None:
+    members = harness.stable_group(3)
+    smaller = harness.restart(group_max_size="2")
+    for member in members:
+        member.harness = smaller
+        member.join()
+    assert error_of(members[2].joined) is GroupMaxSizeReached
+    assert set(smaller.group().members) == {member.member_id for member in members[:2]}
+
+
 # -- where there is no coordinator ------------------------------------------------------------------------------------
 
 

@@ -250,6 +250,19 @@ def test_a_static_classic_member_takes_its_place_back(harness: ConsumerHarness) 
     assert isinstance(member.heartbeat(), FencedInstanceId)
 
 
+def test_a_replaced_static_member_cannot_make_its_successor_leave(harness: ConsumerHarness) -> None:
+    harness.consumer("n", "t").join()
+    replaced = rejoin(harness.member(instance_id="i"))
+    successor = rejoin(harness.member(instance_id="i"))
+
+    assert isinstance(replaced.leave(), FencedInstanceId)
+    assert isinstance(harness.member(member_id=successor.member_id, instance_id="other").leave(), UnknownMemberId)
+    assert set(harness.consumer_group().members) == {"n", successor.member_id}
+
+    assert harness.member(instance_id="i").leave() is None  # an administrator names only the instance
+    assert set(harness.consumer_group().members) == {"n"}
+
+
 def test_a_classic_static_member_that_replaces_the_last_consumer_member_downgrades_the_group(
     harness: ConsumerHarness,
 ) -> None:
