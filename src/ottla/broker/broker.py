@@ -398,7 +398,7 @@ class Broker:
             ticket.on_done(lambda: done(ticket.error))
 
     def delete_records(self, topic: str, number: int, before_offset: int) -> int:
-        """Delete the records below an offset (-1: the high watermark) and return the new log start offset.
+        """Delete the records below an offset and return the new log start offset.
 
         Raises `InvalidTopicException` for internal topics, and as `partition` and `Partition.delete_records`.
         """

@@ -51,8 +51,6 @@ from ottla.records.validation import ProduceRules, ValidatedBatch, validate_prod
 
 NO_OFFSETS = LogOffsets(NO_OFFSET, NO_OFFSET, NO_OFFSET, NO_OFFSET)
 NO_LEADER = -1
-HIGH_WATERMARK = -1
-"""The DeleteRecords offset that stands for the high watermark."""
 _UNCOMMITTED: Final = IsolationLevel.READ_UNCOMMITTED
 NOT_FOUND = TimestampOffset(NO_TIMESTAMP_MS, NO_OFFSET, NO_LEADER_EPOCH)
 
@@ -338,7 +336,7 @@ class Partition:
         return None
 
     def delete_records(self, before_offset: int) -> int:
-        """Delete the records below an offset (-1: the high watermark) and return the new log start offset.
+        """Delete the records below an offset and return the new log start offset.
 
         Raises `PolicyViolation` for a mirror or if cleanup.policy is only `compact`, and otherwise as
         `RecordLog.delete_records`.
@@ -346,8 +344,6 @@ class Partition:
         self.check_not_mirrored()
         if self.config.cleanup_policy == {"compact"}:
             raise PolicyViolation("cannot delete records: the topic's cleanup.policy does not include delete")
-        if before_offset == HIGH_WATERMARK:
-            before_offset = self.offsets().high_watermark
         return self._log.delete_records(self.topic_partition, before_offset)
 
     def offset_for_timestamp(self, timestamp_ms: int, isolation: IsolationLevel | None) -> TimestampOffset:

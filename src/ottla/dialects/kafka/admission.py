@@ -120,7 +120,7 @@ class Admission:
     __slots__ = ("_fast_path", "_interceptors", "_last", "is_active", "watches_fast_path")
 
     def __init__(self) -> None:
-        self._interceptors: list[Interceptor] = []  # replaced, never mutated: a hook may attach or detach
+        self._interceptors: list[Interceptor] = []  # replaced, never mutated: a hook may attach another
         self._fast_path: list[Interceptor] = []
         self._last: Interceptor | None = None
         self.is_active = False
@@ -142,12 +142,6 @@ class Admission:
         """Add the one interceptor that sees requests after all others, including those attached later."""
         self._last = interceptor
         self.attach(interceptor)
-
-    def detach(self, interceptor: Interceptor) -> None:
-        self._interceptors = [other for other in self._interceptors if other is not interceptor]
-        self._fast_path = [other for other in self._fast_path if other is not interceptor]
-        self.is_active = bool(self._interceptors)
-        self.watches_fast_path = bool(self._fast_path)
 
     def on_connect(self, context: RequestContext) -> None:
         for interceptor in self._interceptors:

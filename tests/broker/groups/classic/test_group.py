@@ -44,9 +44,9 @@ def group_of(*members: ClassicMember, state: ClassicState = STABLE) -> ClassicGr
     return group
 
 
-def test_every_state_is_reachable_and_only_dead_is_final() -> None:
+def test_every_state_but_dead_is_reachable_and_none_is_final() -> None:
     assert {state for state, _ in TRANSITIONS} == set(ClassicState) - {DEAD}
-    assert set(TRANSITIONS.values()) == set(ClassicState)
+    assert set(TRANSITIONS.values()) == set(ClassicState) - {DEAD}
 
 
 def test_a_transition_outside_the_table_raises() -> None:

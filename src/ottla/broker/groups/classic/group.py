@@ -28,7 +28,6 @@ from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.broker.runtime.deadlines import Deadline
 from ottla.errors import (
     FencedInstanceId,
-    GroupIdNotFound,
     IllegalGeneration,
     KafkaError,
     NonEmptyGroup,
@@ -54,6 +53,7 @@ class ClassicState(StrEnum):
     COMPLETING_REBALANCE = "CompletingRebalance"
     STABLE = "Stable"
     DEAD = "Dead"
+    """No group has this state. DescribeGroups reports it for a group that does not exist."""
 
 
 class ClassicEvent(StrEnum):
@@ -63,10 +63,9 @@ class ClassicEvent(StrEnum):
     JOINED = "all members have joined"
     DESERTED = "no members remain"
     ASSIGNED = "the leader has assigned"
-    DELETED = "the group is deleted"
 
 
-_EMPTY, _PREPARING, _COMPLETING, _STABLE, _DEAD = ClassicState
+_EMPTY, _PREPARING, _COMPLETING, _STABLE, _ = ClassicState
 
 TRANSITIONS: Final[dict[tuple[ClassicState, ClassicEvent], ClassicState]] = {
     (_EMPTY, ClassicEvent.REBALANCE): _PREPARING,
@@ -75,7 +74,6 @@ TRANSITIONS: Final[dict[tuple[ClassicState, ClassicEvent], ClassicState]] = {
     (_PREPARING, ClassicEvent.JOINED): _COMPLETING,
     (_PREPARING, ClassicEvent.DESERTED): _EMPTY,
     (_COMPLETING, ClassicEvent.ASSIGNED): _STABLE,
-    (_EMPTY, ClassicEvent.DELETED): _DEAD,
 }
 """All valid transitions."""
 
@@ -241,8 +239,6 @@ class ClassicGroup:
             raise NonEmptyGroup(f"group {self.group_id} has members with unknown subscriptions")
 
     def check_delete(self) -> None:
-        if self.state is ClassicState.DEAD:
-            raise GroupIdNotFound
         if not self.is_empty:
             raise NonEmptyGroup(f"group {self.group_id} has members")
 

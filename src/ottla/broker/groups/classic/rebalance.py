@@ -81,11 +81,9 @@ class ClassicProtocol:
 
     # -- groups ---------------------------------------------------------------------------------------------------
 
-    def find_or_create(self, group_id: str) -> ClassicGroup:
-        """Return a classic group, creating it in memory if it does not exist."""
-        group = self._shard.groups.get(group_id)
-        if group is None:
-            group = self._shard.groups[group_id] = self._new_group(group_id)
+    def get(self, group_id: str) -> ClassicGroup:
+        """Return a classic group that is known to exist."""
+        group = self._shard.groups[group_id]
         assert isinstance(group, ClassicGroup)
         return group
 
@@ -155,7 +153,7 @@ class ClassicProtocol:
             expected = _describe_protocols(group.protocol_type, group.common_protocols() if group.members else ())
             log_mismatch(group.group_id, request.client_id, offered, expected)
             raise InconsistentGroupProtocol
-        return self.find_or_create(request.group_id)
+        return self.get(request.group_id)
 
     def _has_capacity(self, group: ClassicGroup, member_id: str) -> bool:
         """Check the size limit. During a rebalance, the members that rejoin first stay."""

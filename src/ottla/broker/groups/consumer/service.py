@@ -165,7 +165,7 @@ class ConsumerProtocol(ModernProtocol[ConsumerGroup, ConsumerMember]):
         generation_id = self.get(draft.group.group_id).group_epoch
         now_ms = self._services.clock.wall_ms()
         self._shard.commit([*draft.records, *downgrade_records(draft.group, generation_id, self.topics, now_ms)])
-        classic = self._classic.find_or_create(draft.group.group_id)
+        classic = self._classic.get(draft.group.group_id)
         self._classic.start_sessions(classic)
         if must_rebalance and classic.can_rebalance():
             self._classic.prepare_rebalance(classic, "the last consumer protocol member left")

@@ -9,9 +9,10 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 from itertools import chain
+from typing import Final
 
 from ottla.acls import Operation, Resource
-from ottla.broker.partition import HIGH_WATERMARK, Partition
+from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.unread.trims import WAIT_SECONDS, TrimReview
 from ottla.dialects.kafka.audit import log_request
@@ -27,6 +28,9 @@ from ottla.protocol.messages.delete_records import (
     DeleteRecordsResponse,
     DeleteRecordsTopicResult,
 )
+
+HIGH_WATERMARK: Final = -1
+"""The offset that stands for the high watermark."""
 
 
 def handle(request: DeleteRecordsRequest, context: RequestContext) -> Steps[DeleteRecordsResponse]:
