@@ -6,11 +6,15 @@ import asyncio
 
 import pytest
 
+from ottla.client import Admin, Consumer
 from ottla.client.errors import ConnectionLost
-from ottla.errors import NotLeaderOrFollower, OffsetOutOfRange
+from ottla.errors import KafkaError, NotLeaderOrFollower, OffsetOutOfRange
 from ottla.protocol.apis import ApiKey
-from tests.client.scripted import T0, ScriptedCluster, refuse, silence
+from ottla.records.batch import MAGIC_AT
+from tests.client.scripted import BOOTSTRAP, T0, ScriptedCluster, refuse, settings, silence
 from tests.client.scripted_consumer import a_consumer, filled, values
+from tests.simulation.applications.network import PLAIN_ADDRESS
+from tests.simulation.applications.scripted import staged
 
 
 @pytest.mark.parametrize(("reset", "first"), [("earliest", b"c"), ("latest", b"d")])
@@ -74,6 +78,75 @@ def test_buffered_records_are_returned_before_offset_out_of_range(reset: str) ->
                 assert consumer.known_position(T0) == 10
 
     cluster.run(work)
+
+
+@staged
+async def test_without_a_reset_policy_a_topic_that_is_created_again_is_not_read_from_the_old_position(script) -> None:
+    await script.fill("t", 2)
+    async with (
+        Consumer(PLAIN_ADDRESS, auto_offset_reset="none", cluster=settings()) as consumer,
+        Admin(PLAIN_ADDRESS) as admin,
+    ):
+        await consumer.assign([T0])
+        consumer.seek(T0, 0)
+        await values(consumer, 2)
+        await admin.delete_topics(["t"])
+        await script.fill("t", 5)
+        with pytest.raises(OffsetOutOfRange, match="deleted at offset 2 and created again"):
+            await consumer.next_record(30_000)
+        consumer.seek(T0, 0)
+        assert await values(consumer, 1) == [b"0"]
+
+
+@pytest.mark.parametrize(
+    ("damage", "message"),
+    [
+        (lambda data: data[:MAGIC_AT] + b"\x09" + data[MAGIC_AT + 1 :], "t-0 at offset 0: .* magic 9"),
+        (lambda data: data[:-1], "t-0: the batch at 0 is too large"),
+    ],
+    ids=["unknown format", "cut off"],
+)
+def test_a_response_without_one_readable_batch_is_raised_and_nothing_is_skipped(damage, message: str) -> None:
+    cluster = filled(brokers=1)
+
+    def damaged(broker, request):
+        response = broker.usual(request)
+        (row,) = response.responses[0].partitions
+        row.records = damage(row.records)
+        return response
+
+    cluster.reply(ApiKey.FETCH, *[damaged] * 1000)
+
+    async def work() -> None:
+        async with a_consumer() as consumer:
+            await consumer.assign([T0])
+            with pytest.raises(KafkaError, match=message):
+                await consumer.next_record(120_000)
+            cluster.scripts.clear()
+            assert await values(consumer, 2) == [b"a", b"b"]
+
+    cluster.run(work)
+
+
+def test_a_record_whose_deserializer_is_interrupted_is_returned_by_the_next_poll() -> None:
+    class Interrupt(BaseException):
+        """Like `KeyboardInterrupt`, it says nothing about the record."""
+
+    interrupts = [Interrupt()]
+
+    def deserialize(data: bytes) -> bytes:
+        if interrupts:
+            raise interrupts.pop()
+        return data
+
+    async def work() -> None:
+        async with Consumer(BOOTSTRAP, auto_offset_reset="earliest", value_deserializer=deserialize) as consumer:
+            await consumer.assign([T0])
+            with pytest.raises(Interrupt):
+                await consumer.next_record(10_000)
+            assert await values(consumer, 2) == [b"a", b"b"]
+
+    filled(brokers=1).run(work)
 
 
 def test_a_silent_broker_fails_a_poll_after_the_api_timeout() -> None:

@@ -498,7 +498,6 @@ class Fetcher:
             state.preferred_replica = replica
             self._attempts.pop(state, None)
             state.preferred_until = self._loop_guard.now() + age_seconds
-        state.failures = 0
         state.read_outage = None
         state.high_watermark = row.high_watermark
         state.last_stable_offset = row.last_stable_offset
@@ -506,7 +505,9 @@ class Fetcher:
         state.log_start_offset = max(state.log_start_offset, row.log_start_offset)
         assert row.records is None or isinstance(row.records, memoryview)
         if row.records:
-            self._buffer_records(state, row, row.records)
+            self._buffer_records(state, row, row.records)  # ends a run of failures only if a batch is readable
+        else:
+            state.failures = 0
 
     def _leave_follower(self, state: PartitionState) -> None:
         state.preferred_replica = None
@@ -530,7 +531,7 @@ class Fetcher:
         fetched = FetchedPartition(state, batches, aborted=aborted, check_crcs=self._settings.check_crcs)
         for batch in batches:
             state.buffered_bytes += batch.size_in_bytes
-        state.empty_fetches = 0
+        state.failures = state.empty_fetches = 0
         _advance_fetch_offset(state, batches)
         self._last_turn[state.partition] = next(self._turns)
         self._buffer.add(fetched)
