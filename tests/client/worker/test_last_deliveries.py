@@ -13,6 +13,7 @@ from ottla.client.errors import LockLost
 from ottla.client.worker.letters.letter_format import ERROR, PROVISIONAL, REPLAYED, letter_id
 from ottla.errors import OutOfSpace
 from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.share_acknowledge import ShareAcknowledgeRequest
 from tests.client.worker.processing import FOREVER, Handler, dead_letters, member
 from tests.client.worker.queues import (
     POLICY,
@@ -220,6 +221,45 @@ async def test_a_job_that_kills_the_worker_does_not_cost_the_job_before_it_its_r
 
 
 @staged
+async def test_the_next_job_waits_a_second_for_a_receipt_which_is_then_tried_until_it_is_stored(script):
+    async def handle(job):
+        if job.offset == 0:
+            await refuse_letters()
+        times.append(script.loop.now)
+
+    await prepare_last_delivery(script)
+    await script.append("t", 1)
+    times = []
+    async with working(handle, on_error=POLICY):
+        await asyncio.sleep(10)
+        assert 1 <= times[1] - times[0] < 2
+        assert await kinds_of_letters() == ["provisional"]
+        await refuse_letters(False)
+        await asyncio.sleep(3)
+        assert await kinds_of_letters() == ["provisional", "receipt"]
+
+
+@staged
+async def test_a_stored_job_waits_for_the_fetch_that_is_in_flight_at_another_broker(script):
+    """That fetch may bring another last delivery, which would be lost if this job killed the worker."""
+    await prepare(script, 1)
+    await use_up(3)
+    async with worker() as peer:
+        await peer.subscribe("t")
+        job = await peer.next_record()
+        async with working(handler := Jobs(default=0), on_error=POLICY) as consumer:
+            locks = consumer._member.locks
+            locks.fetch_deadlines.append(FOREVER)  # the simulation has only one broker for a share group
+            await peer.release(job)
+            await asyncio.sleep(0.5)
+            assert (await kinds_of_letters(), handler.started) == (["provisional"], [])
+            locks.fetch_deadlines.remove(FOREVER)
+            locks.changed.set()
+            await asyncio.sleep(0.1)
+            assert handler.started == [0]
+
+
+@staged
 async def test_no_job_is_retried_or_fetched_while_a_letter_is_on_its_way(script):
     await prepare(script, 2)
     handler = Jobs(errors={1: ConnectionError()}, default=0)
@@ -334,6 +374,21 @@ async def test_a_job_is_unfinished_if_its_handler_returns_because_of_lock_lost(s
     assert (deliveries, await replayed()) == (([5], [0]) if is_last else ([1, 2], []))
 
 
+@staged
+async def test_a_job_that_a_crashed_broker_delivers_once_more_is_not_counted_as_a_dead_letter(script):
+    def handle(job):
+        deliveries.append(job.delivery_count)
+        return Retry(30_000) if len(deliveries) == 1 else None
+
+    await prepare_last_delivery(script)
+    deliveries = []
+    async with working(handle, on_error=POLICY) as consumer:
+        script.world.machine.kill()
+        assert await script.world.machine.start() is None
+        await asyncio.sleep(40)
+    assert (deliveries, consumer.status().dead_letters, await replayed()) == ([5, 5], 0, [])
+
+
 # ---- the worker stops
 
 
@@ -345,6 +400,20 @@ async def test_a_stop_stores_no_letter_for_a_job_whose_lock_it_has_lost(script):
         cut_off(script)
         await asyncio.sleep(5)
     assert (handler.started, await kinds_of_letters()) == ([0], ["provisional"])
+
+
+@pytest.mark.parametrize("is_last", [False, True])
+@staged
+async def test_a_stop_acknowledges_no_job_whose_lock_it_has_lost(script, is_last):
+    await prepare(script, 1)
+    await use_up(4 if is_last else 0)
+    requests = []
+    async with working(Jobs(default=FOREVER), on_error=POLICY, drain_timeout_ms=0):
+        cut_off(script)
+        await asyncio.sleep(5)
+        script.on_request = requests.append
+    assert not any(one.topics for one in requests if isinstance(one, ShareAcknowledgeRequest))
+    assert [one for one in script.warnings if "cannot accept" in one or "cannot release" in one] == []
 
 
 @pytest.mark.parametrize("state", ["running", "undecoded", "cancelled", "exiting"])
