@@ -10,6 +10,7 @@ from ottla.client.share import locks as locks_module
 from ottla.client.share.locks import Locks, RecordLock
 from ottla.client.share.records import read_acquired
 from ottla.protocol.messages.share_fetch import AcquiredRecords, PartitionData
+from ottla.records.batch import stamp
 from ottla.records.excerpts import Excerpts
 from ottla.testing import ManualClock
 from tests.client.share_conformance import WAIT_MS, Jobs
@@ -140,6 +141,16 @@ def test_only_the_acquired_records_of_a_batch_are_delivered():
     row = PartitionData(records=memoryview(batch(*[b"v"] * 5)), acquired_records=spans)
     acquired = read_acquired("t", row, Excerpts())
     assert ([one.offset for one in acquired.records], acquired.gaps) == ([1, 3], [])
+
+
+def test_acquired_offsets_between_two_records_are_gaps():
+    """Compaction has removed them. They would keep the group's start offset back unless they were acknowledged."""
+    later = bytearray(batch(b"later"))
+    stamp(later, 3, 0)
+    span = AcquiredRecords(first_offset=0, last_offset=3, delivery_count=1)
+    row = PartitionData(records=memoryview(bytes(batch(b"first")) + later), acquired_records=[span])
+    acquired = read_acquired("t", row, Excerpts())
+    assert ([one.offset for one in acquired.records], acquired.gaps) == ([0, 3], [range(1, 3)])
 
 
 def test_scattered_jobs_of_a_large_batch_are_all_delivered():

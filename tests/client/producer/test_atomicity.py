@@ -6,6 +6,7 @@ from contextlib import suppress
 import pytest
 
 from ottla.client import Producer, ProducerSettings, sync
+from ottla.client.serializers import PreparedSerializer
 from ottla.errors import InvalidTopicException, MessageTooLarge, TransactionAbortable, UnknownTopicOrPartition
 from tests.support.polling import until, wait_until
 
@@ -14,8 +15,9 @@ from tests.support.polling import until, wait_until
 def committed(ottla_broker):
     """Run a scenario and one more transaction, and return the values that the scenario committed."""
 
-    async def produce(scenario):
-        async with Producer(ottla_broker.address, settings=ProducerSettings(transactional_id="bank")) as producer:
+    async def produce(scenario, options):
+        settings = ProducerSettings(transactional_id="bank")
+        async with Producer(ottla_broker.address, settings=settings, **options) as producer:
             await scenario(producer)
             async with producer.transaction():
                 await producer.send("ledger", b"next")
@@ -23,9 +25,9 @@ def committed(ottla_broker):
     def values():
         return [record.value for record in ottla_broker.records("ledger")]
 
-    def run(scenario):
+    def run(scenario, **options):
         ottla_broker.create_topic("ledger")
-        asyncio.run(produce(scenario))
+        asyncio.run(produce(scenario, options))
         wait_until(lambda: b"next" in values())
         return values()[:-1]
 
@@ -160,3 +162,38 @@ def test_offsets_that_are_cancelled_behind_others_prevent_the_commit(committed):
         await producer.abort_transaction()
 
     assert committed(scenario) == []
+
+
+def test_an_abort_that_has_waited_for_its_turn_does_not_end_the_next_transaction(committed):
+    async def scenario(producer):
+        await producer.begin_transaction()
+        await producer.send_and_wait("ledger", b"aborted")
+        calls = producer.abort_transaction, producer.begin_transaction, producer.abort_transaction
+        first, begin, late = [asyncio.create_task(call()) for call in calls]
+        await asyncio.gather(first, begin)
+        with pytest.raises(RuntimeError, match="the transaction ended while this call was waiting"):
+            await late
+        await producer.send("ledger", b"committed")
+        await producer.commit_transaction()
+
+    assert committed(scenario) == [b"committed"]
+
+
+def test_a_send_that_has_waited_through_an_abort_does_not_join_the_next_transaction(committed):
+    class SlowToPrepare(PreparedSerializer):
+        async def prepare(self, topic, *, is_key):
+            await is_ready.wait()
+            return bytes
+
+    async def scenario(producer):
+        await producer.begin_transaction()
+        send = asyncio.create_task(producer.send("ledger", b"aborted", key=b"k"))
+        await asyncio.sleep(0)
+        await producer.abort_transaction()
+        async with producer.transaction():
+            is_ready.set()
+            with pytest.raises(RuntimeError, match="the transaction ended while this call was waiting"):
+                await send
+
+    is_ready = asyncio.Event()
+    assert committed(scenario, key_serializer=SlowToPrepare()) == []

@@ -9,6 +9,7 @@ import pytest
 from ottla.client import ProducerSettings
 from ottla.client.errors import DeliveryExpired, RefusedWithBatch
 from ottla.errors import (
+    DuplicateSequenceNumber,
     InvalidProducerEpoch,
     InvalidRecord,
     InvalidTimestamp,
@@ -18,6 +19,7 @@ from ottla.errors import (
     OutOfOrderSequenceNumber,
     TopicAuthorizationFailed,
     UnknownProducerId,
+    UnknownServerError,
 )
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
@@ -25,6 +27,7 @@ from ottla.protocol.messages.produce import (
     BatchIndexAndErrorMessage,
     PartitionProduceResponse,
     ProduceRequest,
+    ProduceResponse,
 )
 from ottla.records.batch import RecordBatch
 from tests.client.scripted import (
@@ -129,6 +132,68 @@ def test_a_batch_behind_a_failed_one_is_not_confirmed_by_a_broker_that_has_lost_
     cluster.run(work)
 
     assert cluster.logs[0].values == [b"a", b"d"]
+
+
+def test_a_retry_that_the_broker_calls_a_duplicate_is_delivered_without_an_offset() -> None:
+    cluster = ScriptedCluster()
+    cluster.reply(ApiKey.PRODUCE, write_and_hang_up, refuse(DuplicateSequenceNumber))
+
+    async def work() -> None:
+        async with a_producer() as producer:
+            assert (await producer.send_and_wait(TOPIC, b"a")).offset == -1
+            await producer.send_and_wait(TOPIC, b"b")
+
+    cluster.run(work)
+
+    assert sequences(cluster.logs[0]) == [(1, 0, 0), (1, 0, 1)]
+
+
+def test_a_batch_in_doubt_is_not_sent_again_if_the_batch_behind_it_was_given_up() -> None:
+    """The broker recognizes only its last batch. That is "c", so its refusal of "d" says nothing about "b"."""
+    cluster = ScriptedCluster()
+
+    def write_in_silence(broker: ScriptedBroker, request: ProduceRequest) -> Message:
+        broker.usual(request)
+        return silence(broker, request)
+
+    async def work() -> None:
+        async with a_producer() as producer:
+            await producer.send_and_wait(TOPIC, b"a")
+            cluster.reply(ApiKey.PRODUCE, write_in_silence, write_in_silence, hang_up)
+            refusals = OutOfOrderSequenceNumber, TopicAuthorizationFailed, OutOfOrderSequenceNumber
+            cluster.reply(ApiKey.PRODUCE, *map(refuse, refusals))
+            in_doubt, given_up, last = await send_each(producer, b"b", b"c", b"d")
+            with pytest.raises(OutOfOrderSequenceNumber, match="may or may not"):
+                await in_doubt
+            with pytest.raises(TopicAuthorizationFailed):
+                await given_up
+            await last
+
+    cluster.run(work)
+
+    assert cluster.logs[0].values == [b"a", b"b", b"c", b"d"]
+
+
+def test_a_batch_that_expires_while_it_awaits_the_response_to_a_later_one_is_not_sent_again() -> None:
+    cluster = ScriptedCluster()
+
+    async def work() -> None:
+        async with a_producer(delivery_timeout_ms=20_000) as producer:
+            await producer.send_and_wait(TOPIC, b"a")
+            cluster.reply(ApiKey.PRODUCE, silence, hang_up, refuse(OutOfOrderSequenceNumber))
+            cluster.reply(ApiKey.PRODUCE, *[refuse(NotEnoughReplicas)] * 1000)
+            (expiring,) = await send_each(producer, b"b")
+            await asyncio.sleep(10)
+            (later,) = await send_each(producer, b"c")
+            with pytest.raises(DeliveryExpired):
+                await expiring
+            cluster.scripts.clear()
+            await later
+
+    cluster.run(work)
+
+    assert cluster.logs[0].values == [b"a", b"c"]
+    assert sequences(cluster.logs[0]) == [(1, 0, 0), (1, 1, 0)]
 
 
 def test_a_persistently_fenced_epoch_fails_but_unknown_producer_id_is_retried() -> None:
@@ -361,3 +426,18 @@ def test_a_non_retriable_error_fails_without_a_retry() -> None:
     cluster.run(work)
 
     assert len(cluster.sent(ProduceRequest)) == 2
+
+
+def test_a_record_that_the_response_leaves_out_is_not_taken_for_delivered() -> None:
+    cluster = ScriptedCluster()
+    cluster.reply(ApiKey.PRODUCE, lambda *_: ProduceResponse(responses=[]))
+
+    async def work() -> None:
+        async with a_producer() as producer:
+            with pytest.raises(UnknownServerError, match="t-0: missing from the Produce response"):
+                await producer.send_and_wait(TOPIC, b"a")
+            await producer.send_and_wait(TOPIC, b"b")
+
+    cluster.run(work)
+
+    assert cluster.logs[0].values == [b"b"]

@@ -173,6 +173,24 @@ def test_enqueued_records_belong_to_their_transaction(broker):
     assert (values(broker), values(broker, "later")) == ([b"committed"], [b"next"])
 
 
+def test_a_record_whose_transaction_ends_while_it_is_enqueued_does_not_join_the_next(broker):
+    def number_that_is_outdated_at_once():
+        """Another thread could make these calls just after `enqueue` has read the number."""
+        number = transactions.number
+        producer.abort_transaction()
+        producer.begin_transaction()
+        return number
+
+    with opened(broker, transactional_id="id") as producer:
+        transactions = producer._target.transactions
+        transactions.open_number = number_that_is_outdated_at_once
+        producer.begin_transaction()
+        with pytest.raises(TransactionAborted, match="was ending when the record was enqueued"):
+            producer.enqueue("t", b"late").result(30_000)
+        producer.commit_transaction()
+    assert values(broker) == []
+
+
 def test_abandon_fails_and_logs_what_is_waiting(broker, caplog):
     producer = opened(broker)
     waiting = producer.enqueue("later", b"x")

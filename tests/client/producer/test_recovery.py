@@ -18,7 +18,7 @@ from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.init_producer_id import InitProducerIdResponse
 from ottla.protocol.messages.metadata import MetadataRequest
 from tests.client.producer.either import producers
-from tests.client.scripted import BOOTSTRAP, TOPIC, ScriptedCluster, refuse, silence
+from tests.client.scripted import BOOTSTRAP, TOPIC, ScriptedCluster, hang_up, refuse, silence
 from tests.client.scripted_producer import a_producer, send_each, sequences
 
 
@@ -70,13 +70,29 @@ def test_a_producer_asks_again_for_an_id_that_it_was_denied():
     assert cluster.logs[0].values == [b"allowed"]
 
 
-def test_a_replaced_cluster_assigns_a_new_producer_id(caplog):
+def from_new_cluster(broker, request):
+    response = broker.usual(request)
+    response.cluster_id = "new"
+    return response
+
+
+def test_a_batch_that_is_retried_on_a_replaced_cluster_does_not_keep_the_old_producer_id():
+    """The new cluster may have given that id to another producer, and would take the batch for its duplicate."""
     cluster = ScriptedCluster()
 
-    def from_new_cluster(broker, request):
-        response = broker.usual(request)
-        response.cluster_id = "new"
-        return response
+    async def work():
+        async with a_producer() as producer:
+            await producer.send_and_wait(TOPIC, b"a")
+            cluster.reply(ApiKey.METADATA, *[from_new_cluster] * 10)
+            cluster.reply(ApiKey.PRODUCE, hang_up)
+            await producer.send_and_wait(TOPIC, b"b")
+
+    cluster.run(work)
+    assert sequences(cluster.logs[0]) == [(1, 0, 0), (2, 0, 0)]
+
+
+def test_a_replaced_cluster_assigns_a_new_producer_id(caplog):
+    cluster = ScriptedCluster()
 
     async def work():
         async with a_producer() as producer:

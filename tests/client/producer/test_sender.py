@@ -25,6 +25,7 @@ from tests.client.scripted import (
     TOPIC,
     ScriptedBroker,
     ScriptedCluster,
+    batches_of,
     produced,
     refuse,
     silence,
@@ -172,3 +173,16 @@ def test_full_batches_leave_while_more_is_sent() -> None:
     cluster.run(work)
 
     assert len(cluster.logs[0].values) == 101
+
+
+def test_the_batches_of_several_partitions_share_a_request_only_up_to_max_request_size() -> None:
+    cluster = ScriptedCluster(partitions=5)
+
+    async def work() -> None:
+        async with a_producer(linger_ms=1000, max_request_size=2500) as producer:
+            for partition in range(5):
+                await producer.send(TOPIC, bytes(1000), partition=partition)
+
+    cluster.run(work)
+
+    assert [len(batches_of(request)) for _, request in cluster.sent(ProduceRequest)] == [2, 2, 1]

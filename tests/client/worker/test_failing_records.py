@@ -271,6 +271,18 @@ async def test_a_returned_retry_repeats_the_whole_call_after_its_delay(script, k
 
 
 @staged
+async def test_a_retry_that_is_returned_without_its_parentheses_does_not_finish_the_record(script):
+    def handle(record):
+        offsets.append(record.offset)
+        return Retry if len(offsets) == 1 else None
+
+    await prepare(script, "process", 1)
+    offsets = []
+    await run("process", handle, None)
+    assert offsets == [0, 0]
+
+
+@staged
 async def test_a_raised_retry_is_explained(script):
     def handle(_):
         raise Retry(100)

@@ -15,7 +15,7 @@ from ottla.client.consumer import unfinished
 from ottla.client.consumer.commits import PROCESS_COMMIT_SECONDS, SECOND_TRY_SECONDS
 from ottla.client.consumer.consumer import core_of
 from ottla.client.group import lease
-from ottla.errors import GroupAuthorizationFailed, KafkaError
+from ottla.errors import CoordinatorLoadInProgress, GroupAuthorizationFailed, KafkaError, RebalanceInProgress
 from ottla.model import IsolationLevel
 from ottla.protocol.apis import ApiKey
 from tests.client.worker.processing import (
@@ -193,6 +193,23 @@ async def test_a_consumer_that_may_not_commit_its_start_warns_and_works(script):
         await script.append("t", 1)
         await asyncio.sleep(2)
         assert (handler.finished, len(script.warnings)) == ([1], 1)
+
+
+@pytest.mark.parametrize("error", [RebalanceInProgress, CoordinatorLoadInProgress])
+@staged
+async def test_a_start_whose_commit_fails_for_a_while_is_committed_afterwards(script, error):
+    async def refuse_at_first(offsets):
+        if refusals:
+            raise refusals.pop()
+        await send(offsets)
+
+    await fill(script, distinct(3))
+    consumer = script.consumer("eager", reset="latest", auto_commit_interval_ms=FOREVER)
+    sender, refusals = core_of(consumer).require_group().commits._sender, [error()]
+    send, sender.send = sender.send, refuse_at_first
+    async with processing(consumer, Handler()):
+        await asyncio.sleep(5)
+        assert (refusals, await committed()) == ([], [3])
 
 
 # ---- status

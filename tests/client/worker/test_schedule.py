@@ -6,7 +6,7 @@ from ottla.client.consumer.finished_list import FinishedRun, Inheritance
 from ottla.client.consumer.records import ConsumerRecord
 from ottla.client.worker.batch_schedule import BatchSchedule
 from ottla.client.worker.jobs import OVERHEAD_BYTES, Intake
-from ottla.client.worker.ledger import OffsetLedger
+from ottla.client.worker.ledger import OffsetLedger, TransactionLedger
 from ottla.client.worker.schedule import RecordSchedule
 from ottla.model import TopicPartition
 
@@ -84,6 +84,18 @@ def test_nothing_is_listed_while_a_record_from_before_a_truncation_is_pending():
     assert partition.progress() == (5, [])
     partition.finish(11)
     assert partition.progress() == (5, [(6, 7, EPOCH, 100)])
+
+
+def test_after_a_jump_back_a_transaction_does_not_pass_a_finished_record_that_it_leaves_for_the_next():
+    ledger = TransactionLedger(100, 1 << 20)
+    partition = Partition(RecordSchedule(ledger, "none", 100, lambda: None, lambda: True))
+    partition.read(10, 11)
+    partition.schedule.note_jump(partition.window)
+    partition.read(4, 5)
+    partition.finish(10, 4)
+    run, next_offset = ledger.finished_run(partition.window, 100)
+    assert ([job.record.offset for job in run], next_offset) == ([10], 4)
+    assert ledger.lowest_unfinished(partition.window) == 4
 
 
 @pytest.mark.parametrize(("is_abandoned", "offset"), [(False, 1), (True, 0)])

@@ -43,7 +43,7 @@ from ottla.protocol.messages.offset_commit import OffsetCommitRequest
 from tests.client.worker.processing import FOREVER, PROTOCOLS, T0, Handler, committed, distinct, fill
 from tests.simulation.applications.members import PROTOCOLS as PROTOCOL_SETTINGS
 from tests.simulation.applications.network import PLAIN_ADDRESS, Socket
-from tests.simulation.applications.scripted import staged
+from tests.simulation.applications.scripted import Script, staged
 
 NO_CREATION = ClusterSettings(allow_auto_create_topics=False)
 
@@ -277,6 +277,33 @@ async def test_a_revocation_commits_the_finished_work(script, protocol):
         await asyncio.sleep(60)
     assert second.finished
     assert sorted(first.finished + second.finished) == sorted(await numbers()) == sorted([*range(40)] * 2)
+
+
+@staged
+async def test_a_member_that_loses_its_partition_during_a_write_and_joins_again_does_not_commit_it(script):
+    """The coordinator would accept the offsets, because it checks only the membership."""
+
+    def is_silent(socket, api_key):
+        return socket in script.sockets and api_key in silent
+
+    await prepare(script, 1)
+    silent = {ApiKey.PRODUCE, ApiKey.HEARTBEAT}
+    script.stage.network.is_silent = is_silent
+    settings = ProducerSettings(transactional_id="slow", transaction_timeout_ms=600_000, delivery_timeout_ms=600_000)
+    patient = ClusterSettings(api_timeout_ms=600_000)
+    async with Producer(PLAIN_ADDRESS, settings=settings, cluster=patient, clock=script.loop) as producer:
+        async with new_consumer() as consumer:
+            await consumer.subscribe("t")
+            task = asyncio.create_task(consumer.transform(Copier(), producer))
+            await asyncio.sleep(10)
+            await Script(script.stage, "successor").run(transform(script, successor := Copier()))
+            silent.remove(ApiKey.HEARTBEAT)
+            await asyncio.sleep(60)
+            assert (successor.finished, consumer.assignment) == ([0], [T0])
+            silent.clear()
+            await asyncio.sleep(60)
+        await task
+    assert await numbers() == [0]
 
 
 @pytest.mark.slow
@@ -530,6 +557,18 @@ async def test_nothing_else_writes_with_the_producer_until_the_call_has_ended(sc
         async with producer.transaction():
             await producer.send("out", b"2")
     assert await numbers() == [0, 1, 2]
+
+
+@staged
+async def test_a_transaction_that_the_application_has_left_open_is_neither_aborted_nor_committed(script):
+    await prepare(script, 1)
+    async with new_producer(script) as producer, new_consumer() as consumer:
+        await consumer.subscribe("t")
+        async with producer.transaction():
+            await producer.send("out", b"7")
+            with pytest.raises(RuntimeError, match="has an open transaction"):
+                await consumer.transform(Copier(), producer, until_end=True)
+    assert await numbers() == [7]
 
 
 @pytest.mark.parametrize("setting", ["transactional_id", "isolation_level", "group"])
@@ -835,6 +874,15 @@ async def test_a_refused_output_of_a_batch_costs_only_its_record(script, value):
     handler = BatchCopier({2: [NewRecord("out", b"9"), NewRecord("out", value)]})
     await transform(script, Batched(handler), on_error=DeadLetters("dead", bad=(TypeError, MessageTooLarge)))
     assert (handler.calls, await numbers(), await numbers("dead")) == ([[*range(6)]], [0, 1, 3, 4, 5], [2])
+
+
+@staged
+async def test_an_output_that_is_refused_after_the_wait_for_its_schema_costs_only_its_record(script):
+    await prepare(script, 3)
+    handler = BatchCopier({0: NewRecord("out", 0), 1: NewRecord("out", {1}), 2: NewRecord("out", 2)})
+    producer = new_producer(script, value_serializer=SlowToPrepare())
+    await transform(script, Batched(handler), producer=producer, on_error=DeadLetters("dead", bad=TypeError))
+    assert (handler.calls, await numbers(), await numbers("dead")) == ([[0, 1, 2]], [0, 2], [1])
 
 
 @staged
