@@ -173,10 +173,10 @@ def test_missing_segments_are_reported(data, caplog, pattern, problem, logged):
     ("pattern", "remaining"),
     [("*0.log", [2, 3, 4]), ("*2.log", [0, 1, 4]), ("*2.*", [0, 1, 4]), ("*4.log", [0, 1, 2, 3])],
 )
-def test_a_missing_segment_is_not_reported_again_after_a_repair(data, caplog, pattern, remaining):
+def test_a_missing_segment_is_not_reported_again_once_it_is_given_up(data, caplog, pattern, remaining):
     for path in (data / "t-0").glob(pattern):
         path.unlink()
-    assert CliRunner().invoke(cli, ["storage", "repair", str(data)]).exit_code == 1
+    assert CliRunner().invoke(cli, ["storage", "repair", str(data), "--give-up-missing"]).exit_code == 1
     assert problems(data) == []
     caplog.clear()
     with serve(data) as broker, Consumer(broker.address) as consumer:
@@ -184,6 +184,22 @@ def test_a_missing_segment_is_not_reported_again_after_a_repair(data, caplog, pa
         consumer.seek_to_beginning()
         assert [record.offset for batch in consumer.batches(until_end=True) for record in batch.records] == remaining
     assert warnings(caplog) == []
+
+
+def test_a_missing_segment_can_be_put_back_after_a_plain_repair(data):
+    segment = data / f"t-0/{2:020d}.log"
+    saved = segment.read_bytes()
+    segment.unlink()
+    repaired = CliRunner().invoke(cli, ["storage", "repair", str(data)])
+    assert repaired.exit_code == 1
+    assert "--give-up-missing" in repaired.output
+
+    segment.write_bytes(saved)
+    with serve(data) as broker, Consumer(broker.address) as consumer:
+        consumer.assign([TP])
+        consumer.seek_to_beginning()
+        offsets = [record.offset for batch in consumer.batches(until_end=True) for record in batch.records]
+    assert offsets == [0, 1, 2, 3, 4]
 
 
 def test_a_repaired_log_is_not_reported_as_incomplete(data):

@@ -113,9 +113,9 @@ def test_a_damaged_file_loses_no_record_that_the_backup_has(original, data, requ
 @pytest.mark.parametrize(("file", "damage"), [(OLDER, Path.unlink), (NEWEST, cut_between_batches)])
 def test_the_repair_says_that_a_missing_file_must_be_put_back_before_it(data, file, damage, option):
     damage(data / file)
-    repaired = run(f"ottla storage repair {data} {option}", {})
+    repaired = run(f"ottla storage repair {data} --give-up-missing {option}", {})
     assert repaired.returncode == 1
-    assert "put the backup's file back only before a repair" in repaired.stderr
+    assert "put the backup's file back only before it" in repaired.stderr
     assert "repair.md#copy-lost-records-from-a-backup" in repaired.stderr
 
 

@@ -99,8 +99,13 @@ def verify(directory: Path, as_json: bool) -> None:
     is_flag=True,
     help="Also truncate the metadata log. Topics and settings recorded after the corruption are lost.",
 )
+@click.option(
+    "--give-up-missing",
+    is_flag=True,
+    help="Also fill the gaps of missing segments. They are then no longer reported, and must not be put back.",
+)
 @json_option
-def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) -> None:
+def repair(directory: Path, dry_run: bool, cut_metadata: bool, give_up_missing: bool, as_json: bool) -> None:
     """Remove corrupt batches and rebuild indexes. All other records keep their offsets.
 
     Lists the lost offsets, and saves the removed bytes in *.removed files beside the segments. A transaction that may
@@ -115,7 +120,9 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
         journals = _replay_journals(filesystem, directory)
         findings = journals.applied + journals.remaining
         missing = _find_missing(filesystem, directory)
-        errors = [_describe_missing(finding, paths) for finding in missing]
+        errors = [_describe_missing(finding, paths, give_up_missing) for finding in missing]
+        # Only on request: consumers would skip a file that is put back from a backup once its gap has been filled.
+        given_up = [finding.path for finding in missing] if give_up_missing else []
         errors += [f"{finding.path} was not fully applied" for finding in journals.remaining]
         log_directory = LocalLogDirectory(filesystem, str(directory))
         was_clean, durable_offsets = log_directory.read_clean_shutdown(), read_recovery_points(log_directory)
@@ -130,7 +137,7 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
                     filesystem,
                     path,
                     durable_offset,
-                    lost_segments=[one.path for one in missing if os.path.dirname(one.path) == path],
+                    lost_segments=[segment for segment in given_up if os.path.dirname(segment) == path],
                     was_clean=was_clean,
                     was_running=_was_running(filesystem, directory),
                     is_dry_run=dry_run,
@@ -148,12 +155,15 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, as_json: bool) ->
     sys.exit(1 if errors else 0)
 
 
-def _describe_missing(finding: Finding, partitions: Collection[str]) -> str:
-    """A repair fills a partition's gap, and consumers would then skip a file that is put back into it."""
+def _describe_missing(finding: Finding, partitions: Collection[str], gives_up_missing: bool) -> str:
+    """Say how a backup can restore the records. A repair always fills the gap at the end of a partition."""
     message = f"{finding.path}: {finding.problem}; only a backup can restore this"
-    if finding.path in partitions or os.path.dirname(finding.path) in partitions:
-        message += (
-            ". A repair gives up these offsets, so put the backup's file back only before a repair; "
+    is_segment = os.path.dirname(finding.path) in partitions
+    if is_segment and not gives_up_missing:
+        return f"{message}. If no backup has these records, repair with --give-up-missing"
+    if is_segment or finding.path in partitions:
+        return (
+            f"{message}. This repair gives up these offsets, so put the backup's file back only before it; "
             "afterwards, see docs/operations/repair.md#copy-lost-records-from-a-backup"
         )
     return message

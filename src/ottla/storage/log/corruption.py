@@ -11,7 +11,10 @@ from ottla.errors import KafkaStorageError
 from ottla.storage.fs.file_names import CORRUPT_MARKER, REMOVED_SUFFIX
 from ottla.storage.fs.files import File, FileSystem
 
-REMEDY: Final = "stop the broker, then restore the partition from a backup or run `ottla storage repair`"
+REMEDY: Final = (
+    "stop the broker, mend the files from a backup if you have one, and then run `ottla storage repair`; "
+    "see docs/operations/repair.md"
+)
 _COPY_BYTES: Final = 1 << 20
 
 
