@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from ottla.config.effects import OTTLA_PREFIX, is_known_setting, near_miss
+from ottla.config.effects import OTTLA_PREFIX, is_known_setting, near_miss, similar_setting
 
 APACHE_PREFIX: Final = "KAFKA_"
 BITNAMI_PREFIX: Final = "KAFKA_CFG_"
@@ -25,6 +25,7 @@ _NOT_SETTINGS: Final = (
     r"KAFKA_((\w+_)?OPTS|(JMX|LOG4J|TOOLS_LOG4J)_\w+|HOME|VERSION|DEBUG|ENABLE_KRAFT|CREATE_TOPICS(_SEPARATOR)?)"
 )
 """Variables of the JVM and of the images' scripts, and those that are read elsewhere."""
+_EVIDENT_SIMILARITY: Final = 0.8
 _NO_SETTING: Final = "names no setting and has no effect"
 _ADVERTISE: Final = "set KAFKA_ADVERTISED_LISTENERS"
 _CREATE_USERS: Final = "create users with ottla.scram.initial.users or sasl.jaas.config"
@@ -167,8 +168,9 @@ def _unused_outside_container(variable: str) -> Iterator[str]:
         yield f"{variable} has no effect without --container"
     elif _is_unread(variable) and _without_prefix(variable) != "ZOOKEEPER_CONNECT":  # it has a warning of its own
         is_for_broker = variable.startswith(BITNAMI_PREFIX) or re.search(_SECURITY_WORDS, variable)
-        advice = _advice(variable)
-        if is_for_broker or (advice and "." in _dotted(variable)):
+        name, advice = _dotted(variable), _advice(variable)
+        # KAFKA_LOG_RETENTION_MILLIS is too far from any setting for a suggestion, but was surely meant as one.
+        if is_for_broker or ("." in name and (advice or similar_setting(name, _EVIDENT_SIMILARITY))):
             yield advice or f"{variable} {_NO_SETTING}"
 
 
