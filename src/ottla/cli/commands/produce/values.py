@@ -145,6 +145,8 @@ class Conversion:
         The id then has two keys, which may be in different partitions. But rewriting the key would move the records of
         every script that has always sent `7.0`.
         """
+        if text.isdecimal() and not text.startswith("0"):  # the usual id, which is not worth converting twice
+            return
         if self.value_encoder is None or (self.key_encoder is not None and not self.key_encoder.keeps_text(name)):
             return
         number = self.value_encoder.integer_of(name, text, separator)
