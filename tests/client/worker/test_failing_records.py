@@ -283,6 +283,22 @@ async def test_a_retry_that_is_returned_without_its_parentheses_does_not_finish_
 
 
 @staged
+async def test_an_outage_that_a_task_group_reports_does_not_make_a_record_bad(script):
+    class TasksFailed(ExceptionGroup):
+        """The simulation takes a built-in exception in the log for a bug."""
+
+    def handle(record):
+        offsets.append(record.offset)
+        if len(offsets) <= 3:
+            raise TasksFailed("two tasks", [Gone(), RegistryUnavailable("down")])
+
+    await prepare(script, "process", 1)
+    offsets = []
+    await run("process", handle, THRICE)
+    assert (offsets, await dead_letters()) == ([0] * 4, [])
+
+
+@staged
 async def test_a_raised_retry_is_explained(script):
     def handle(_):
         raise Retry(100)

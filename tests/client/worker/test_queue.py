@@ -7,12 +7,13 @@ from unittest.mock import patch
 import pytest
 from prometheus_client import CollectorRegistry
 
-from ottla.client import Admin, Batched, ClusterSettings, ConsumerCollector, DeadLetters, Retry, sync
+from ottla.client import Admin, Batched, ClusterSettings, ConsumerCollector, DeadLetters, Producer, Retry, sync
 from ottla.client.admin import ConfigResource, ResourceType
 from ottla.client.admin.share_groups import ShareGroups, ShareOffset
 from ottla.client.errors import NotAssigned
+from ottla.client.registry.errors import RegistryUnavailable
 from ottla.client.worker.queue.source import WAITING_JOBS
-from ottla.errors import OffsetNotAvailable, RequestTimedOut, UnsupportedVersion
+from ottla.errors import CorruptMessage, OffsetNotAvailable, RequestTimedOut, UnsupportedVersion
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.share_acknowledge import ShareAcknowledgeRequest
 from ottla.protocol.messages.share_fetch import ShareFetchRequest
@@ -30,7 +31,7 @@ from tests.client.worker.queues import (
     worker,
     working,
 )
-from tests.simulation.applications.network import PLAIN_ADDRESS
+from tests.simulation.applications.network import PLAIN_ADDRESS, Socket
 from tests.simulation.applications.scripted import staged
 
 
@@ -232,6 +233,33 @@ async def test_an_outage_of_the_registry_uses_up_no_delivery_attempt(script):
         assert list(consumer.status().problems) == ["registry"]
         await asyncio.sleep(350)
     assert (handler.finished, handler.deliveries) == ([0, 1], [1, 1])
+
+
+@staged
+async def test_an_outage_of_the_registry_ends_a_run_until_the_end_and_accepts_no_job(script):
+    await prepare(script, 2)
+    with pytest.raises(RegistryUnavailable):
+        async with asyncio.timeout(600):
+            await work(Jobs(), worker(value_deserializer=FromRegistry(FOREVER**2)))
+    await work(handler := Jobs())
+    assert handler.finished == [0, 1]
+
+
+@staged
+async def test_a_job_that_is_corrupted_on_its_way_is_raised_and_released(script):
+    def corrupt(socket, data):
+        respond(socket, data.replace(b"intact", b"broken"))
+
+    await prepare(script, 0)
+    async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
+        await producer.send("t", b"intact")
+    respond = Socket.on_response
+    async with worker() as consumer:
+        await consumer.subscribe("t")
+        with patch.object(Socket, "on_response", corrupt), pytest.raises(CorruptMessage, match="t-0"):
+            await consumer.next_record(20_000)
+        job = await consumer.next_record(5000)  # long before its lock would expire
+        assert (job.value, job.delivery_count) == (b"intact", 2)
 
 
 @pytest.mark.parametrize(("count", "start"), [(0, "earliest"), (3, "latest")])

@@ -40,6 +40,7 @@ from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import encode
 from ottla.protocol.messages.end_txn import EndTxnResponse
 from ottla.protocol.messages.offset_commit import OffsetCommitRequest
+from ottla.testing.cluster import running_broker
 from tests.client.worker.processing import FOREVER, PROTOCOLS, T0, Handler, committed, distinct, fill
 from tests.simulation.applications.members import PROTOCOLS as PROTOCOL_SETTINGS
 from tests.simulation.applications.network import PLAIN_ADDRESS, Socket
@@ -333,9 +334,10 @@ async def test_a_run_until_the_end_raises_in_a_long_outage(script):
         await transform(script, Copier())
 
 
+@pytest.mark.parametrize("has_outage", [False, True])
 @pytest.mark.parametrize("is_committed", [True, False])
 @staged
-async def test_the_next_call_finds_out_whether_the_last_commit_has_succeeded(script, is_committed):
+async def test_the_next_call_finds_out_whether_the_last_commit_has_succeeded(script, is_committed, has_outage):
     def lose_response(socket, api_key):
         if api_key == ApiKey.END_TXN:
             script.call_soon(task.cancel)
@@ -355,6 +357,11 @@ async def test_the_next_call_finds_out_whether_the_last_commit_has_succeeded(scr
         assert consumer.known_position(T0) == 0
         async with new_producer(script) as producer:
             assert bool(await numbers()) == is_committed
+            if has_outage:  # a call that cannot find out must not guess
+                silence(script, ApiKey.OFFSET_FETCH, FOREVER)
+                with pytest.raises(KafkaError):
+                    await consumer.transform(Copier(), producer, until_end=True)
+                script.stage.network.heal()
             await consumer.transform(Copier(), producer, until_end=True)
     assert (await numbers(), commits) == ([0, 1, 2], [])
 
@@ -569,6 +576,22 @@ async def test_a_transaction_that_the_application_has_left_open_is_neither_abort
             with pytest.raises(RuntimeError, match="has an open transaction"):
                 await consumer.transform(Copier(), producer, until_end=True)
     assert await numbers() == [7]
+
+
+def test_a_producer_of_another_cluster_is_refused():
+    """Its transactions would store the offsets where the consumer never looks for them."""
+
+    async def run():
+        async with (
+            running_broker() as one,
+            running_broker() as other,
+            Consumer(one.address, group="g", isolation_level="read_committed") as consumer,
+            Producer(other.address, settings=ProducerSettings(transactional_id="stage")) as producer,
+        ):
+            with pytest.raises(ValueError, match="a transaction cannot span two"):
+                await consumer.transform(Copier(), producer, until_end=True)
+
+    asyncio.run(run())
 
 
 @pytest.mark.parametrize("setting", ["transactional_id", "isolation_level", "group"])
