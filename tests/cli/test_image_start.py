@@ -47,6 +47,14 @@ def test_run_executes_what_was_appended_to_its_steps_before_the_broker(image):
     assert (one, two, broker.split()[:2], broker.split()[-2:]) == ("one", "two", ["ottla", "serve"], ["--topic", "a"])
 
 
+@pytest.mark.parametrize(
+    "start", [". start/run", "sh -c '. start/run'", "cd start; bash run", "ln -s start/run link; ./link"]
+)
+def test_run_finds_its_steps_however_it_is_called(image, start):
+    code, printed = image.run(f"cd scripts; {start}")
+    assert (code, printed.split()[:2]) == (0, ["ottla", "serve"])
+
+
 @pytest.mark.parametrize("start", ["start/run", ". start/bash-config; start/configure; start/launch"])
 def test_no_broker_starts_after_a_step_has_failed(image, start):
     assert image.run(f"cd scripts; printf 'false\\ntrue\\n' >> start/configure; {start}") == (1, "")
