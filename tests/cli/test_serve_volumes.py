@@ -30,10 +30,10 @@ class Container:
         for path in ("/tmp", "/var/lib", OWN):
             self.mount(path)
 
-    def mount(self, path):
+    def mount(self, path, source="/volume", kind="ext4"):
         os.makedirs(self.root + path, exist_ok=True)
         with self._table.open("a") as table:
-            table.write(f"36 35 98:0 /volume {self.root}{path} rw - ext4 /dev/sda1 rw\n")
+            table.write(f"36 35 98:0 {source} {self.root}{path} rw - {kind} /dev/sda1 rw\n")
 
     def write(self, path, text=""):
         os.makedirs(os.path.dirname(self.root + path), exist_ok=True)
@@ -129,6 +129,27 @@ def test_of_two_volumes_the_one_with_the_data_is_used(container):
     log_dir, warning = container.configure()
     assert log_dir == BITNAMI
     assert warning.startswith(f"the volume in {CONFLUENT} is not used")
+
+
+@pytest.mark.parametrize(
+    ("source", "kind"),
+    [
+        (f"/var/lib/docker/volumes/{'0f' * 32}/_data", "ext4"),
+        ("/var/lib/kubelet/pods/1/volumes/kubernetes.io~empty-dir/data", "ext4"),
+        ("/", "tmpfs"),
+    ],
+)
+def test_a_temporary_volume_does_not_replace_one_that_outlasts_the_container(container, source, kind):
+    container.mount(CONFLUENT, source, kind)
+    assert container.configure()[0] == OWN
+    container.mount(OWN, source, kind)
+    assert container.configure() == (CONFLUENT, "")
+
+
+def test_a_temporary_volume_that_has_the_data_stays_in_use(container):
+    container.mount(CONFLUENT, "/", "tmpfs")
+    container.write(f"{CONFLUENT}/meta.properties", BY_OTTLA)
+    assert container.configure() == (CONFLUENT, "")
 
 
 @pytest.mark.parametrize("setting", ["log.dirs", "log.dir"])

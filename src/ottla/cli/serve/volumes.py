@@ -7,7 +7,8 @@ The choice is made anew at each start, and nothing records it. So it must follow
 
 1. The broker's own directory is used if it has been formatted, as by a release that did not look for volumes.
 2. Otherwise a writable volume is used if Ottla has formatted it.
-3. A new broker takes a writable volume that is empty.
+3. A new broker takes a writable volume that is empty. But it does not take a temporary volume, such as an anonymous
+   one, if the user has mounted a lasting volume at the broker's own directory.
 
 A volume with anything else in it is never opened, because it may be the only copy of Kafka's data.
 """
@@ -15,6 +16,7 @@ A volume with anything else in it is never opened, because it may be the only co
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator, Sequence
 from enum import Enum, auto
 from typing import Final, NamedTuple
@@ -22,6 +24,8 @@ from typing import Final, NamedTuple
 from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER, META_PROPERTIES, is_system_name
 
 MOUNT_TABLE: Final = "/proc/self/mountinfo"
+_TEMPORARY_SOURCE: Final = r"/[0-9a-f]{64}(/_data)?$|/kubernetes\.io~empty-dir/"
+"""The path on the host of an anonymous volume, which has a random name, or of Kubernetes' `emptyDir`."""
 
 
 class ImagePath(NamedTuple):
@@ -77,7 +81,9 @@ def choose_log_dir(own: str, volumes: Sequence[Volume]) -> str:
     usable = [volume for volume in volumes if volume.is_used_unasked and volume.is_writable]
     candidates = [volume for volume in usable if volume.contents is Contents.OTTLA_DATA]
     if _examine(own) is Contents.NOTHING:
-        candidates += [volume for volume in usable if volume.contents is Contents.NOTHING]
+        empty = [volume for volume in usable if volume.contents is Contents.NOTHING]
+        lasting = {path for path, is_temporary in _read_mount_points().items() if not is_temporary}
+        candidates += [volume for volume in empty if volume.mount_point in lasting or own not in lasting]
     return candidates[0].log_dir if candidates else own
 
 
@@ -134,10 +140,18 @@ def _upwards(path: str, top: str) -> Iterator[str]:
         path = os.path.dirname(path)
 
 
-def _read_mount_points() -> set[str]:
-    """`os.path.ismount` compares devices, so it misses a volume on the same disk as the container's root."""
+def _read_mount_points() -> dict[str, bool]:
+    """Return each mount point, and whether its volume is temporary, so that the next container gets another.
+
+    `os.path.ismount` compares devices, so it misses a volume on the same disk as the container's root.
+    """
     try:
         with open(MOUNT_TABLE, encoding="utf-8", errors="replace") as table:
-            return {line.split(" ")[4] for line in table}
+            lines = list(table)
     except OSError:
-        return set()
+        return {}
+    mount_points = {}
+    for line in lines:
+        source, mount_point = line.split(" ")[3:5]
+        mount_points[mount_point] = " - tmpfs " in line or re.search(_TEMPORARY_SOURCE, source) is not None
+    return mount_points
