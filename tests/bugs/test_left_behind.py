@@ -34,7 +34,6 @@ FEW = 60
 STAYS = {"__cluster_metadata-0", "__consumer_offsets-0", "stays-0"}
 SETTINGS = {
     **GROUP_SETTINGS,
-    "file.delete.delay.ms": "1000",
     "log.segment.delete.delay.ms": "1000",
     "offsets.topic.num.partitions": "1",
     "max.incremental.fetch.session.cache.slots": "5",

@@ -61,7 +61,7 @@ def write_examples(directory):
         if page.name == "tutorial.md" or page.parent == ROOT / "docs/reference/python":
             continue
         for block in blocks(page):
-            if block.language == "python" and "ottla" in block.text:
+            if block.language == "python" and re.search("ottla(?!:)", block.text):  # not the image `ottla:TAG`
                 name = block.value if block.mark == "elsewhere" else str(block)
                 if block.mark == "file" and block.value == "mailer.py":  # the next example of its page imports it
                     name = "mailer"

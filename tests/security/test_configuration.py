@@ -54,6 +54,7 @@ PROVIDERS = {"config.providers": "File, EnvVar,Directory"} | {
         (PROVIDERS | {"ssl.key.password": "${EnvVar:OTTLA_UNSET}"}, "no value for"),
     ],
 )
+@pytest.mark.filterwarnings("ignore:.*an unresolved placeholder is part of the secret")
 @asynchronous
 async def test_an_unenforceable_setting_fails_startup_and_is_named(settings, message):
     with pytest.raises((ConfigError, StartError), match=re.escape(message)) as caught:

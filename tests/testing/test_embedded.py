@@ -151,7 +151,7 @@ def test_an_async_wait_lets_other_tasks_run():
 
 def test_the_bare_broker_takes_python_values_and_rejects_typos(tmp_path):
     settings = {"num.partitions": 3, "auto.create.topics.enable": False, "log.dirs": tmp_path, "vendor.option": "x"}
-    with broker_in_thread(settings) as running:
+    with pytest.warns(UserWarning, match="vendor.option"), broker_in_thread(settings) as running:
         config = running.server.config
         assert (config.num_partitions, config.auto_create_topics_enable, running.directory) == (3, False, str(tmp_path))
     with pytest.raises(RuntimeError, match="did you mean"), broker_in_thread({"num.partition": 3}):
