@@ -141,7 +141,7 @@ def test_of_two_volumes_the_one_with_the_data_is_used(container):
 )
 def test_a_temporary_volume_does_not_replace_one_that_outlasts_the_container(container, source, kind):
     container.mount(CONFLUENT, source, kind)
-    assert container.configure()[0] == OWN
+    assert container.configure() == (OWN, "")
     container.mount(OWN, source, kind)
     assert container.configure() == (CONFLUENT, "")
 

@@ -82,8 +82,7 @@ def choose_log_dir(own: str, volumes: Sequence[Volume]) -> str:
     candidates = [volume for volume in usable if volume.contents is Contents.OTTLA_DATA]
     if _examine(own) is Contents.NOTHING:
         empty = [volume for volume in usable if volume.contents is Contents.NOTHING]
-        lasting = {path for path, is_temporary in _read_mount_points().items() if not is_temporary}
-        candidates += [volume for volume in empty if volume.mount_point in lasting or own not in lasting]
+        candidates += [volume for volume in empty if not _outlasts(own, volume)]
     return candidates[0].log_dir if candidates else own
 
 
@@ -91,9 +90,17 @@ def unused_volume_warnings(volumes: Sequence[Volume], log_dirs: Sequence[str]) -
     """Yield a warning for each volume that has none of `log_dirs`."""
     used = [os.path.join(os.path.realpath(path), "") for path in log_dirs]
     for volume in volumes:
+        if volume.contents is Contents.NOTHING and all(_outlasts(path, volume) for path in log_dirs):
+            continue  # a user who moved the data there would lose it with the container
         if not any(path.startswith(os.path.join(volume.mount_point, "")) for path in used):
             remedy = _remedy(volume, has_data_elsewhere=any(map(is_formatted, log_dirs)))
             yield f"the volume in {volume.mount_point} is not used: data is written to {','.join(log_dirs)}; {remedy}"
+
+
+def _outlasts(directory: str, volume: Volume) -> bool:
+    """Return whether a lasting volume is mounted at `directory`, whereas `volume` is temporary."""
+    lasting = {path for path, is_temporary in _read_mount_points().items() if not is_temporary}
+    return directory in lasting and volume.mount_point not in lasting
 
 
 def _remedy(volume: Volume, *, has_data_elsewhere: bool) -> str:
