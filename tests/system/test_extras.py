@@ -3,6 +3,7 @@
 import json
 import shlex
 import sys
+from types import SimpleNamespace
 
 import pytest
 
@@ -26,7 +27,7 @@ def install(tmp_path, monkeypatch):
 
     monkeypatch.setattr(sys, "prefix", str(tmp_path))
     monkeypatch.setattr(extras, "build_kind", lambda: "pure")
-    monkeypatch.setattr(extras, "find_spec", lambda name: name)
+    monkeypatch.setattr(extras, "PathFinder", SimpleNamespace(find_spec=lambda name: name))
     return record
 
 
@@ -71,7 +72,7 @@ def test_a_tool_of_uv_keeps_its_other_extras(install, clone, tmp_path):
 
 def test_an_environment_without_pip_gets_a_command_of_uv(install, clone, monkeypatch):
     install({"url": clone.as_uri(), "dir_info": {}})
-    monkeypatch.setattr(extras, "find_spec", lambda name: None)
+    monkeypatch.setattr(extras, "PathFinder", SimpleNamespace(find_spec=lambda name: None))
     assert command("schemas") == ["uv", "pip", "install", "--python", sys.executable, f"{clone}[schemas]"]
 
 
@@ -83,3 +84,11 @@ def test_an_environment_without_pip_gets_a_command_of_uv(install, clone, monkeyp
 def test_without_a_source_the_advice_asks_for_a_clone(install, origin):
     install(origin)
     assert "'/path/to/ottla[schemas]', where /path/to/ottla is a clone" in install_advice("schemas")
+
+
+def test_no_import_hook_is_asked_for_pip(monkeypatch):
+    asked = []
+    hook = SimpleNamespace(find_spec=lambda name, *_: asked.append(name))
+    monkeypatch.setattr(sys, "meta_path", [hook, *sys.meta_path])
+    install_advice("schemas")
+    assert "pip" not in asked
