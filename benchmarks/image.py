@@ -47,7 +47,7 @@ def start_seconds(docker: Docker) -> float:
 def healthy_seconds(docker: Docker) -> float:
     """Read Docker's own times, because polling would take CPU from the broker's start."""
     docker.shell(f"docker run --detach --name broker {IMAGE}")
-    time.sleep(4)
+    time.sleep(4)  # longer than the target, so that the polling below begins after the start
     docker.wait_until_healthy("broker")
     template = "{{.Created}} {{range .State.Health.Log}}{{if not .ExitCode}}{{json .End}} {{end}}{{end}}"
     times = docker.shell(f"docker inspect --format '{template}' broker").replace('"', "").split()

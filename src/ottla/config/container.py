@@ -61,7 +61,7 @@ def _read_password(path: str) -> str:
 def address_properties(configured: Mapping[str, str], environment: Mapping[str, str]) -> dict[str, str]:
     """Return the listeners for `ADDRESS_VARIABLES`. Returns none if listeners are set, or the address is unusable.
 
-    As in Kafka before 3.0, the advertised port is only what clients are told. The broker listens on `KAFKA_PORT`.
+    As in Kafka before 3.0, the advertised port appears only in metadata. The broker listens on `KAFKA_PORT`.
     """
     host = either_spelling(environment, "ADVERTISED_HOST_NAME")
     advertised_port = either_spelling(environment, "ADVERTISED_PORT")

@@ -3,7 +3,7 @@
 The images of Confluent and Bitnami store their data at a fixed path, so a compose file mounts a volume there and sets
 nothing. If the broker wrote to its own directory instead, it would come back empty when the container is replaced.
 
-The choice is made anew at each start, and nothing records it. So it must follow the data:
+The broker chooses again at each start, and nothing records its choice. So it must follow the data:
 
 1. The broker's own directory is used if it has been formatted, as by a release that did not look for volumes.
 2. Otherwise a writable volume is used if Ottla has formatted it.
