@@ -1,6 +1,7 @@
 """Group offsets, ACLs and quotas."""
 
 import asyncio
+import threading
 from contextlib import aclosing
 
 import pytest
@@ -13,12 +14,13 @@ from ottla.client.admin.users import QuotaEntity
 from ottla.client.group.offsets import OffsetAndMetadata
 from ottla.mirror.access import AccessCopier
 from ottla.mirror.model import Selection
+from ottla.mirror.pump import Pump
 from ottla.mirror.settings import copy_settings
 from ottla.mirror.side import Side
 from ottla.testing import EmbeddedBroker
 from tests.mirror.harness import ORDERS, Pair, commit, committed, settings
 from tests.support.acls import AS_SUPER_USER, AUTHORIZER
-from tests.support.polling import wait_until
+from tests.support.polling import until, wait_until
 
 ANN = Acl("User:ann", Operation.READ, Resource.TOPIC, "orders")
 BOB = Acl("User:bob", Operation.READ, Resource.GROUP, "billing")
@@ -41,6 +43,22 @@ def test_a_running_copier_follows_commits_and_resets(orders):
         for offset in (3, 1):
             commit(orders.source, "billing", offset)
             wait_until(lambda expected=(offset, -1, ""): committed(orders.target, "billing") == expected)
+
+
+@pytest.mark.slow
+def test_a_group_waits_at_the_end_of_a_copy_that_is_behind_and_then_catches_up(orders, monkeypatch):
+    may_write, write = threading.Event(), Pump._write
+
+    async def write_when_allowed(self, shipments):
+        await until(may_write.is_set)
+        await write(self, shipments)
+
+    monkeypatch.setattr(Pump, "_write", write_when_allowed)
+    commit(orders.source, "billing", 2)
+    with orders.following():
+        assert wait_until(lambda: committed(orders.target, "billing")).offset == 0
+        may_write.set()
+        wait_until(lambda: committed(orders.target, "billing").offset == 2)
 
 
 @pytest.mark.slow

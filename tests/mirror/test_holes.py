@@ -112,7 +112,7 @@ def test_a_running_copier_copies_a_deleted_mirror_again_with_its_groups(orders):
         assert status(orders).code == 1
         assert orders.ottla("topics", "delete", "orders", "-b", orders.target.address).code == 0
         orders.wait_until_identical()
-        assert wait_until(lambda: committed(orders.target, "billing")).offset == 2
+        wait_until(lambda: committed(orders.target, "billing") == (2, -1, ""))  # it is lower while the copy is behind
         wait_until(lambda: status(orders).code == 0)
 
 
