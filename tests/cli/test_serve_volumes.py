@@ -10,6 +10,7 @@ from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_config
 
 OWN, CONFLUENT, BITNAMI = "/var/lib/ottla", "/var/lib/kafka/data", "/bitnami/kafka/data"
+IN_IMAGE = {"/var/lib/kafka", CONFLUENT, "/bitnami", "/bitnami/kafka", BITNAMI}
 BY_OTTLA = "node.id=1\nversion=1\n"
 BY_KAFKA = "#\n#Mon May 04 10:00:00 UTC 2026\nnode.id=1\nversion=1\n"
 
@@ -158,6 +159,29 @@ def test_a_configured_directory_takes_precedence(container, setting):
     log_dir, warning = container.configure("-o", f"{setting}={container.root}{CONFLUENT}-other")
     assert log_dir == f"{CONFLUENT}-other"
     assert warning.endswith(f"; set KAFKA_LOG_DIRS={CONFLUENT}")
+
+
+@pytest.mark.parametrize(
+    ("log_dir", "left"),
+    [
+        ("/var/lib/kafka", {"/var/lib/kafka", "/bitnami", "/bitnami/kafka", BITNAMI}),
+        ("/bitnami/kafka/", {"/var/lib/kafka", CONFLUENT, "/bitnami", "/bitnami/kafka"}),
+        ("/bitnami", {"/var/lib/kafka", CONFLUENT, "/bitnami"}),
+        (CONFLUENT, IN_IMAGE),
+        (OWN, IN_IMAGE),
+    ],
+)
+def test_the_empty_directories_of_the_image_are_removed_only_inside_a_log_directory(container, log_dir, left):
+    for path in IN_IMAGE:
+        os.makedirs(container.root + path, exist_ok=True)
+    volumes.remove_image_directories([container.root + log_dir])
+    assert {path for path in IN_IMAGE if os.path.isdir(container.root + path)} == left
+
+
+def test_a_directory_of_the_image_that_holds_data_is_not_removed(container):
+    container.write(f"{BITNAMI}/meta.properties", BY_KAFKA)
+    volumes.remove_image_directories([container.root + "/bitnami"])
+    assert os.path.exists(f"{container.root}{BITNAMI}/meta.properties")
 
 
 @pytest.mark.parametrize("volume", ["/tmp/kraft-combined-logs", "/tmp/kafka-logs", "/kafka"])

@@ -118,6 +118,22 @@ def test_any_user_can_format_and_start(docker, options, script):
     assert CLUSTER_ID in docker.shell("docker exec broker kafka-cluster cluster-id --bootstrap-server localhost:9092")
 
 
+@pytest.mark.parametrize(
+    "options",
+    [
+        "-e KAFKA_CFG_LOG_DIRS=/bitnami/kafka -v data:/bitnami/kafka",
+        "-e KAFKA_LOG_DIRS=/bitnami -v data:/bitnami",
+        "-e KAFKA_LOG_DIRS=/var/lib/kafka --user root",
+    ],
+)
+def test_a_log_directory_may_be_above_the_usual_path_of_a_volume(docker, options):
+    docker.shell(f"docker run --detach --name broker {options} {IMAGE}")
+    docker.wait_until_healthy("broker")
+    docker.shell("docker exec broker ottla topics create orders && docker restart broker")
+    docker.wait_until_healthy("broker")
+    assert "orders" in docker.shell("docker exec broker ottla topics list")
+
+
 def test_format_refuses_a_container_of_its_own(docker):
     """The cluster id and the users would end with that container."""
     refused = docker.attempt(f"docker run --rm {IMAGE} kafka-storage format -t {CLUSTER_ID}")

@@ -27,6 +27,7 @@ from ottla.cli.common.queued_output import QueuedOutput
 from ottla.cli.common.signals import StopSignals
 from ottla.cli.serve.config import adopt_web_settings, parse_read_only, read_config
 from ottla.cli.serve.supervisor import Systemd, open_health_socket
+from ottla.cli.serve.volumes import remove_image_directories
 from ottla.cli.serve.watchdog import LoopWatchdog, WatchedExecutor
 from ottla.config.broker_config import BrokerConfig, ConfigError
 from ottla.config.container import testcontainers_line
@@ -88,6 +89,8 @@ def main(arguments: Sequence[str]) -> int:
     handler.setStream(cast(TextIO, errors))
     for warning in config.warnings:
         _log.warning(warning)
+    if options.container is not None and options.read_only is None:
+        remove_image_directories(config.log_dirs)
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         return runner.run(_serve(config, options, errors))
 

@@ -18,6 +18,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
@@ -95,6 +96,18 @@ def unused_volume_warnings(volumes: Sequence[Volume], log_dirs: Sequence[str]) -
         if not any(path.startswith(os.path.join(volume.mount_point, "")) for path in used):
             remedy = _remedy(volume, has_data_elsewhere=any(map(is_formatted, log_dirs)))
             yield f"the volume in {volume.mount_point} is not used: data is written to {','.join(log_dirs)}; {remedy}"
+
+
+def remove_image_directories(log_dirs: Sequence[str]) -> None:
+    """Remove each directory of `IMAGE_PATHS` that is empty and lies inside one of `log_dirs`."""
+    # Ottla's image has some of these directories, so that the broker's user owns a new volume there. With
+    # `log.dirs=/var/lib/kafka`, the broker would find the image's `data` among its partitions, and refuse to start.
+    prefixes = tuple(os.path.join(os.path.realpath(path), "") for path in log_dirs)
+    for log_dir, top, _ in IMAGE_PATHS:
+        for path in _upwards(log_dir, top):
+            if path.startswith(prefixes):
+                with suppress(OSError):  # it is missing, mounted or not empty
+                    os.rmdir(path)
 
 
 def _outlasts(directory: str, volume: Volume) -> bool:
