@@ -114,6 +114,7 @@ def test_a_release_without_the_database_store_refuses_a_cluster_whose_objects_ha
 def test_a_release_without_the_database_store_serves_the_objects_once_they_are_moved_out(
     database_url, previous_source, tmp_path, monkeypatch
 ):
+    pytest.importorskip("lz4", reason="0.3.0 needs it to read the records, and it has no wheel for Python 3.15")
     (release,) = (one for one in RELEASES if one.name == "0.4.0")
     unpack(release / "data.tar.gz", tmp_path)
     restore(tmp_path / "database.sql", database_url)
