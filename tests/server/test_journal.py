@@ -69,3 +69,13 @@ def test_repair_applies_a_journal_that_startup_has_set_aside(crashed, tmp_path):
     assert storage("repair", copy).returncode == 0 and not list(copy.glob("ottla-journal*"))
     with started(copy) as broker:
         assert read_values(broker.address) == values
+
+
+@pytest.mark.skipif(os.name == "nt" or os.geteuid() != 0, reason="only root can change owners")
+def test_a_repair_by_root_leaves_an_unapplied_journal_to_the_owner_of_the_directory(crashed, tmp_path):
+    copy = shutil.copytree(crashed[0], tmp_path / "copy")
+    shutil.rmtree((copy / SEGMENT).parent)
+    for path in (copy, *copy.rglob("*")):
+        os.chown(path, 10001, 10001)
+    assert storage("repair", copy).returncode == 1 and list(copy.glob("*.unapplied"))
+    assert {path.stat().st_uid for path in copy.rglob("*")} == {10001}

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from ottla.storage.fs.file_names import REMOVED_SUFFIX, is_log_file
+from ottla.storage.journal.file import UNAPPLIED_SUFFIX
 from ottla.storage.logdir.directory import LOCK_FILE
 from ottla.system.system import IS_WINDOWS
 
@@ -42,7 +43,7 @@ def give_to_owner(directory: str) -> None:
 def _restore_owner(directory: int) -> None:
     owner = os.fstat(directory)
     for name in os.listdir(directory) if owner.st_uid else ():
-        if is_log_file(name) or name == LOCK_FILE or name.endswith(REMOVED_SUFFIX):
+        if is_log_file(name) or name == LOCK_FILE or name.endswith((REMOVED_SUFFIX, UNAPPLIED_SUFFIX)):
             found = os.stat(name, dir_fd=directory, follow_symlinks=False)
             if found.st_uid == 0 and stat.S_ISREG(found.st_mode) and found.st_nlink == 1:  # a link may lead anywhere
                 os.chown(name, owner.st_uid, owner.st_gid, dir_fd=directory, follow_symlinks=False)
