@@ -1,9 +1,13 @@
 """A topic whose deletion is undone by a power cut returns with all that the coordinators knew about it."""
 
 import asyncio
+import os
 from contextlib import suppress
 
+import pytest
+
 from ottla.errors import KafkaError, KafkaStorageError
+from ottla.model import TopicPartition
 from tests.simulation.clients.client import GROUP
 from tests.simulation.clients.producers import TransactionalProducer
 from tests.simulation.clients.share import ShareGroup
@@ -68,3 +72,28 @@ async def test_a_transaction_that_ended_meanwhile_gets_its_marker(world, client)
     await cut_power(world)
     await world.eventually(client.check_transactions_ended)
     await client.must(client.read_all, partition)
+
+
+@pytest.mark.parametrize(("source", "destination"), [("/data", "/more"), ("/more", "/data")])
+@pytest.mark.parametrize("has_ended", [False, True], ids=["moving", "moved"])
+@simulated({"log.dirs": "/data,/more", "log.roll.ms": 1})
+async def test_a_moved_or_moving_log_returns_with_all_its_records(world, client, source, destination, has_ended):
+    """The move has left a second `-delete` directory, which lacks the latest records."""
+    logs = world.machine.logs
+    logs.directory_admin.move_to_directory(TopicPartition("t", 0), source)
+    (partition,) = (await client.create("t", 1, {})).partitions
+    await client.check_writes([partition])
+    if not has_ended:
+        logs.hold.begin()  # as a backup does, which keeps the move from ending
+    await client.must(client.move, partition, destination)
+    await asyncio.sleep(1)
+    await client.check_writes([partition])
+    await fail_to_delete(world, client, "t")
+    for path in world.machine.disk.contents():
+        if "-delete/" in path:  # the kernel writes these files in its own time
+            world.machine.disk.sync_file(path)
+            world.machine.disk.sync_directory(os.path.dirname(path))
+    for path in (source, destination):
+        world.machine.disk.sync_directory(path)
+    await cut_power(world)
+    assert len(await client.must(client.read_all, partition)) == 2

@@ -201,7 +201,7 @@ class LogManager:
     def begin(self, has_topic: Callable[[TopicId], bool] | None = None) -> None:
         """Start modifying the directories; see `replay_journal` and `PartitionRegistry.begin`."""
         self.loader.journals.replay(has_topic)
-        self._futures = self._registry.begin()
+        self._futures = self._registry.begin(has_topic)
         self.loader.journals.note_replayed()
 
     def resolve_deleted(self, find_topic: Callable[[TopicId, int], str | None] | None = None) -> None:

@@ -20,17 +20,19 @@ from ottla.errors import (
     OutOfOrderSequenceNumber,
 )
 from ottla.health.health import ProblemKind
-from ottla.model import TopicId, TopicPartition
-from ottla.storage.fs.file_names import MOVED_MARKER
+from ottla.model import TopicId, TopicPartition, format_uuid
+from ottla.storage.fs.file_names import MOVED_MARKER, PARTITION_METADATA
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.partitions.future_log import FutureLog
-from ottla.storage.partitions.moves import RATE
+from ottla.storage.partitions.moves import RATE, RESTART_SECONDS
+from ottla.storage.partitions.registry import PartitionRegistry
 from ottla.storage.tools.repair import repair_partition
 from tests.storage.disks import FaultyDisk, SimulatedPartition
 from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch, start_manager, take_bytes, trim
 
 SEGMENT_BYTES = 1000
 DELAY_MS = 60_000
+OTHER_TOPIC_ID = TopicId(b"another topic id")
 
 
 def log_config(**settings: Any) -> LogConfig:
@@ -355,14 +357,14 @@ def test_deleting_a_partition_deletes_a_copy_that_could_not_be_synced(tmp_path: 
     assert both.names() == (["delete"], ["delete"])
 
 
-def crash(both: TwoDirectories) -> TwoDirectories:
+def crash(both: TwoDirectories, topic_id: TopicId = TOPIC_ID, **settings: Any) -> TwoDirectories:
     """Forget the manager as it is and start another one."""
     for directory in both.manager.directories:
         directory.release()
     again = TwoDirectories.__new__(TwoDirectories)
     again.here, again.there = both.here, both.there
-    LogHarness.__init__(again, both.here.parent, properties={"log.dirs": f"{both.here},{both.there}"})
-    again.manager.create(TP, TOPIC_ID, log_config())
+    LogHarness.__init__(again, both.here.parent, properties={"log.dirs": f"{both.here},{both.there}"}, **settings)
+    again.manager.create(TP, topic_id, log_config())
     return again
 
 
@@ -564,6 +566,50 @@ def test_a_move_keeps_the_original_if_the_destination_cannot_store_a_trim(tmp_pa
     assert both.manager.directory_of(TP).path == str(both.here)
 
 
+def test_a_move_is_abandoned_if_a_flush_fails_meanwhile(tmp_path: Path) -> None:
+    both = TwoDirectories(tmp_path)
+    both.append(30)
+    both.move()
+    both.manager.log(TP).fail_flush(OSError(errno.EIO, "bad sector"))
+    both.run()
+    assert both.names() == (["t-0"], ["delete"])
+
+
+def test_a_move_stays_cancelled_if_its_destination_stores_a_trim_afterwards(tmp_path: Path) -> None:
+    both = TwoDirectories(tmp_path)
+    both.append(3)
+    trim(both.manager, 1)
+    both.run()
+    both.move()  # so little is copied at the switch, which now waits for the trim
+    both.move(both.here)
+    both.run()
+    assert both.names() == (["t-0"], ["delete"])
+    assert not both.manager.health.problems()
+
+
+def test_a_failed_move_starts_over_only_once_the_log_fits_into_its_destination(tmp_path: Path) -> None:
+    class SmallDisk(FaultyDisk):
+        def volume_bytes(self, path: str) -> tuple[int, int]:
+            return (10**9, free_bytes) if path == str(tmp_path / "there") else super().volume_bytes(path)
+
+    free_bytes = 10**9
+    both = TwoDirectories(tmp_path, filesystem=(disk := SmallDisk()))
+    both.append(30)
+    disk.fill("open", path="-future")
+    both.move()
+    both.run()
+    disk.heal()
+    free_bytes = both.manager.size_bytes(TP) - 1
+    both.advance(RESTART_SECONDS)
+    both.run()
+    assert both.manager.directory_of(TP).path == str(both.here)
+
+    free_bytes += 1
+    both.advance(RESTART_SECONDS)
+    both.run()
+    assert both.manager.directory_of(TP).path == str(both.there)
+
+
 def test_a_log_whose_flush_has_failed_is_not_moved(tmp_path: Path) -> None:
     both = TwoDirectories(tmp_path, fsync=True)
     both.append(3)
@@ -582,3 +628,89 @@ def test_a_partition_that_is_a_mount_point_is_not_moved(tmp_path: Path, monkeypa
     with pytest.raises(KafkaStorageError, match="mount point"):
         both.move()
     assert both.names() == (["t-0"], [])
+
+
+def interrupted_move_to_a_full_disk(root: Path) -> tuple[TwoDirectories, FaultyDisk]:
+    """Return a restarted manager that cannot resume its move, and the disk."""
+    both = TwoDirectories(root, rate=20_000)
+    both.append(200)
+    both.move()
+    both.run(0.5)
+    disk = FaultyDisk()
+    disk.fill(path=f"-future/{PARTITION_METADATA}")
+    return crash(both, filesystem=disk), disk
+
+
+def test_a_move_that_cannot_resume_at_startup_resumes_later(tmp_path: Path) -> None:
+    both, disk = interrupted_move_to_a_full_disk(tmp_path)
+    both.append(3)
+    expected = both.read()
+    assert [problem.kind for problem in both.manager.health.problems()] == [ProblemKind.MOVE]
+    disk.heal()
+    both.advance(RESTART_SECONDS)
+    both.run()
+    assert both.names() == (["delete"], ["t-0"])
+    assert both.read() == expected
+
+
+@pytest.mark.parametrize("count", [1, 200], ids=["shorter", "longer"])
+def test_a_new_topic_gets_no_record_from_the_future_log_of_a_deleted_one(tmp_path: Path, count: int) -> None:
+    """The records of both topics have the same size, and therefore their segments do too."""
+    both, _ = interrupted_move_to_a_full_disk(tmp_path)
+    both.manager.delete(TP)
+    both.move(both.here)
+    both.manager.create(TP, OTHER_TOPIC_ID, log_config())
+    for _ in range(count):
+        both.manager.begin_append(TP, make_batch(value=b"n" * 100), leader_epoch=3)
+    expected = both.read()
+    again = crash(both, OTHER_TOPIC_ID)
+    again.run(DELAY_MS / 1000 + 1)
+    assert again.read() == expected
+    assert again.names() == (["t-0"], ["stray"])
+
+
+def test_the_future_log_of_a_deleted_topic_does_not_displace_that_of_a_new_one(tmp_path: Path) -> None:
+    both, disk = interrupted_move_to_a_full_disk(tmp_path)
+    both.manager.delete(TP)
+    both.move(both.here)
+    both.manager.create(TP, OTHER_TOPIC_ID, log_config())
+    disk.heal()
+    both.append()
+    both.move()  # so short a log switches at once
+    both.append()  # only the future log has this record
+    expected = both.read()
+    assert crash(both, OTHER_TOPIC_ID).read() == expected
+
+
+def begin_again(both: TwoDirectories, disk: FaultyDisk, topic_id: TopicId) -> PartitionRegistry:
+    """Begin a startup after a crash, with metadata that has one topic."""
+    for directory in both.manager.directories:
+        directory.release()
+    registry = PartitionRegistry(both.settings, disk)
+    registry.open()
+    registry.find()
+    registry.begin(topic_id.__eq__)
+    return registry
+
+
+def test_a_reattached_log_of_a_deleted_topic_does_not_displace_the_future_log_of_a_new_one(tmp_path: Path) -> None:
+    both = TwoDirectories(tmp_path)
+    both.append(3)
+    both.move()  # so short a log switches at once
+    both.append(2)
+    (both.here / "t-0" / PARTITION_METADATA).write_text(f"version: 0\ntopic_id: {format_uuid(OTHER_TOPIC_ID)}")
+    registry = begin_again(both, FaultyDisk(), TOPIC_ID)
+    assert (registry.by_partition[TP].topic_id, both.names()) == (TOPIC_ID, (["delete"], ["t-0"]))
+
+
+def test_unreadable_copies_of_an_intact_log_do_not_stop_the_startup(tmp_path: Path) -> None:
+    both = TwoDirectories(tmp_path, rate=20_000)
+    both.append(200)
+    for _ in range(2):
+        both.move()
+        both.run(0.3)
+        both.move(both.here)
+    disk = FaultyDisk()
+    registry = begin_again(both, disk, TOPIC_ID)
+    disk.fail("pread", path="-delete/")
+    assert len(list(registry.resolve_deleted(lambda *_: TP.topic))) == 2

@@ -14,12 +14,12 @@ So `recover_futures` promotes a future log that extends its original, or that is
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ottla.errors import KafkaStorageError
-from ottla.model import TopicPartition
+from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.storage.flush.failure_marker import write_file_again
 from ottla.storage.fs.file_cache import SegmentFile
 from ottla.storage.fs.file_names import (
@@ -40,7 +40,7 @@ from ottla.storage.log.segment import Segment, format_offset
 from ottla.storage.logdir.checkpoint_files import (
     read_topic_id,
 )
-from ottla.storage.logdir.directory import DELETE_SUFFIX, FUTURE_SUFFIX, LocalLogDirectory
+from ottla.storage.logdir.directory import DELETE_SUFFIX, FUTURE_SUFFIX, STRAY_SUFFIX, LocalLogDirectory
 
 _log = logging.getLogger(__name__)
 
@@ -206,21 +206,52 @@ class FoundFuture(NamedTuple):
     path: str
 
 
-def recover_futures(filesystem: FileSystem, directories: Sequence[LocalLogDirectory]) -> list[FoundFuture]:
+def recover_futures(
+    filesystem: FileSystem, directories: Sequence[LocalLogDirectory], has_topic: Callable[[TopicId], bool] | None
+) -> list[FoundFuture]:
     """Promote future logs that are ahead of their originals, discard obsolete ones, and return those to resume.
 
-    An incomplete one without an original is left alone, as the original may be on an unmounted disk. The directories
-    must have been synced. Raises `OSError`, `DirectoryError`.
+    An incomplete one without an original is left alone, as the original may be on an unmounted disk. One whose topic
+    was deleted and created again is renamed to `-stray`. `has_topic` says whether the metadata has a topic id.
+
+    The directories must have been synced. Raises `OSError`, `DirectoryError`.
     """
+    sources = {partition: directory for directory in directories for partition in directory.partitions()}
     found: dict[TopicPartition, list[FoundFuture]] = {}
     for directory in directories:
         for partition, path in directory.futures():
-            found.setdefault(partition, []).append(FoundFuture(partition, directory, path))
-    if not found:
-        return []
-    sources = {partition: directory for directory in directories for partition in directory.partitions()}
+            future = FoundFuture(partition, directory, path)
+            if _is_of_replaced_topic(filesystem, future, sources.get(partition), has_topic):
+                _set_aside(filesystem, future)
+            else:
+                found.setdefault(partition, []).append(future)
     recovered = (_recover(filesystem, futures, sources.get(partition)) for partition, futures in found.items())
     return [future for future in recovered if future is not None]
+
+
+def _is_of_replaced_topic(
+    filesystem: FileSystem,
+    future: FoundFuture,
+    source: LocalLogDirectory | None,
+    has_topic: Callable[[TopicId], bool] | None,
+) -> bool:
+    """True if the future log's topic was deleted, and the log in `source` belongs to another topic of that name."""
+    if source is None:
+        return False
+    copied_id = read_topic_id(filesystem, future.path)
+    original_id = read_topic_id(filesystem, source.partition_path(future.partition))
+    if copied_id == original_id or ZERO_TOPIC_ID in (copied_id, original_id):
+        return False
+    # The ids alone do not tell which log is outdated: `source` could be a disk that was reattached.
+    return has_topic is None or not has_topic(copied_id)
+
+
+def _set_aside(filesystem: FileSystem, future: FoundFuture) -> None:
+    # If the move were resumed, segments of equal size would count as copied, and replace the new topic's records.
+    target = future.path.removesuffix(FUTURE_SUFFIX) + STRAY_SUFFIX
+    filesystem.rename(future.path, target)
+    filesystem.sync_directory(future.directory.path)
+    _log.warning("%s belongs to a deleted topic and is not used; delete it to free its space", target)
 
 
 def _recover(

@@ -28,10 +28,9 @@ from ottla.storage.logdir.directory import (
     list_partitions,
     open_directories,
 )
-from ottla.storage.partitions.future_log import FoundFuture, recover_futures
+from ottla.storage.partitions.future_log import FoundFuture, find_log_end, recover_futures
 from ottla.storage.partitions.location import (
     Creation,
-    DiscardedPartition,
     Ownership,
     PartitionLocation,
     PartitionScanner,
@@ -95,7 +94,7 @@ class PartitionRegistry:
             directory.read_clean_shutdown()
         self._find_partitions()
 
-    def begin(self) -> list[FoundFuture]:
+    def begin(self, has_topic: Callable[[TopicId], bool] | None = None) -> list[FoundFuture]:
         """Start modifying the directories: format new ones, remove clean-shutdown files and recover future logs.
 
         Returns the moves to resume. Raises the same errors as `find`.
@@ -107,7 +106,7 @@ class PartitionRegistry:
             directory.record_start()
         if any(directory.futures() for directory in self.directories):
             try:
-                futures = recover_futures(self._filesystem, self.directories)
+                futures = recover_futures(self._filesystem, self.directories, has_topic)
             except OSError as error:
                 raise DirectoryError(f"cannot recover future logs: {error}") from error
             self._find_partitions()
@@ -138,22 +137,37 @@ class PartitionRegistry:
         """Yield the `-delete` directories to remove. Raises `OSError`.
 
         A directory is renamed before the deletion's metadata record is durable. If `find_topic` still finds its topic
-        id and partition after a crash, the directory is restored instead.
+        id and partition after a crash, the directory is restored instead. A move leaves a second such directory, the
+        old original or the unfinished copy, so the one whose log ends last is restored.
         """
+        restorable: dict[TopicPartition, list[tuple[LocalLogDirectory, str]]] = {}
         for directory in self.directories:
             for path in directory.discarded():
-                found = None if find_topic is None else read_discarded(self._filesystem, path)
-                topic = None if found is None or find_topic is None else find_topic(*found)
-                if found is None or topic is None or not self._restore(directory, path, topic, found):
+                partition = None if find_topic is None else self._partition_to_restore(path, find_topic)
+                if partition is None:
                     yield path
+                else:
+                    restorable.setdefault(partition, []).append((directory, path))
+        for partition, copies in restorable.items():
+            if len(copies) > 1:
+                copies.sort(key=lambda copy: find_log_end(self._filesystem, copy[1]), reverse=True)
+            self._restore(partition, *copies[0])
+            yield from (path for _, path in copies[1:])
 
-    def _restore(self, directory: LocalLogDirectory, path: str, topic: str, found: DiscardedPartition) -> bool:
-        """Restore a `-delete` directory. Returns False if the partition already has a directory."""
+    def _partition_to_restore(
+        self, path: str, find_topic: Callable[[TopicId, int], str | None]
+    ) -> TopicPartition | None:
+        """Return the partition of a `-delete` directory, if its topic still exists but has no log for it."""
+        found = read_discarded(self._filesystem, path)
+        if found is None or (topic := find_topic(*found)) is None:
+            return None
         partition = TopicPartition(topic, found.partition)
         location = self._by_partition.get(partition)
-        if location is not None:
-            if location.topic_id == found.topic_id:
-                return False
+        return partition if location is None or location.topic_id != found.topic_id else None
+
+    def _restore(self, partition: TopicPartition, directory: LocalLogDirectory, path: str) -> None:
+        """Restore a `-delete` directory, in place of the directory of another topic with the same name."""
+        if partition in self._by_partition:
             self.remove_and_rename(partition, STRAY_SUFFIX)
             self._sync_removals(directory)
         self._filesystem.rename(path, directory.partition_path(partition))
@@ -161,7 +175,6 @@ class PartitionRegistry:
         scanner = PartitionScanner(self._filesystem, directory, self._default_config)
         self._add(partition, scanner.find(partition))
         _log.warning("restored %s: its deletion was not committed before the broker stopped", partition)
-        return True
 
     def report_missing(self, expected: Iterable[TopicPartition], health: Health) -> None:
         """Report the partitions in the metadata whose files are gone. As in Kafka, they restart empty."""
