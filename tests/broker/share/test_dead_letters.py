@@ -99,6 +99,15 @@ async def test_dead_letters_are_written_in_as_many_batches_as_they_need(broker, 
 
 
 @on_manual_clock()
+async def test_a_record_that_is_deleted_before_its_rejection_gets_a_letter_without_a_value(broker):
+    _, worker = await acquired(broker, [b"deleted", b"kept"])
+    await broker.delete_records("q", 1)
+    await worker.ack((0, 1, REJECT))
+    await until(lambda: broker.running.broker.partition("dlq.q", 0).offsets().high_watermark == 2)
+    assert await letters_of(broker) == [(0, None), (1, b"kept")]
+
+
+@on_manual_clock()
 async def test_a_dead_letter_waits_until_the_rejection_is_stored(broker, monkeypatch):
     queue, worker = await acquired(broker, [b"job"])
     with monkeypatch.context() as patch:

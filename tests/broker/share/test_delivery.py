@@ -1,6 +1,7 @@
 """Delivery on a manual clock. The seeded comparison with Kafka covers acquisition and validation in more depth."""
 
 import asyncio
+import threading
 from pathlib import Path
 
 import pytest
@@ -10,9 +11,12 @@ from ottla.broker.metadata.alter_client_quotas import QuotaAlteration
 from ottla.broker.runtime.time_slices import SLICE_SECONDS, run_to_completion
 from ottla.broker.security.quotas import FETCH
 from ottla.broker.share.log_reader import FIRST_READ_BYTES
+from ottla.engine import ReadResult, Ticket
+from ottla.errors import KafkaStorageError
 from ottla.records.batch import MAGIC_AT
 from ottla.storage.log import timestamp_search
 from tests.broker.harness import batch
+from tests.storage.harness import take_bytes
 from tests.support.acls import AUTHORIZER
 from tests.support.polling import until
 from tests.support.share import ACCEPT, GAP, REJECT, RELEASE, RENEW, Queue, error_name, on_manual_clock
@@ -146,6 +150,21 @@ async def test_locks_expire_unless_they_are_renewed(broker):
     assert await a.ack((1, 1, RENEW)) == "INVALID_RECORD_STATE"
     broker.running.advance(20)
     assert await b.fetch() == [(1, 1, 2)]
+
+
+@on_manual_clock()
+async def test_a_record_that_keeps_failing_is_not_delivered_with_an_earlier_one(broker):
+    """If it crashed the worker, the earlier record would lose a delivery too."""
+    queue = await Queue.create(broker)
+    a, b = await queue.worker("a"), await queue.worker("b")
+    await queue.add(1)
+    assert await a.fetch() == [(0, 0, 1)]
+    await queue.add(1)
+    for count in (1, 2, 3):
+        assert await b.fetch() == [(1, 1, count)]
+        await b.ack((1, 1, RELEASE))
+    await a.ack((0, 0, RELEASE))
+    assert await a.fetch() == [(0, 0, 2)]
 
 
 @on_manual_clock()
@@ -287,6 +306,64 @@ async def test_an_unreadable_batch_gets_an_error_and_its_records_are_not_skipped
         file.write(b"\x09")
     assert await (await queue.worker()).fetch() == "CORRUPT_MESSAGE"
     assert await queue.progress() == {0: (0, 2)}
+
+
+class ColdSpan:
+    """Bytes that never stay in the page cache."""
+
+    is_resident = False
+
+    def __init__(self, data):
+        self.data, self.size_bytes = data, len(data)
+        self.readers, self.releases = [], 0
+
+    def read(self):
+        self.readers.append(threading.current_thread())
+        return self.data
+
+    def release(self):
+        self.releases += 1
+
+
+class ColdLog:
+    """Stands in for the log of `q-0`. Its next reads wait for the tickets in `loads`, and the others are cold."""
+
+    def __init__(self, broker):
+        partition = broker.running.broker.partition("q", 0)
+        self._log, partition._log = partition._log, self
+        self.loads, self.spans = [], []
+
+    def __getattr__(self, name):
+        return getattr(self._log, name)
+
+    def read(self, partition, offset, limit):
+        if self.loads:
+            return ReadResult((), 0, pending=self.loads.pop(0))
+        self.spans.append(span := ColdSpan(take_bytes(self._log.read(partition, offset, limit))))
+        return ReadResult([span], span.size_bytes)
+
+
+@on_manual_clock()
+async def test_a_cold_record_is_loaded_by_a_thread_and_then_delivered_even_if_it_is_cold_again(broker):
+    queue = await Queue.create(broker)
+    await queue.add(2)
+    log, worker = ColdLog(broker), await queue.worker()
+    assert await worker.fetch(max_wait_ms=600_000) == [(0, 1, 1)]
+    loaded, delivered = log.spans[:2]
+    assert loaded.readers[0] is not threading.current_thread()
+    assert (loaded.releases, delivered.releases) == (1, 1)
+
+
+@on_manual_clock()
+async def test_a_failed_load_is_reported_once_and_uses_up_no_delivery(broker):
+    queue = await Queue.create(broker)
+    await queue.add(2)
+    load = Ticket(broker.running.broker.offload, -1, -1, -1, -1, is_durable=False)
+    load.settle(KafkaStorageError("the object store is unreachable"))
+    ColdLog(broker).loads.append(load)
+    worker = await queue.worker()
+    assert await worker.fetch(max_wait_ms=600_000) == "KAFKA_STORAGE_ERROR"
+    assert await worker.fetch(max_wait_ms=600_000) == [(0, 1, 1)]
 
 
 @on_manual_clock()
