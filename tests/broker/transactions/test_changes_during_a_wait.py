@@ -134,6 +134,22 @@ async def test_a_transaction_that_begins_between_two_timeouts_is_not_aborted_for
     assert await committed(broker.wire) == [b"late, but committed", b"new"]
 
 
+@on_simulated_broker(ONE_SHARD | {"transaction.abort.timed.out.transaction.cleanup.interval.ms": HOUR_MS})
+async def test_a_producer_that_commits_between_two_timeouts_is_not_fenced(broker):
+    first, second = [await broker.producer(KIP_98, name, timeout_ms=10_000) for name in "ab"]
+    await first.write(b"timed out", partition=1)
+    await second.write(b"late, but committed")
+    await asyncio.sleep(11)
+
+    aborting = shard_of(broker)._abort_timed_out()
+    next(aborting)
+    await second.end(True)
+    start(aborting, lambda _: None)
+    await second.write(b"new")
+    await second.end(True)
+    assert await committed(broker.wire) == [b"late, but committed", b"new"]
+
+
 @on_simulated_broker(ONE_SHARD | {"transactional.id.expiration.ms": "5000"})
 async def test_an_id_that_is_used_between_two_steps_of_the_expiry_stays(broker, monkeypatch):
     monkeypatch.setattr(shard_module, "RECORDS_PER_STEP", 1)

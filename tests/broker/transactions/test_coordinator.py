@@ -227,6 +227,17 @@ async def test_a_failed_flush_of_the_prepare_record_writes_no_marker(broker):
     assert await committed(broker.wire) == [b"value"]
 
 
+@on_simulated_broker()
+async def test_a_producer_gets_no_id_from_a_block_whose_flush_has_failed(broker):
+    """After a restart, another producer could get the same id."""
+    broker.files.sync_fails = lambda path: "__cluster_metadata" in path
+    with pytest.raises(errors.CoordinatorNotAvailable):
+        await broker.producer(KIP_890)
+    await broker.fail()
+    producer = await broker.producer(KIP_890)
+    assert producer.epoch == 0
+
+
 @on_simulated_broker({"ottla.journal.bytes": "0"})  # the journal would make the marker durable
 async def test_a_commit_to_a_failed_partition_completes_after_a_restart(broker):
     producer = await broker.producer(KIP_98)
