@@ -1,6 +1,7 @@
 """A backup of a running broker: what waits for it, what ends it, and what an interruption leaves."""
 
 import asyncio
+import errno
 from contextlib import closing
 from itertools import islice
 
@@ -262,6 +263,33 @@ async def test_a_segment_that_is_truncated_after_the_cut_is_named(world, client)
     disk.write(first, disk.read(first)[:10])
     await task
     assert "it has only 10 bytes" in backup.writer.manifest.omitted[first.removeprefix("/data/")]
+
+
+@pytest.mark.parametrize(("suffix", "is_needed"), [(".snapshot", False), (".txnindex", True)])
+@simulated(BUSY)
+async def test_a_file_that_vanishes_after_its_listing_is_named_unless_it_is_a_producer_snapshot(
+    world, client, monkeypatch, suffix, is_needed
+):
+    await fill(client)
+    backup, vanished = Backup(world), f"{0:020}{suffix}"
+    listed = backup.files.list
+    monkeypatch.setattr(backup.files, "list", lambda path: listed(path) + [vanished] * (path == "/data/t-0"))
+    await backup.run()
+    assert list(backup.writer.manifest.omitted) == [f"t-0/{vanished}"] * is_needed
+
+
+@simulated()
+async def test_a_partition_that_has_no_directory_yet_is_backed_up_as_an_empty_log(world, client):
+    def fail(operation, path):
+        if (operation, path) == ("make_directory", "/data/t-1"):
+            raise OSError(errno.ENOSPC, "No space left on device", path)
+
+    world.device.on_operation = fail
+    await client.create("t", 2, {})
+    await (backup := Backup(world)).run()
+    assert not world.machine.disk.exists("/data/t-1")
+    assert not backup.writer.manifest.omitted
+    assert backup.files.backup_disk.list(f"{BACKUP}/t-1") == ["partition.metadata"]
 
 
 @simulated({"log.dirs": "/data,/more"})

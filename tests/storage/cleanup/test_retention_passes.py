@@ -104,6 +104,19 @@ def test_segments_that_expire_during_a_compaction_go_before_the_next_one(logs, t
     assert not retention.awaits(log)
 
 
+def test_the_cap_deletes_nothing_from_a_log_until_its_compaction_has_ended(logs, tmp_path):
+    harness = logs(HOURLY, START_WALL_MS, START_WALL_MS)
+    log = harness.manager.log(TP)
+    log.is_compacting = True
+    harness.manager.configure_maintenance(BrokerConfig.from_properties({SINGLE_CAP: str(log.size_bytes - 1)}))
+    harness.advance(PASS_SECONDS)
+    assert bases(tmp_path) == [0, 1]
+
+    log.is_compacting = False
+    harness.advance(PASS_SECONDS)
+    assert 0 not in bases(tmp_path)
+
+
 def test_the_caps_usage_falls_by_what_it_deletes(logs, tmp_path):
     batch_bytes = len(make_batch())
     harness = logs(HOURLY, *[START_WALL_MS] * 30, properties={SINGLE_CAP: str(20 * batch_bytes)})
