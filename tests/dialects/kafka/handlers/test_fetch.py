@@ -105,6 +105,17 @@ def test_a_session_reads_only_the_partition_that_changed(tmp_path, partitions):
     assert consumer.result(consumer.send({2: 1})) == {}
 
 
+def test_a_long_request_gets_a_row_for_each_of_its_partitions(tmp_path):
+    consumer = Consumer(tmp_path, fetch.PARTITIONS_PER_STEP + 1)
+    consumer.append(fetch.PARTITIONS_PER_STEP)
+    context = consumer.harness.context(12)
+    context.is_long = True
+
+    rows = consumer.result(consumer.harness.begin(fetch.handle(fetch_request({"t": consumer.everything}), context)))
+
+    assert [len(batches_of(row)) for row in rows.values()] == [0] * fetch.PARTITIONS_PER_STEP + [1]
+
+
 def test_a_sessionless_fetch_does_not_read_idle_partitions_again_after_its_wait(tmp_path):
     consumer = Consumer(tmp_path)
 
