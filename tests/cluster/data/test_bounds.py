@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from ottla.cluster.data import block_cache, compactor, packer, restore, segments, wal
+from ottla.cluster.data import block_cache, compactor, loader, packer, restore, sealer, segments, wal
 from ottla.cluster.data.log import ClusterStateStore
 from ottla.cluster.errors import CommitsLost, StoreError
 from ottla.config.log_config import LogConfig
@@ -119,6 +119,27 @@ async def test_a_segment_is_not_sealed_before_its_records_are_committed(cluster)
     await durable(ticket)
 
 
+@pytest.mark.parametrize("is_removed", [False, True], ids=["files still there", "files removed"])
+@on_loop
+async def test_a_seal_ends_without_an_upload_or_an_error_if_its_partition_moves(cluster, monkeypatch, is_removed):
+    async def move():
+        await durable(node.log.resign(TP))
+
+    def move_and_check(path, size_bytes):
+        asyncio.run_coroutine_threadsafe(move(), loop).result()
+        if is_removed:
+            os.remove(path)
+        return segments.file_checksum(path, size_bytes)
+
+    node, loop = await cluster.start(TP), asyncio.get_running_loop()
+    await node.write(b"value")
+    monkeypatch.setattr(node.cache, "remove_later", lambda directory: None)
+    monkeypatch.setattr(sealer, "file_checksum", move_and_check)
+    await node.seal()
+    assert await cluster.objects() == []
+    assert await (await cluster.fail_over(node)).values() == [b"value"]
+
+
 @on_loop
 async def test_deleting_records_spares_the_rest_of_their_segment_and_other_partitions(cluster):
     others = [OTHER, TopicPartition("other", 0)]
@@ -177,6 +198,32 @@ async def test_a_broker_without_a_lease_does_not_confirm_a_handover(cluster):
 
 
 @on_loop
+async def test_a_broker_without_a_lease_neither_leads_nor_appends(cluster):
+    node = await cluster.start(TP)
+    node.log.detach()
+    assert isinstance((await settled(node.log.lead(TP, node.epoch))).error, NotLeaderOrFollower)
+    with pytest.raises(NotLeaderOrFollower):
+        node.append(b"value")
+
+
+@on_loop
+async def test_a_partition_that_moves_during_its_load_is_not_served(cluster, monkeypatch):
+    async def move_and_download(*arguments):
+        await durable(node.log.resign(TP))
+        return await restore.download_tails(*arguments)
+
+    old = await cluster.start(TP, OTHER)
+    await write_to_both(old, b"value")
+    node = await cluster.fail_over(old, TopicPartition("u", 0))
+    monkeypatch.setattr(loader, "download_tails", move_and_download)
+    with pytest.raises(NotLeaderOrFollower):
+        await node.lead(OTHER, TP)  # they load together, so this waits for the end of both loads
+    with pytest.raises(NotLeaderOrFollower):
+        node.append(b"late")
+    assert (await node.values(OTHER), node.events) == ([b"VALUE"], [])
+
+
+@on_loop
 async def test_compaction_continues_where_its_last_pass_ended(cluster, monkeypatch):
     monkeypatch.setattr(compactor, "MAX_DIRTY_SEGMENTS", 2)
     cluster.config = COMPACTED
@@ -203,6 +250,59 @@ async def test_compaction_ends_when_its_policy_is_removed_during_a_pass(cluster,
     monkeypatch.setattr(compactor.Compactor, "_rewrite", remove_policy_and_rewrite)
     await node.jobs.compact()
     assert (node.log.log(TP).config.is_compacted, await node.values()) == (False, [b"a0", b"b0", b"a1"])
+
+
+@on_loop
+async def test_a_pass_whose_second_upload_fails_leaves_a_readable_log_that_the_next_leader_compacts(cluster):
+    async def refuse(key, data, **options):
+        raise StoreError("refused")
+
+    cluster.config = COMPACTED._replace(segment_bytes=200)  # too small to merge two segments
+    node = await cluster.start(TP)
+    await write_segments(node, [b"a0", b"b0"], [b"b1", b"c0"], [b"c1", b"d0"])
+    stored, release = node.hold_next_upload()
+    compacting = asyncio.create_task(node.jobs.compact())
+    await stored.wait()
+    node.store.put = refuse
+    release.set()
+    await compacting
+    assert await node.values() == [b"a0", b"b1", b"c0", b"c1", b"d0"]
+    node = await cluster.fail_over(node)
+    await node.jobs.compact()
+    assert await node.values() == [b"a0", b"b1", b"c1", b"d0"]
+
+
+@on_loop
+async def test_a_former_leader_does_not_store_the_progress_of_its_pass(cluster, monkeypatch):
+    async def rewrite_and_move(*arguments):
+        is_finished = await rewrite(*arguments)
+        await durable(node.log.resign(TP))
+        return is_finished
+
+    cluster.config = COMPACTED
+    node = await cluster.start(TP)
+    await write_segments(node, [b"a0", b"a1"])
+    rewrite = compactor.Compactor._rewrite
+    monkeypatch.setattr(compactor.Compactor, "_rewrite", rewrite_and_move)
+    await node.jobs.compact()
+    assert await cluster.count("partition where cleaned_to > 0") == 0
+    assert await (await cluster.fail_over(node)).values() == [b"a1"]
+
+
+@on_loop
+async def test_segments_that_are_deleted_during_the_downloads_of_a_pass_do_not_delay_the_next(cluster, monkeypatch):
+    async def download_and_delete(*arguments):
+        await segments.download_segment(*arguments)
+        await completed(node.log.delete_records, TP, 2)
+        await node.jobs.collector.collect()
+
+    cluster.config = COMPACTED
+    node = await cluster.start(TP)
+    await write_segments(node, [b"a0"], [b"b0"], [b"c0", b"c1"])
+    monkeypatch.setattr(compactor, "download_segment", download_and_delete)
+    for _ in range(2):
+        await node.jobs.compact()
+    assert (await node.values(), list(node.log.problems())) == ([b"c1"], [])
 
 
 @on_loop
@@ -308,6 +408,15 @@ async def test_records_whose_upload_a_failover_lost_are_not_acknowledged(cluster
     await cluster.sql("delete from chunk where object_key like '%/1'")
     release.set()
     assert not (await settled(second)).is_durable and node.events == ["regression"]
+
+
+@on_loop
+async def test_a_callback_that_fails_keeps_no_other_record_of_its_commit_from_being_acknowledged(cluster):
+    node = await cluster.start(TP)
+    first, second = node.append(b"0"), node.append(b"1")
+    first.on_done(lambda: 1 / 0)
+    await durable(second)
+    assert (await node.values(), node.events) == ([b"0", b"1"], [])
 
 
 @on_loop

@@ -12,7 +12,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from ottla.cluster.data import committer, sealer
-from ottla.cluster.errors import StoreError
+from ottla.cluster.data.cache_directory import CacheDirectory
+from ottla.cluster.errors import ClusterError, StoreError
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower
 from ottla.model import OFFSETS_TOPIC, TopicPartition
 from ottla.records.validation import ProduceRules, validate_produced
@@ -150,6 +151,15 @@ async def test_a_cache_that_is_deleted_in_use_corrupts_nothing(cluster):
     assert not (await settled(node.append(b"misplaced" * 50))).is_durable
     assert "truncated" in node.events[0]
     assert await (await cluster.fail_over(node)).values() == [b"kept"]
+
+
+def test_a_directory_that_is_not_marked_as_a_cache_is_not_cleared(tmp_path):
+    (tmp_path / "cache").mkdir()
+    (tmp_path / "cache/notes.txt").write_text("not ours")
+    for _ in range(2):  # the refusal leaves neither a mark nor a lock
+        with pytest.raises(ClusterError, match="not a cluster broker's cache"):
+            CacheDirectory(str(tmp_path), offload=None).open()
+    assert (tmp_path / "cache/notes.txt").exists()
 
 
 @pytest.mark.parametrize("is_grouped", [False, True], ids=["one batch", "several batches"])
