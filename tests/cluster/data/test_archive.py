@@ -18,6 +18,7 @@ from ottla.engine import Pending, Shard
 from ottla.errors import KafkaStorageError, OffsetOutOfRange
 from ottla.model import EARLIEST_TIMESTAMP, MAX_TIMESTAMP, OFFSETS_TOPIC, TopicPartition
 from ottla.records.compression import Codec
+from ottla.storage.log import timestamp_search
 from tests.cluster.data.harness import (
     BUDGET,
     LARGE,
@@ -197,8 +198,10 @@ async def test_transactions_span_segments_and_leaders(cluster):
     assert await node.values() == [b"committed"]
 
 
+@pytest.mark.parametrize("cost_per_step", [timestamp_search.COST_PER_STEP, 1], ids=["at once", "with pauses"])
 @on_loop
-async def test_timestamps_are_found_in_the_store(cluster):
+async def test_timestamps_are_found_in_the_store(cluster, monkeypatch, cost_per_step):
+    monkeypatch.setattr(timestamp_search, "COST_PER_STEP", cost_per_step)
     node = await cluster.start(TP)
     for timestamps in [(10, 90, 20), (30, 70), (70, 40)]:
         await node.seal()

@@ -1,13 +1,15 @@
 """Logs whose older segment rows are not in memory behave like any other."""
 
+from unittest.mock import patch
+
 import pytest
 
 from ottla.cluster.data import block_cache, compactor, pager, retention
+from ottla.cluster.errors import DatabaseError
 from ottla.config.log_config import LogConfig
 from ottla.engine import ReadLimit
 from ottla.errors import KafkaStorageError, NotLeaderOrFollower
 from ottla.model import MAX_TIMESTAMP
-from ottla.storage.log import timestamp_search
 from tests.cluster.data.harness import TP, completed, durable, on_loop, transactional, use_small_pages
 from tests.cluster.proxy import Proxy
 from tests.support.polling import until
@@ -66,10 +68,8 @@ async def test_a_long_log_is_read_through_a_bounded_cache_of_rows(cluster, page_
     assert (len(node.log.led(TP).history.pages), len(node.log.leadership.pager._cache)) == (4, 3)
 
 
-@pytest.mark.parametrize("cost_per_step", [timestamp_search.COST_PER_STEP, 1], ids=["at once", "with pauses"])
 @on_loop
-async def test_timestamps_are_found_in_any_page(cluster, page_out, monkeypatch, cost_per_step):
-    monkeypatch.setattr(timestamp_search, "COST_PER_STEP", cost_per_step)
+async def test_timestamps_are_found_in_any_page(cluster, page_out):
     timestamps = [10, 20, 15, 30, 90, 25, 40, 70, 35, 70, 50, 60]
     node = await page_out(await write_hourly(cluster, lambda number: {"timestamp_ms": timestamps[number]}))
 
@@ -109,12 +109,32 @@ async def test_retention_is_exact_across_pages(cluster, page_out):
 
 
 @on_loop
+async def test_pages_that_compaction_has_emptied_expire_with_the_next_record(cluster, page_out):
+    cluster.config = COMPACTED._replace(segment_bytes=100)  # too small to merge two segments
+    node = await write_hourly(cluster, lambda number: {"key": b"%d" % max(number, 7)})
+    await node.jobs.compact()
+    node = await page_out(node)
+    for hours, rows, values in [(5, 12, VALUES[7:]), (4, 4, VALUES[8:])]:
+        node.log.configure(TP, LogConfig(retention_ms=hours * HOUR * 1000))
+        await node.jobs.apply_retention()
+        assert (await cluster.count("segment"), await node.values()) == (rows, values)
+
+
+@on_loop
 async def test_records_are_deleted_from_a_page_that_was_never_loaded(cluster, page_out):
     node = await page_out(await write_hourly(cluster))
     await completed(node.log.delete_records, TP, 4)
     assert node.log.led(TP).history.pages is not None, "the whole history must be summarised again"
     await assert_holds(cluster, node, VALUES[4:])
     assert await cluster.count("segment") == 8
+
+
+@on_loop
+async def test_deleted_segments_of_a_page_that_cannot_be_read_do_not_count_towards_the_size(cluster):
+    node = await cluster.fail_over(await write_hourly(cluster))
+    with patch.object(pager.Pager, "load_rows", side_effect=DatabaseError("down")):
+        await completed(node.log.delete_records, TP, 4)
+    await assert_holds(cluster, node, VALUES[4:])
 
 
 @on_loop
