@@ -55,6 +55,18 @@ def test_a_refused_send_prevents_the_commit(committed, mistake, error):
     assert committed(scenario) == []
 
 
+def test_a_failed_lookup_for_the_partitioner_of_a_blocking_producer_prevents_the_commit(ottla_broker):
+    settings = ProducerSettings(transactional_id="bank")
+    with sync.Producer(ottla_broker.address, settings=settings, partitioner=lambda *_: 0) as producer:
+        producer.begin_transaction()
+        producer.send("ledger", b"debit")
+        with suppress(InvalidTopicException):
+            producer.send("no spaces", b"credit")
+        with pytest.raises(InvalidTopicException):
+            producer.commit_transaction()
+        producer.abort_transaction()
+
+
 def test_a_cancelled_send_prevents_the_commit(committed):
     async def scenario(producer):
         await producer.begin_transaction()
@@ -179,21 +191,39 @@ def test_an_abort_that_has_waited_for_its_turn_does_not_end_the_next_transaction
     assert committed(scenario) == [b"committed"]
 
 
-def test_a_send_that_has_waited_through_an_abort_does_not_join_the_next_transaction(committed):
-    class SlowToPrepare(PreparedSerializer):
-        async def prepare(self, topic, *, is_key):
-            await is_ready.wait()
-            return bytes
+class SlowToPrepare(PreparedSerializer):
+    def __init__(self):
+        self.is_ready = asyncio.Event()
 
+    async def prepare(self, topic, *, is_key):
+        await self.is_ready.wait()
+        return bytes
+
+
+def test_a_send_that_has_waited_through_an_abort_does_not_join_the_next_transaction(committed):
     async def scenario(producer):
         await producer.begin_transaction()
         send = asyncio.create_task(producer.send("ledger", b"aborted", key=b"k"))
         await asyncio.sleep(0)
         await producer.abort_transaction()
         async with producer.transaction():
-            is_ready.set()
+            serializer.is_ready.set()
             with pytest.raises(RuntimeError, match="the transaction ended while this call was waiting"):
                 await send
 
-    is_ready = asyncio.Event()
-    assert committed(scenario, key_serializer=SlowToPrepare()) == []
+    serializer = SlowToPrepare()
+    assert committed(scenario, key_serializer=serializer) == []
+
+
+def test_a_send_that_has_waited_through_an_abort_is_not_written_outside_a_transaction(committed):
+    async def scenario(producer):
+        await producer.begin_transaction()
+        send = asyncio.create_task(producer.send("ledger", b"aborted", key=b"k"))
+        await asyncio.sleep(0)
+        await producer.abort_transaction()
+        serializer.is_ready.set()
+        with pytest.raises(RuntimeError, match="no transaction is open"):
+            await send
+
+    serializer = SlowToPrepare()
+    assert committed(scenario, key_serializer=serializer) == []

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import pytest
 
@@ -269,6 +270,30 @@ def test_an_in_flight_record_also_expires_after_the_delivery_timeout() -> None:
 
     assert cluster.logs[0].values == [b"a", b"b"]
     assert sequences(cluster.logs[0]) == [(1, 0, 0), (1, 1, 0)]
+
+
+def test_a_refused_batch_that_expires_while_a_later_one_is_in_flight_is_not_sent_again() -> None:
+    cluster = ScriptedCluster()
+
+    async def work() -> None:
+        async with a_producer(delivery_timeout_ms=20_000) as producer:
+            await producer.send_and_wait(TOPIC, b"a")
+            wires = list(cluster.brokers[1].wires)
+            for wire in wires:  # so that c leaves before b's refusal arrives
+                wire.deliver = partial(asyncio.get_running_loop().call_later, 10, wire.deliver)
+            cluster.reply(ApiKey.PRODUCE, refuse(NotEnoughReplicas), silence)
+            (expiring,) = await send_each(producer, b"b")
+            await asyncio.sleep(5)
+            (later,) = await send_each(producer, b"c")
+            with pytest.raises(DeliveryExpired):
+                await expiring
+            for wire in wires:
+                wire.close()
+            await later
+
+    cluster.run(work)
+
+    assert cluster.logs[0].values == [b"a", b"c"]
 
 
 def test_records_that_expire_between_two_attempts_leave_no_gap() -> None:

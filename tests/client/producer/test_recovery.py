@@ -7,9 +7,11 @@ import pytest
 
 from ottla.client import ClusterSettings, ConnectionSettings, Producer, TopicPartition
 from ottla.client.errors import DeliveryExpired
+from ottla.client.producer import failures
 from ottla.errors import (
     ClusterAuthorizationFailed,
     InvalidRecord,
+    InvalidTimestamp,
     NotEnoughReplicas,
     RequestTimedOut,
     SaslAuthenticationFailed,
@@ -122,6 +124,24 @@ def test_a_rejected_record_is_logged_unless_the_application_sees_the_error(notic
         await asyncio.sleep(2)
         assert [text.startswith("1 record failed: t-0") for text in caplog.messages] == ([] if notice else [True])
         await producer.abandon()
+
+    cluster.run(work)
+
+
+def test_flush_raises_an_unseen_error_however_many_seen_ones_follow(monkeypatch):
+    monkeypatch.setattr(failures, "MAX_FAILED_BATCHES", 2)
+    cluster = ScriptedCluster()
+    cluster.reply(ApiKey.PRODUCE, refuse(InvalidTimestamp), *[refuse(InvalidRecord)] * 3)
+
+    async def work():
+        async with a_producer() as producer:
+            await send_each(producer, b"unseen")
+            await asyncio.sleep(0.1)
+            for _ in range(3):
+                with pytest.raises(InvalidRecord):
+                    await producer.send_and_wait(TOPIC, b"seen")
+            with pytest.raises(InvalidTimestamp):
+                await producer.flush()
 
     cluster.run(work)
 

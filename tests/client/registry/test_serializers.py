@@ -140,6 +140,21 @@ def test_a_producer_keeps_the_order_and_needs_the_registry_once(ottla_broker):
     assert len(server.paths) == 3
 
 
+def test_a_cancelled_send_lets_no_tombstone_overtake_a_value_that_waits_for_its_schema(ottla_broker):
+    async def produce():
+        serializer = RegistrySerializer(RegistryClient(server.url), Schema('"int"'))
+        async with Producer(ottla_broker.address, value_serializer=serializer) as producer:
+            await producer.partitions_of("t")
+            sends = [asyncio.create_task(producer.send("t", value, key="k")) for value in (1, 2, None)]
+            await asyncio.sleep(0)
+            sends[1].cancel()
+            await asyncio.wait(sends)
+
+    with scripted_registry(NUMBERS) as server:
+        asyncio.run(produce())
+    assert [each.value for each in ottla_broker.records("t")] == [number(1, 1), None]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", [Consumer, sync.Consumer, ShareConsumer, sync.ShareConsumer])
 def test_a_consumer_loses_no_record_to_an_outage(ottla_broker, kind):
