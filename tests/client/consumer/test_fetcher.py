@@ -126,6 +126,24 @@ def test_a_batch_with_a_lower_base_offset_does_not_rewind_the_position() -> None
     cluster.run(work)
 
 
+def test_a_joined_batch_ends_before_a_corrupt_one_and_the_next_poll_raises() -> None:
+    cluster = ScriptedCluster()
+    for value in (b"a", b"b", b"damaged", b"behind"):
+        cluster.fill(0, value)
+    cluster.logs[0].batches[2] = cluster.logs[0].batches[2].replace(b"damaged", b"DAMAGED")
+
+    async def work() -> None:
+        async with a_consumer() as consumer:
+            await consumer.assign([T0])
+            batch = await consumer.next_batch(join_batches=True)
+            assert batch is not None and [record.value for record in batch.records] == [b"a", b"b"]
+            with pytest.raises(KafkaError, match="the batch at offset 2"):
+                await consumer.next_batch(join_batches=True)
+            assert await consumer.position(T0) == 2
+
+    cluster.run(work)
+
+
 # ---- followers
 
 

@@ -12,6 +12,7 @@ from ottla.client.group import offsets as group_offsets
 from ottla.errors import (
     CoordinatorNotAvailable,
     GroupAuthorizationFailed,
+    NotLeaderOrFollower,
     OffsetOutOfRange,
     TopicAuthorizationFailed,
     UnsupportedVersion,
@@ -125,6 +126,18 @@ async def test_without_either_the_policy_applies_with_a_warning(script, monkeypa
         await script.append("t", 1)
         assert await read(member) == [5]
     assert str(script.warnings).count("cannot tell whether group g") == 1
+
+
+@staged
+async def test_a_failed_lookup_of_the_log_start_is_repeated_instead_of_applying_the_policy(script, monkeypatch):
+    async def fail_once(*arguments, **options):
+        monkeypatch.undo()
+        return {PARTITION: NotLeaderOrFollower()}
+
+    async with script.consumer("consumer", reset="latest") as member:
+        monkeypatch.setattr(required_starts, "list_offsets", fail_once)
+        await overtake(script, member)
+        assert await read(member) == [3, 4]
 
 
 @pytest.mark.parametrize(("target", "expected"), [(0, [3, 4]), (9, [])])

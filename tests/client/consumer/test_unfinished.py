@@ -69,6 +69,14 @@ async def fails(consumer, ending=Consumer.close):
             await ending(consumer)
 
 
+async def seeks_and_fails(consumer):
+    async def seek_and_close(consumer):
+        consumer.seek(T0, 4)
+        await consumer.close()
+
+    await fails(consumer, seek_and_close)
+
+
 async def abandons_a_generator(consumer):
     async def records():
         async with consumer:
@@ -190,6 +198,7 @@ async def pickles_a_batch(consumer):
         (fails, UNFINISHED),
         (partial(fails, ending=Consumer.unsubscribe), UNFINISHED),
         (partial(fails, ending=lambda it: it.subscribe("other")), UNFINISHED),
+        (seeks_and_fails, 4),
         (abandons_a_generator, UNFINISHED),
         (swallows_its_cancellation, UNFINISHED),
         (cancels_its_worker, UNFINISHED),

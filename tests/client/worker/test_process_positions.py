@@ -6,6 +6,7 @@ from contextlib import suppress
 import pytest
 
 from ottla.client import Admin, OffsetAndMetadata, Producer, ProducerSettings, RebalanceListener
+from ottla.client.consumer import offset_fetcher
 from ottla.errors import RebalanceInProgress
 from tests.client.worker.processing import (
     FOREVER,
@@ -50,6 +51,22 @@ async def test_the_position_is_that_of_the_first_unfinished_record(script):
     consumer = member()
     async with processing(consumer, stuck_at_1(), **STUCK_AT_1):
         assert (await consumer.position(T0), consumer.known_position(T0)) == (1, 1)
+
+
+@staged
+async def test_a_commit_is_held_back_while_an_offset_reset_is_under_way(script, monkeypatch):
+    await fill(script, distinct(3))
+    consumer = member()
+    async with processing(consumer, stuck_at_1(), **STUCK_AT_1), Admin(PLAIN_ADDRESS) as admin:
+        consumer.pause()
+        await asyncio.sleep(1)
+        await script.append("t", 3)
+        await admin.delete_records({T0: 5})
+        monkeypatch.setattr(offset_fetcher, "list_offsets", lambda *_, **__: asyncio.sleep(FOREVER))
+        consumer.resume()
+        await asyncio.sleep(2)
+        await consumer.commit({T0: 6})
+        assert await committed() == [1]
 
 
 @pytest.mark.slow

@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import asynccontextmanager, suppress
+from unittest.mock import AsyncMock
 
 import pytest
 from pydantic import BaseModel
@@ -23,10 +24,12 @@ from ottla.client import (
     Skip,
 )
 from ottla.client.admin import ConfigResource
+from ottla.client.producer.outputs import OutputWriter
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.serializers import PreparedSerializer
 from ottla.client.worker.stage import late_changes
 from ottla.errors import (
+    GroupAuthorizationFailed,
     InvalidRecord,
     InvalidTxnState,
     KafkaError,
@@ -366,6 +369,33 @@ async def test_the_next_call_finds_out_whether_the_last_commit_has_succeeded(scr
     assert (await numbers(), commits) == ([0, 1, 2], [])
 
 
+@staged
+async def test_a_call_that_cannot_find_out_yet_whether_the_last_commit_has_succeeded_waits(script):
+    def cancel_at_commit(socket, api_key):
+        if api_key == ApiKey.END_TXN:
+            script.call_soon(task.cancel)
+            script.loop.call_later(0.0001, task.cancel)
+        return False
+
+    await prepare(script, 1)
+    async with new_consumer() as consumer:
+        await consumer.subscribe("t")
+        async with new_producer(script) as producer:
+            script.stage.network.is_silent = cancel_at_commit
+            task = asyncio.create_task(consumer.transform(Copier(), producer))
+            await asyncio.wait([task])
+            await asyncio.sleep(1)
+        assert (consumer.known_position(T0), await numbers()) == (0, [0])
+        async with new_producer(script) as producer:
+            silence(script, ApiKey.OFFSET_FETCH, 100)
+            task = asyncio.create_task(consumer.transform(Copier(), producer))
+            await script.append("t", 2)
+            await asyncio.sleep(200)
+            await consumer.close()
+            await task
+    assert await numbers() == [0, 0, 1]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("kip_890", [True, False])
 @pytest.mark.parametrize("is_open", [True, False], ids=["in a transaction", "idle"])
@@ -379,6 +409,19 @@ async def test_a_newer_producer_ends_the_call(script, is_open, kip_890):
             with pytest.raises(ProducerFenced):
                 await task
     assert (await numbers(), await committed()) == ([0], [1])
+
+
+@staged
+async def test_a_fenced_producer_stays_fenced_if_the_broker_cannot_describe_transactions(script):
+    """It cannot tell a timeout from a successor, and taking the id up again would fence the successor."""
+    await prepare(script, 2, kip_890=False)
+    script.stage.network.versions[ApiKey.DESCRIBE_TRANSACTIONS] = -1
+    async with transforming(script, Copier(seconds={1: 10})) as task, new_producer(script) as successor:
+        with pytest.raises(ProducerFenced):
+            await task
+        async with successor.transaction():
+            await successor.send("out", b"9")
+    assert (await numbers(), await committed()) == ([0, 9], [1])
 
 
 @pytest.mark.slow
@@ -413,6 +456,24 @@ async def test_an_old_offset_skips_no_record_of_a_topic_that_is_created_again(sc
         consumer.resume()
         await asyncio.sleep(30)
     assert (await numbers(), await committed()) == ([0, 1, 0, 1, 2, 3, 4], [5])
+
+
+@staged
+async def test_a_transaction_commits_no_offset_for_a_topic_that_is_created_again_during_its_write(script, monkeypatch):
+    async def write_and_replace_topic(*arguments):
+        monkeypatch.undo()
+        await OutputWriter.write(*arguments)
+        async with Admin(PLAIN_ADDRESS) as admin:
+            await admin.delete_topics(["t"])
+        await script.fill("t", 5)
+        await asyncio.sleep(5)
+
+    await fill(script, distinct(3), padding=b"99")  # to tell the old topic's values from the new one's
+    await script.fill("out", 0)
+    monkeypatch.setattr(OutputWriter, "write", write_and_replace_topic)
+    async with transforming(script, Copier(), consumer=new_consumer(cluster=NO_CREATION)):
+        await asyncio.sleep(60)
+    assert (await numbers(), await committed()) == ([0, 1, 2, 3, 4], [5])
 
 
 UNWRITABLE = {
@@ -690,6 +751,16 @@ async def test_a_commit_that_has_succeeded_despite_an_error_is_not_taken_for_an_
                 with suppress(InvalidTxnState):
                     await consumer.transform(Copier(), producer, until_end=True)
     assert (await numbers(), await committed()) == ([0], [1])
+
+
+@staged
+async def test_offsets_that_the_coordinator_denies_end_the_call_and_abort_their_outputs(script, monkeypatch):
+    await prepare(script, 1)
+    monkeypatch.setattr(OutputWriter, "add_offsets", AsyncMock(side_effect=GroupAuthorizationFailed()))
+    async with transforming(script, Copier()) as task:
+        await asyncio.sleep(10)
+        assert task.done() and isinstance(task.exception(), GroupAuthorizationFailed)
+    assert (await numbers(), await numbers(isolation_level="read_uncommitted"), await committed()) == ([], [0], [])
 
 
 def states_of_one_dict(record):
