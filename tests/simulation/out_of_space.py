@@ -41,6 +41,7 @@ class Consumers(RequiredGroups):
 class Drill:
     def __init__(self, world, auditor):
         self.world, self.auditor = world, auditor
+        self._stepped_back_before_ms = world.loop.stepped_back_ms
 
     async def create_topics(self, retention_ms):
         group_ids = choose_group_ids(self.world)
@@ -85,7 +86,9 @@ class Drill:
         end_offset = await auditor.must(auditor.list_offset, self.orders, LATEST)
         for group_id in consumers.positions:
             await consumers.must_finish(consumers.move(group_id, end_offset))
-        await world.loop.leap(10 * MINUTE)
+        # If a fault has set the clock back, the backlog is dated in the future, and retention keeps it until then.
+        stepped_back_ms = world.loop.stepped_back_ms - self._stepped_back_before_ms
+        await world.loop.leap(10 * MINUTE + stepped_back_ms / 1000)
         await auditor.check_writes([self.orders])
         await world.eventually(self._check_no_wait_is_reported)
         await self.check_kept()
