@@ -2,6 +2,8 @@
 
 import asyncio
 import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -270,6 +272,30 @@ async def test_a_pass_whose_second_upload_fails_leaves_a_readable_log_that_the_n
     node = await cluster.fail_over(node)
     await node.jobs.compact()
     assert await node.values() == [b"a0", b"b1", b"c1", b"d0"]
+
+
+@on_loop
+async def test_compaction_ends_its_child_process_even_if_it_is_cancelled_while_no_thread_is_free(cluster, monkeypatch):
+    async def run_pass_and_cancel(self, *arguments):
+        await try_pass(self, *arguments)
+        workers.append(self._worker)
+        loop.run_in_executor(None, is_thread_free.wait, 90)
+        loop.call_soon(asyncio.current_task().cancel)
+
+    loop, workers, is_thread_free = asyncio.get_running_loop(), [], threading.Event()
+    loop.set_default_executor(ThreadPoolExecutor(max_workers=1))
+    cluster.config = COMPACTED
+    node = await cluster.start(TP)
+    await write_segments(node, [b"a0", LARGE])  # a small pass gets no child
+    try_pass = compactor.Compactor._try_pass
+    monkeypatch.setattr(compactor.Compactor, "_try_pass", run_pass_and_cancel)
+    with pytest.raises(asyncio.CancelledError):
+        await asyncio.create_task(node.jobs.compact())
+    (worker,) = workers
+    assert worker.process_id is not None
+    is_thread_free.set()
+    await asyncio.to_thread(lambda: None)  # the one thread has then done all earlier work
+    assert worker.process_id is None
 
 
 @on_loop

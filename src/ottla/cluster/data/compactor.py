@@ -84,7 +84,8 @@ class Compactor:
                         await self._try_pass(partition, eligible, settings)
         finally:
             if self._worker.process_id is not None:
-                await asyncio.to_thread(self._worker.close)
+                # Without the shield, a cancellation would drop a call that waits for a thread, and leave the child.
+                await asyncio.shield(asyncio.get_running_loop().run_in_executor(None, self._worker.close))
 
     async def _try_pass(self, partition: LedPartition, eligible: Eligible, settings: BrokerConfig) -> None:
         directory = self._cache.new_path("compaction")
