@@ -60,18 +60,22 @@ class Volume(NamedTuple):
     contents: Contents
     is_writable: bool
     is_used_unasked: bool
+    outlasted_by: frozenset[str]
+    """If this volume is temporary, the mount points of the lasting volumes. Otherwise empty."""
 
 
 def find_volumes() -> list[Volume]:
     """Return the volumes that are mounted for one of `IMAGE_PATHS`, in that order."""
     mounted, volumes = _read_mount_points(), []
+    lasting = frozenset(path for path, is_temporary in mounted.items() if not is_temporary)
     for log_dir, top, is_used_unasked in IMAGE_PATHS:
         paths = list(_upwards(log_dir, top))
         mount_point = next((path for path in paths if path in mounted or os.path.ismount(path)), None)
         if mount_point is not None:
             nearest_existing = next(filter(os.path.lexists, paths), mount_point)
             is_writable = os.access(nearest_existing, os.W_OK | os.X_OK)
-            volumes.append(Volume(mount_point, log_dir, _examine(log_dir), is_writable, is_used_unasked))
+            outlasted_by = frozenset() if mount_point in lasting else lasting
+            volumes.append(Volume(mount_point, log_dir, _examine(log_dir), is_writable, is_used_unasked, outlasted_by))
     return volumes
 
 
@@ -83,7 +87,7 @@ def choose_log_dir(own: str, volumes: Sequence[Volume]) -> str:
     candidates = [volume for volume in usable if volume.contents is Contents.OTTLA_DATA]
     if _examine(own) is Contents.NOTHING:
         empty = [volume for volume in usable if volume.contents is Contents.NOTHING]
-        candidates += [volume for volume in empty if not _outlasts(own, volume)]
+        candidates += [volume for volume in empty if own not in volume.outlasted_by]
     return candidates[0].log_dir if candidates else own
 
 
@@ -91,7 +95,7 @@ def unused_volume_warnings(volumes: Sequence[Volume], log_dirs: Sequence[str]) -
     """Yield a warning for each volume that has none of `log_dirs`."""
     used = [os.path.join(os.path.realpath(path), "") for path in log_dirs]
     for volume in volumes:
-        if volume.contents is Contents.NOTHING and all(_outlasts(path, volume) for path in log_dirs):
+        if volume.contents is Contents.NOTHING and volume.outlasted_by.issuperset(log_dirs):
             continue  # a user who moved the data there would lose it with the container
         if not any(path.startswith(os.path.join(volume.mount_point, "")) for path in used):
             remedy = _remedy(volume, has_data_elsewhere=any(map(is_formatted, log_dirs)))
@@ -108,12 +112,6 @@ def remove_image_directories(log_dirs: Sequence[str]) -> None:
             if path.startswith(prefixes):
                 with suppress(OSError):  # it is missing, mounted or not empty
                     os.rmdir(path)
-
-
-def _outlasts(directory: str, volume: Volume) -> bool:
-    """Return whether a lasting volume is mounted at `directory`, whereas `volume` is temporary."""
-    lasting = {path for path, is_temporary in _read_mount_points().items() if not is_temporary}
-    return directory in lasting and volume.mount_point not in lasting
 
 
 def _remedy(volume: Volume, *, has_data_elsewhere: bool) -> str:
