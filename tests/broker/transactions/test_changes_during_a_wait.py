@@ -117,8 +117,8 @@ def shard_of(broker):
     return broker.server.broker.transactions.shards.for_key("any")
 
 
-@on_simulated_broker(ONE_SHARD | {"transaction.abort.timed.out.transaction.cleanup.interval.ms": HOUR_MS})
-async def test_a_transaction_that_begins_between_two_timeouts_is_not_aborted_for_its_predecessor(broker):
+async def between_two_timeouts(broker):
+    """Let two transactions time out, and abort the first. Returns the second's producer, and the remaining steps."""
     first, second = [await broker.producer(KIP_98, name, timeout_ms=10_000) for name in "ab"]
     await first.write(b"timed out", partition=1)
     await second.write(b"late, but committed")
@@ -127,6 +127,12 @@ async def test_a_transaction_that_begins_between_two_timeouts_is_not_aborted_for
     aborting = shard_of(broker)._abort_timed_out()
     next(aborting)
     assert (await first.describe()).transaction_state in ("PrepareAbort", "CompleteAbort")
+    return second, aborting
+
+
+@on_simulated_broker(ONE_SHARD | {"transaction.abort.timed.out.transaction.cleanup.interval.ms": HOUR_MS})
+async def test_a_transaction_that_begins_between_two_timeouts_is_not_aborted_for_its_predecessor(broker):
+    second, aborting = await between_two_timeouts(broker)
     await second.end(True)
     await second.write(b"new")
     start(aborting, lambda _: None)
@@ -136,13 +142,7 @@ async def test_a_transaction_that_begins_between_two_timeouts_is_not_aborted_for
 
 @on_simulated_broker(ONE_SHARD | {"transaction.abort.timed.out.transaction.cleanup.interval.ms": HOUR_MS})
 async def test_a_producer_that_commits_between_two_timeouts_is_not_fenced(broker):
-    first, second = [await broker.producer(KIP_98, name, timeout_ms=10_000) for name in "ab"]
-    await first.write(b"timed out", partition=1)
-    await second.write(b"late, but committed")
-    await asyncio.sleep(11)
-
-    aborting = shard_of(broker)._abort_timed_out()
-    next(aborting)
+    second, aborting = await between_two_timeouts(broker)
     await second.end(True)
     start(aborting, lambda _: None)
     await second.write(b"new")

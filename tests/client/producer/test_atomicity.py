@@ -200,12 +200,18 @@ class SlowToPrepare(PreparedSerializer):
         return bytes
 
 
+async def abort_during_a_send(producer):
+    """Return the task of a send that still waits for its key's serializer."""
+    await producer.begin_transaction()
+    send = asyncio.create_task(producer.send("ledger", b"aborted", key=b"k"))
+    await asyncio.sleep(0)
+    await producer.abort_transaction()
+    return send
+
+
 def test_a_send_that_has_waited_through_an_abort_does_not_join_the_next_transaction(committed):
     async def scenario(producer):
-        await producer.begin_transaction()
-        send = asyncio.create_task(producer.send("ledger", b"aborted", key=b"k"))
-        await asyncio.sleep(0)
-        await producer.abort_transaction()
+        send = await abort_during_a_send(producer)
         async with producer.transaction():
             serializer.is_ready.set()
             with pytest.raises(RuntimeError, match="the transaction ended while this call was waiting"):
@@ -217,10 +223,7 @@ def test_a_send_that_has_waited_through_an_abort_does_not_join_the_next_transact
 
 def test_a_send_that_has_waited_through_an_abort_is_not_written_outside_a_transaction(committed):
     async def scenario(producer):
-        await producer.begin_transaction()
-        send = asyncio.create_task(producer.send("ledger", b"aborted", key=b"k"))
-        await asyncio.sleep(0)
-        await producer.abort_transaction()
+        send = await abort_during_a_send(producer)
         serializer.is_ready.set()
         with pytest.raises(RuntimeError, match="no transaction is open"):
             await send

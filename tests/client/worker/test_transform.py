@@ -337,26 +337,32 @@ async def test_a_run_until_the_end_raises_in_a_long_outage(script):
         await transform(script, Copier())
 
 
-@pytest.mark.parametrize("has_outage", [False, True])
-@pytest.mark.parametrize("is_committed", [True, False])
-@staged
-async def test_the_next_call_finds_out_whether_the_last_commit_has_succeeded(script, is_committed, has_outage):
+async def cancel_at_commit(script, consumer, *, is_committed):
+    """Run a call of `transform` that is cancelled before it learns the outcome of its first commit."""
+
     def lose_response(socket, api_key):
         if api_key == ApiKey.END_TXN:
             script.call_soon(task.cancel)
             script.loop.call_later(0.0001, task.cancel)
         return api_key == ApiKey.END_TXN and not is_committed
 
+    async with new_producer(script) as producer:
+        script.stage.network.is_silent = lose_response
+        task = asyncio.create_task(consumer.transform(Copier(), producer))
+        await asyncio.wait([task])
+        await asyncio.sleep(1)
+        script.stage.network.heal()
+
+
+@pytest.mark.parametrize("has_outage", [False, True])
+@pytest.mark.parametrize("is_committed", [True, False])
+@staged
+async def test_the_next_call_finds_out_whether_the_last_commit_has_succeeded(script, is_committed, has_outage):
     await prepare(script, 3)
     commits = plain_commits(script)
     async with new_consumer() as consumer:
         await consumer.subscribe("t")
-        async with new_producer(script) as producer:
-            script.stage.network.is_silent = lose_response
-            task = asyncio.create_task(consumer.transform(Copier(), producer))
-            await asyncio.wait([task])
-            await asyncio.sleep(1)
-            script.stage.network.heal()
+        await cancel_at_commit(script, consumer, is_committed=is_committed)
         assert consumer.known_position(T0) == 0
         async with new_producer(script) as producer:
             assert bool(await numbers()) == is_committed
@@ -371,20 +377,10 @@ async def test_the_next_call_finds_out_whether_the_last_commit_has_succeeded(scr
 
 @staged
 async def test_a_call_that_cannot_find_out_yet_whether_the_last_commit_has_succeeded_waits(script):
-    def cancel_at_commit(socket, api_key):
-        if api_key == ApiKey.END_TXN:
-            script.call_soon(task.cancel)
-            script.loop.call_later(0.0001, task.cancel)
-        return False
-
     await prepare(script, 1)
     async with new_consumer() as consumer:
         await consumer.subscribe("t")
-        async with new_producer(script) as producer:
-            script.stage.network.is_silent = cancel_at_commit
-            task = asyncio.create_task(consumer.transform(Copier(), producer))
-            await asyncio.wait([task])
-            await asyncio.sleep(1)
+        await cancel_at_commit(script, consumer, is_committed=True)
         assert (consumer.known_position(T0), await numbers()) == (0, [0])
         async with new_producer(script) as producer:
             silence(script, ApiKey.OFFSET_FETCH, 100)

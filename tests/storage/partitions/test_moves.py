@@ -67,6 +67,12 @@ class TwoDirectories(LogHarness):
     def move(self, to: Path | None = None) -> None:
         self.manager.directory_admin.move_to_directory(TP, str(to or self.there))
 
+    def recreate_topic(self) -> None:
+        """Delete the log, and create one with `OTHER_TOPIC_ID` in the first directory."""
+        self.manager.delete(TP)
+        self.move(self.here)
+        self.manager.create(TP, OTHER_TOPIC_ID, log_config())
+
     def run(self, seconds: float = 1) -> None:
         for _ in range(int(seconds * 10)):
             self.advance(0.1)
@@ -657,9 +663,7 @@ def test_a_move_that_cannot_resume_at_startup_resumes_later(tmp_path: Path) -> N
 def test_a_new_topic_gets_no_record_from_the_future_log_of_a_deleted_one(tmp_path: Path, count: int) -> None:
     """The records of both topics have the same size, and therefore their segments do too."""
     both, _ = interrupted_move_to_a_full_disk(tmp_path)
-    both.manager.delete(TP)
-    both.move(both.here)
-    both.manager.create(TP, OTHER_TOPIC_ID, log_config())
+    both.recreate_topic()
     for _ in range(count):
         both.manager.begin_append(TP, make_batch(value=b"n" * 100), leader_epoch=3)
     expected = both.read()
@@ -671,9 +675,7 @@ def test_a_new_topic_gets_no_record_from_the_future_log_of_a_deleted_one(tmp_pat
 
 def test_the_future_log_of_a_deleted_topic_does_not_displace_that_of_a_new_one(tmp_path: Path) -> None:
     both, disk = interrupted_move_to_a_full_disk(tmp_path)
-    both.manager.delete(TP)
-    both.move(both.here)
-    both.manager.create(TP, OTHER_TOPIC_ID, log_config())
+    both.recreate_topic()
     disk.heal()
     both.append()
     both.move()  # so short a log switches at once
