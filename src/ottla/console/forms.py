@@ -62,8 +62,7 @@ class Form(NamedTuple):
 async def run_form(visit: Visit, form: Form, submit: Callable[[], Awaitable[Response]]) -> Response:
     """Show the form, or submit it. After a failure it is shown again with the visitor's input.
 
-    If the form's button was pressed, a doubt stops it as it stops a command at a terminal, and the form then offers a
-    checkbox to continue. A script posts only the fields, so it continues, and the next page shows the doubt.
+    A doubt stops the form as it stops a command, and the form then offers a checkbox to continue.
     """
     if not visit.is_post:
         return visit.render(form.template, form=form, problem=None, errors={})
@@ -74,7 +73,7 @@ async def run_form(visit: Visit, form: Form, submit: Callable[[], Awaitable[Resp
             if field.choices and visit.text(field.name, field.value) not in field.choices:
                 labels = field.choices.values() if isinstance(field.choices, Mapping) else field.choices
                 raise Rejected(f"{field.label}: expected one of {', '.join(labels)}")
-        with _stopping_at_doubts(visit) if "pressed" in visit.form else nullcontext():
+        with _stopping_at_doubts(visit):
             return await submit()
     except _REJECTIONS as error:
         problem, errors = explain(error), error.errors if isinstance(error, InvalidFields) else {}
@@ -89,7 +88,7 @@ def _stopping_at_doubts(visit: Visit) -> AbstractContextManager[None]:
 
 
 def encode_fields(visit: Visit, encoders: Mapping[str, Callable[[], Any]]) -> dict[str, Any]:
-    """Call each field's encoder. Raises `InvalidFields` with their `ValueError`s and doubts, even for a script."""
+    """Call each field's encoder. Raises `InvalidFields` with their `ValueError`s and doubts."""
     results, errors, doubt = {}, {}, None
     for name, encode in encoders.items():
         try:

@@ -8,6 +8,7 @@ from ottla import errors
 from ottla.client.admin.offset_reset import ResetRefused
 from ottla.client.admin.rules import UnsafeChange
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
+from ottla.inputs.doubts import Refusal
 from ottla.inputs.times import InvalidTime
 from ottla.protocol.primitives import EncodeError
 from ottla.search.errors import SearchError
@@ -27,6 +28,7 @@ EXPECTED: Final = (
     Rejected,
     SearchError,
     ResetRefused,
+    Refusal,
     UnsafeChange,
     InvalidTime,
     EncodeError,

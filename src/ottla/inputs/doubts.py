@@ -1,6 +1,10 @@
 """The one rule for input that is valid but probably a mistake, such as a timestamp in seconds.
 
-Report a doubt before acting on the input. A strict command then stops; anything else warns once and continues.
+Report a doubt before acting on the input. A command or a form then stops, unless its user has confirmed the input.
+If the user has, or if a program calls the client, the first doubt of each kind is a warning.
+
+A doubt must never stop a correct script. So report one only if the input would lose, skip or change data, and is rarely
+meant. If nobody can have meant the input, raise `Refusal` instead, which nothing confirms.
 A doubt is about what the user typed. Code that copies stored data does so within `only_warning`.
 """
 
@@ -24,11 +28,15 @@ class Doubt(Exception):
         self.value = value
 
 
+class Refusal(Exception):
+    """Input that nobody can have meant, such as one setting with two values. The message says how to correct it."""
+
+
 class Doubts:
     """Decides what doubts do. By default, the first doubt of each kind is passed to `warn`.
 
-    A strict command passes `way_on`, the advice on how to continue. Every doubt is then raised as an error that ends
-    with it. A command also passes `has_options`, so that its doubts name the option that is the remedy.
+    An unconfirmed command passes `way_on`, the advice on how to confirm. Every doubt is then raised as an error that
+    ends with it. A command also passes `has_options`, so that its doubts name the option that is the remedy.
     """
 
     def __init__(

@@ -14,7 +14,6 @@ from ottla.cli.common.options import (
     examples,
     json_option,
     parse_setting,
-    strict_despite_force,
 )
 from ottla.cli.common.output import (
     DONE,
@@ -39,7 +38,6 @@ from ottla.client.admin.rules import (
     check_retention,
     check_topic_settings,
     collect_settings,
-    find_contradictions,
 )
 from ottla.client.admin.size_limits import CLUSTER_STORE
 from ottla.clock import SystemClock
@@ -52,7 +50,7 @@ from ottla.config.effects import (
 )
 from ottla.config.size_cap import CLUSTER_CAP, SINGLE_CAP
 from ottla.errors import KafkaError
-from ottla.inputs.doubts import doubt
+from ottla.inputs.doubts import Refusal, doubt
 
 ALL_BROKERS: Final = "default"
 """The resource name for cluster-wide broker defaults."""
@@ -174,9 +172,7 @@ def _value_text(entry: ConfigEntry) -> str | None:
 def set_(kind: str, name: str, settings: tuple[str, ...], force: bool, as_json: bool, bootstrap: str) -> None:
     """Change the given settings and keep all others."""
     resource = resource_of(kind, name)
-    pairs = [parse_setting(one) for one in settings]
-    changes = collect_settings(pairs, is_confirmed=force)
-    _alter(bootstrap, resource, changes, find_contradictions(pairs), force=force, as_json=as_json)
+    _alter(bootstrap, resource, collect_settings(map(parse_setting, settings)), force=force, as_json=as_json)
 
 
 @configs.command(epilog=examples("ottla configs unset topic orders retention.ms"))
@@ -219,7 +215,6 @@ def _alter(
     bootstrap: str,
     resource: ConfigResource,
     changes: Mapping[str, str | None],
-    contradictions: Sequence[str] = (),
     *,
     force: bool,
     as_json: bool,
@@ -227,17 +222,13 @@ def _alter(
     if resource.type is ResourceType.TOPIC:
         with unless_forced(force):
             check_topic_settings(resource.name, changes)
-    unknown_names = _unknown_names(resource, changes)
-    for name in unknown_names:
+    for name in _unknown_names(resource, changes):
         _report_unknown(name)
-    mistakes = [*contradictions, *filter(None, map(_describe_near_miss, unknown_names))]
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             await check_are_set(admin, resource, [key for key, value in changes.items() if value is None])
-            if force:
-                await check_forced_change(admin, resource, changes, mistakes)
-            else:
+            if not force:
                 await check_change(admin, resource, changes)
             results = await admin.alter_configs({resource: changes})
             if resource.type is ResourceType.BROKER and not any(results.values()):
@@ -258,7 +249,9 @@ def _unknown_names(resource: ConfigResource, changes: Mapping[str, str | None]) 
 
 def _report_unknown(name: str) -> None:
     """A broker stores a setting of any name, as Kafka does for its plugins. So only a likely slip is reported."""
-    if problem := misplaced_setting(name) or _describe_near_miss(name):
+    if problem := _describe_near_miss(name):
+        raise Refusal(problem)
+    if problem := misplaced_setting(name):
         doubt(problem)
     elif is_meant_for_ottla(name):
         warn(unknown_setting(name))  # no doubt, because a strict script may set what only a later release knows
@@ -280,24 +273,6 @@ async def check_change(admin: Admin, resource: ConfigResource, changes: Mapping[
     has_warned = check_retention(changes)
     if not has_warned:
         await _warn_of_deletion(admin, resource, changes)
-
-
-async def check_forced_change(
-    admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None], mistakes: Sequence[str]
-) -> None:
-    """Report a forced change's contradictions and misspelled names, but only if it may cost records or harm a group.
-
-    --force confirms the harm of the change that the user meant. After `-u retention.ms -c retention.ms=-1`, the user
-    probably meant to keep all records, but the default retention would delete them. A lower size cap together
-    with a misspelled `ottla.size.cap.policy=block` would likewise delete a required group's unread records.
-    """
-    if not mistakes:
-        return
-    losing_topics = await topics_losing_records(admin, resource, changes, SystemClock().wall_ms())
-    if losing_topics is None or losing_topics or (await impact_of_settings(admin, resource, changes)).harms:
-        with strict_despite_force():
-            for mistake in mistakes:
-                doubt(mistake)
 
 
 async def _warn_of_deletion(admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None]) -> None:

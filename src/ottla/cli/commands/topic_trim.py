@@ -15,7 +15,6 @@ from ottla.cli.common.options import (
     json_option,
     partition_option,
     position_of,
-    strict_despite_force,
 )
 from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, run, say
 from ottla.cli.common.safety import force_option
@@ -57,10 +56,7 @@ def trim(
     Nothing is deleted if the offset is past the end of any selected partition. A time in the future
     is a likely mistake, and so is deleting records that a required group has not read; see --strict.
     """
-    # A script needs --force to trim past a required group. It must not lose the check of its position by that, or one
-    # wrong time zone would delete the whole topic.
-    with strict_despite_force():
-        position = position_of(before, TRIM, "--before")
+    position = position_of(before, TRIM, "--before")
 
     async def work() -> int:
         from ottla.search.fetching import log_ranges  # it would slow down all of `topics`
@@ -77,8 +73,7 @@ def trim(
                     raise Refused(f"offset {before} is past the end of {key} ({log.stop}); nothing was deleted")
             targets = {key: one.offset for key, one in (await resolve(position, logs, admin.list_offsets)).items()}
             moves = {key: range(logs[key].start, offset) for key, offset in targets.items()}
-            with strict_despite_force():
-                check_one_offset(position, moves, names_topics=True, names_partitions=bool(partitions))
+            check_one_offset(position, moves, names_topics=True, names_partitions=bool(partitions))
             if not force:
                 (await impact_of_trim(admin, name, targets)).check(is_dry_run=dry_run)
             results = await _trim(admin, topic, targets, dry_run=dry_run)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import click
 
-from ottla.cli.commands.configs import check_are_set, check_change, check_forced_change
+from ottla.cli.commands.configs import check_are_set, check_change
 from ottla.cli.commands.erase.command import erase
 from ottla.cli.commands.topic_trim import trim
 from ottla.cli.common.blockages import find_blockages, warn_of_blockages
@@ -46,7 +46,6 @@ from ottla.client.admin.rules import (
     check_retention,
     check_topic_settings,
     collect_settings,
-    find_contradictions,
 )
 from ottla.client.admin.sizes import topic_sizes
 from ottla.client.admin.topic_settings import required_in
@@ -109,7 +108,7 @@ def create(
     bootstrap: str,
 ) -> None:
     """Create topics."""
-    settings = collect_settings(map(parse_setting, configs), is_confirmed=force)
+    settings = collect_settings(map(parse_setting, configs))
     with unless_forced(force):
         for name in names:
             check_new_topic(name, settings)
@@ -376,8 +375,7 @@ def alter(
     name: str, configs: tuple[str, ...], unset: tuple[str, ...], force: bool, as_json: bool, bootstrap: str
 ) -> None:
     """Change settings of a topic."""
-    pairs = [parse_setting(one) for one in configs]
-    settings = collect_settings(pairs, unset, is_confirmed=force)
+    settings = collect_settings(map(parse_setting, configs), unset)
     changes: dict[str, str | None] = {**settings, **dict.fromkeys(unset)}
     if not changes:
         raise click.UsageError("nothing to change; give -c KEY=VALUE or -u KEY")
@@ -388,9 +386,7 @@ def alter(
         async with _admin(bootstrap) as admin:
             resource = ConfigResource.topic(name)
             await check_are_set(admin, resource, unset)
-            if force:
-                await check_forced_change(admin, resource, changes, find_contradictions(pairs, unset))
-            else:
+            if not force:
                 await check_change(admin, resource, changes)
             results = await admin.alter_configs({resource: changes})
         return report_changes({row.name: result for row, result in results.items()}, "altered", as_json=as_json)

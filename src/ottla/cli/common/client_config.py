@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Final
 
@@ -22,7 +22,7 @@ from ottla.client.config.properties import ClientProperties, canonical_name, sim
 from ottla.client.network.metadata import parse_bootstrap
 from ottla.config.properties import read_properties, syntax_warnings
 from ottla.config.values import ConfigError
-from ottla.inputs.doubts import doubt
+from ottla.inputs.doubts import Refusal
 
 _SOURCES: Final = "ottla.property_sources"
 _REPORTED_BY_COMMANDS: Final = ("ottla.client.properties", "ottla.client.producer.router")
@@ -99,16 +99,20 @@ def is_given(parameter: str) -> bool:
     return click.get_current_context().get_parameter_source(parameter) is ParameterSource.COMMANDLINE
 
 
-def warn_ignored(properties: ClientProperties, typed: Iterable[str] = ()) -> None:
-    """Warn about each unused property. Raises `ConfigError` for a misspelled `security.protocol`.
+def warn_ignored(properties: ClientProperties, typed: Container[str] = ()) -> None:
+    """Warn about each unused property. Raises `Refusal` for a misspelled one that was `typed`.
 
-    A file may be shared with clients that know more properties, so only an unused one that was `typed` is a doubt.
+    With a misspelled `bootstrap.servers`, a command would change the wrong cluster. A file may be shared with clients
+    that know more properties, so there only a misspelled `security.protocol` is an error (`ConfigError`).
     """
     for name in properties.ignored:
-        if similar_property(name) == "security.protocol":  # ignoring it would connect in plaintext
+        meant = similar_property(name)
+        if meant == "security.protocol":  # ignoring it would connect in plaintext
             raise ConfigError(f"unknown client property {name!r}; did you mean security.protocol?")
+        if meant and name in typed:
+            raise Refusal(f"unknown client property {name!r}; did you mean {meant}?")
     for warning in properties.warnings:
-        (doubt if any(repr(name) in warning for name in typed) else warn)(warning)
+        warn(warning)
 
 
 @contextmanager

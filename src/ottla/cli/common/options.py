@@ -5,9 +5,7 @@ from __future__ import annotations
 import math
 import os
 import re
-import sys
 from collections.abc import Callable, Iterable
-from contextlib import AbstractContextManager, nullcontext
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
@@ -16,7 +14,7 @@ import click
 from ottla.clock import SystemClock
 from ottla.config.redaction import without_value
 from ottla.inputs import times
-from ottla.inputs.doubts import Doubt, Doubts, doubt
+from ottla.inputs.doubts import Doubt, Doubts, Refusal, doubt
 
 if TYPE_CHECKING:
     from ottla.client.network.cluster import ClusterSettings
@@ -101,9 +99,7 @@ def _with_client_options(command: F, *file_flags: str) -> F:
         from ottla.config.values import ConfigError
 
         try:
-            # With a misspelled `-X bootstrap.servers`, a forced command would delete records on the wrong cluster.
-            with strict_despite_force():
-                properties = load_properties(profile, client_files, parse_settings(client_overrides))
+            properties = load_properties(profile, client_files, parse_settings(client_overrides))
             arguments["bootstrap"] = properties.bootstrap
             with client_logging(is_verbose=verbose):
                 return command(**arguments)
@@ -159,34 +155,27 @@ def _with_client_options(command: F, *file_flags: str) -> F:
 
 
 def strict_option(command: F, kind: type[click.Option] = click.Option) -> F:
-    """Add --strict, and decide what the command's doubts do. The command does not receive it."""
+    """Add --strict/--no-strict, which the command does not receive.
+
+    The command stops at its first doubt, unless the user confirms the input with --no-strict or the command's --force.
+    """
 
     @wraps(command)
-    def invoke(*, strict: bool | None, **arguments: Any) -> Any:
-        # A program that supplies the input and captures the output often leaves standard error on its terminal.
-        is_attended = sys.stderr.isatty() and (sys.stdout.isatty() or sys.stdin.isatty())
-        is_strict = is_attended if strict is None else strict
-        stops = is_strict and not arguments.get("force")  # but see `strict_despite_force`
+    def invoke(*, strict: bool, **arguments: Any) -> Any:
+        from ottla.cli.common.output import warn
+
+        is_confirmed = not strict or arguments.get("force")
+        flags = "--force or --no-strict" if "force" in arguments else "--no-strict"
+        way_on = None if is_confirmed else f"{flags} continues anyway"
         try:
-            with _applying_doubts(stops=stops):
+            with Doubts(warn, way_on=way_on, has_options=True).applied():
                 return command(**arguments)
-        except Doubt as error:
+        except (Doubt, Refusal) as error:
             raise click.ClickException(str(error)) from None
 
-    text = "Stop at a likely mistake instead of warning; the default at a terminal."
-    option = click.option("--strict/--no-strict", cls=kind, default=None, envvar="OTTLA_STRICT", help=text)
+    text = "Stop at a likely mistake (the default), or confirm it and continue with a warning."
+    option = click.option("--strict/--no-strict", cls=kind, default=True, envvar="OTTLA_STRICT", help=text)
     return option(cast(F, invoke))
-
-
-def strict_despite_force() -> AbstractContextManager[None]:
-    """Let a block stop at a doubt if the user has asked for --strict, even though --force is given too."""
-    return _applying_doubts(stops=True) if click.get_current_context().params["strict"] else nullcontext()
-
-
-def _applying_doubts(*, stops: bool) -> AbstractContextManager[None]:
-    from ottla.cli.common.output import warn
-
-    return Doubts(warn, way_on="--no-strict continues anyway" if stops else None, has_options=True).applied()
 
 
 def with_options(command: F, *options: Callable[[F], F]) -> F:

@@ -18,7 +18,7 @@ from ottla.cli.common.signals import INTERRUPTED, StopSignals
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
 from ottla.config.redaction import hide_private_keys
 from ottla.errors import KafkaError
-from ottla.inputs.doubts import Doubt
+from ottla.inputs.doubts import Doubt, Refusal
 from ottla.system.system import new_event_loop
 
 DONE: Final = 0
@@ -74,7 +74,7 @@ def run_blocking(work: Callable[[], int]) -> NoReturn:
     except Refused as error:
         code = error.exit_code
         say_error(str(error))
-    except Doubt as error:
+    except (Doubt, Refusal) as error:
         code = FAILED
         say_error(str(error))
     except KafkaError as error:

@@ -26,7 +26,7 @@ from ottla.cli.kafka_topics.arguments import USAGE, Arguments, InvalidCommandLin
 from ottla.cli.kafka_topics.describe import print_topics
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin, NewTopic
 from ottla.client.admin.controller import ask_controller, only
-from ottla.client.admin.rules import check_group_names, collect_settings
+from ottla.client.admin.rules import check_group_names
 from ottla.client.config.profiles import read_profile
 from ottla.client.config.properties import ClientProperties
 from ottla.client.errors import ClusterUnreachable, ConnectionLost, raise_error
@@ -121,7 +121,7 @@ async def _connect(admin: Admin) -> None:
 async def _create(admin: Admin, arguments: Arguments) -> None:
     name = arguments.text("topic") or ""
     partitions, factor = arguments.integer("partitions"), arguments.integer("replication-factor")
-    assignment, configs = arguments.assignment(), collect_settings(arguments.configs())
+    assignment, configs = arguments.assignment(), dict(arguments.configs())
     validate_topic_configs(configs)  # even if the topic exists
     if "." in name or "_" in name:
         print_line(

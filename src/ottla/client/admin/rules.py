@@ -24,7 +24,7 @@ from ottla.config.setting import LIST
 from ottla.config.size_cap import CLUSTER_CAP, SINGLE_CAP
 from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS, TOPIC_SETTINGS
 from ottla.errors import InvalidTopicException, InvalidTxnState, KafkaError, PolicyViolation
-from ottla.inputs.doubts import doubt, only_warning
+from ottla.inputs.doubts import Refusal, doubt
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
 from ottla.security.acl_checks import (
     host_problem,
@@ -140,60 +140,25 @@ def check_topic_settings(topic: str, changes: Mapping[str, str | None]) -> None:
             check_not_internal(topic, f"without {name}={value},")
 
 
-def collect_settings(
-    pairs: Iterable[tuple[str, str]], unset: Collection[str] = (), *, is_confirmed: bool = False
-) -> dict[str, str]:
-    """Return the settings that a person has typed. The last value of a name counts, so scripts can override defaults.
+def collect_settings(pairs: Iterable[tuple[str, str]], unset: Collection[str] = ()) -> dict[str, str]:
+    """Return the settings that a person has typed. Raises `Refusal` if one setting is given two different values.
 
-    `unset` has the names that the same command unsets. Each contradiction is a doubt, unless it is confirmed.
-    A list that loses items to a later value draws a warning.
+    `unset` has the names that the same command unsets.
     """
-    pairs = list(pairs)
-    if not is_confirmed:
-        for contradiction in find_contradictions(pairs, unset):
-            doubt(contradiction)
-    with only_warning():  # a strict script may mean to override its default list
-        for name in _find_replaced_lists(pairs):
-            doubt(_describe_repeated_list(name))
-    # A broker up to 0.11.0 would take the brackets around a list as part of the names.
-    return {name: stored_form(name, text) for name, text in pairs}
-
-
-def find_contradictions(pairs: Sequence[tuple[str, str]], unset: Collection[str] = ()) -> list[str]:
-    """Describe the typed values that are discarded, although they were probably meant to count.
-
-    A second list of required groups was probably meant to add to the first list.
-    """
-    found = []
-    lists_of_groups = {stored_form(name, text) for name, text in pairs if name == REQUIRED_GROUPS}
-    if len(lists_of_groups) > 1:
-        found.append(_describe_repeated_list(REQUIRED_GROUPS))
-    if both := [name for name, _ in pairs if name in unset]:
-        found.append(f"{min(both)} is both set and unset, so it gets its default")
-    return found
-
-
-def _find_replaced_lists(pairs: Sequence[tuple[str, str]]) -> list[str]:
-    """Return the list settings whose last value lacks an item of an earlier value.
-
-    The required groups are left out, because `find_contradictions` reports them.
-    """
-    last_values = dict(pairs)
-    replaced = [name for name, text in pairs if _items_of(text) - _items_of(last_values[name])]
-    return [name for name in dict.fromkeys(replaced) if name != REQUIRED_GROUPS and _takes_list(name)]
-
-
-def _items_of(text: str) -> set[str]:
-    return {item.strip() for item in text.split(",") if item.strip()}
+    settings: dict[str, str] = {}
+    for name, text in pairs:
+        value = stored_form(name, text)
+        if name in unset:
+            raise Refusal(f"{name} is both set and unset; do only one of them")
+        if settings.setdefault(name, value) != value:
+            remedy = "write a list as one value, with commas" if _takes_list(name) else "keep only one of them"
+            raise Refusal(f"{name} is given twice, with different values; {remedy}")
+    return settings
 
 
 def _takes_list(name: str) -> bool:
     setting = TOPIC_SETTINGS.get(name) or GROUP_SETTINGS.get(name) or broker_setting(name)
     return setting is not None and setting.type is LIST
-
-
-def _describe_repeated_list(name: str) -> str:
-    return f"{name} is given twice, and only the last value counts; write a list as one value, with commas"
 
 
 async def check_group_names(admin: Admin, topic: str, settings: Mapping[str, str | None]) -> None:
