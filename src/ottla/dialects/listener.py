@@ -27,7 +27,7 @@ from ottla.system.system import allow_rebinding
 from ottla.system.timeouts import timeout_after
 
 DEFAULT_BACKLOG: Final = 1024
-ANY_ADDRESS: Final = ("", "::")
+DUAL_STACK_HOSTS: Final = ("", "::")
 """Wildcard hosts. They use one dual-stack socket, as in Kafka: the event loop would create one socket per address
 family, and with port 0 each would get a different port.
 """
@@ -324,7 +324,7 @@ def _bind_address(host: str, port: int) -> socket.socket | None:
     Returns None for a host name, which the event loop resolves and binds. IP addresses bypass the loop because its
     resolver imports the IDNA codec, which slows startup.
     """
-    is_any = host in ANY_ADDRESS and socket.has_dualstack_ipv6()
+    is_any = host in DUAL_STACK_HOSTS and socket.has_dualstack_ipv6()
     packed = packed_address("::" if is_any else host)
     if packed is None or "%" in host:
         return None

@@ -21,7 +21,7 @@ from ottla.protocol.schema import NO_TAG, Field, Struct, StructType, UnknownTag
 
 ELEMENTS_A_STEP: Final = 64
 
-Steps = Generator[None, None, object]
+CodecSteps = Generator[None, None, object]
 """Encoding or decoding that the caller can suspend at each yield."""
 
 
@@ -40,11 +40,11 @@ class ValueCodec(ABC):
     @abstractmethod
     def write(self, writer: Writer, value: Any) -> None: ...
 
-    def read_in_steps(self, reader: Reader) -> Steps:
+    def read_in_steps(self, reader: Reader) -> CodecSteps:
         yield
         return self.read(reader)
 
-    def write_in_steps(self, writer: Writer, value: Any) -> Steps:
+    def write_in_steps(self, writer: Writer, value: Any) -> CodecSteps:
         yield
         self.write(writer, value)
         return None
@@ -191,7 +191,7 @@ class Array(Sized):
         for item in value:
             element.write(writer, item)
 
-    def read_in_steps(self, reader: Reader) -> Steps:
+    def read_in_steps(self, reader: Reader) -> CodecSteps:
         count = reader.nullable_count(self.compact) if self.nullable else reader.count(self.compact)
         if count < 0:
             return None
@@ -207,7 +207,7 @@ class Array(Sized):
                 yield
         return values
 
-    def write_in_steps(self, writer: Writer, value: Any) -> Steps:
+    def write_in_steps(self, writer: Writer, value: Any) -> CodecSteps:
         if value is None or (len(value) <= 1 and not self.element.is_divisible):
             self.write(writer, value)
             return None
@@ -295,7 +295,7 @@ class StructCodec(ValueCodec):
         self.finish_reading(reader, value)
         return value
 
-    def read_in_steps(self, reader: Reader) -> Steps:
+    def read_in_steps(self, reader: Reader) -> CodecSteps:
         value = _new(self.cls)
         for step in self.steps:
             codec = step.codec
@@ -336,7 +336,7 @@ class StructCodec(ValueCodec):
             step.codec.write(writer, getattr(value, step.name))
         self.finish_writing(writer, value)
 
-    def write_in_steps(self, writer: Writer, value: Any) -> Steps:
+    def write_in_steps(self, writer: Writer, value: Any) -> CodecSteps:
         if value is None:
             raise EncodeError(f"expected {self.cls.__name__}, got null")
         for step in self.steps:

@@ -18,7 +18,7 @@ from ottla.engine import Offload
 from ottla.errors import KafkaStorageError
 from ottla.health.health import Problem, ProblemKind
 from ottla.health.waits import AwaitedWork
-from ottla.storage.disk_reserve import Volume
+from ottla.storage.disk_reserve import VolumeSpace
 from ottla.storage.flush.flusher import Flushable
 from ottla.storage.fs.file_names import log_directory_of
 from ottla.storage.log.partition_log import PartitionLog
@@ -34,7 +34,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class _Findings:
-    volume: Volume | None = None
+    volume: VolumeSpace | None = None
     suspects: list[PartitionLog] = field(default_factory=list)
     """The logs whose active segment seems to be lost."""
 

@@ -62,7 +62,7 @@ _STAT_BLOCK_BYTES: Final = 512
 _log = logging.getLogger(__name__)
 
 
-class Volume(NamedTuple):
+class VolumeSpace(NamedTuple):
     """One look at a volume. The sizes are -1 if the file system does not tell them."""
 
     accepted_bytes: int
@@ -99,7 +99,7 @@ class _Shortage:
     refused_bytes: dict[str, int] = field(default_factory=dict)
     """For each topic whose producers wait, the size of its last refused batch."""
 
-    def allows(self, topic: str, size_bytes: int, volume: Volume) -> bool:
+    def allows(self, topic: str, size_bytes: int, volume: VolumeSpace) -> bool:
         left_bytes = volume.free_bytes - volume.reserve_bytes // _BROKERS_DIVISOR
         return self.taken_bytes[topic] + size_bytes <= left_bytes
 
@@ -122,17 +122,17 @@ class DiskReserve:
         self._open_logs = open_logs
         self._padded_logs: list[PartitionLog] | None = None
         """The logs that gave back spare blocks when all logs were visited. None if a regular look has followed."""
-        self._volumes: dict[LocalLogDirectory, Volume] = {}
+        self._volumes: dict[LocalLogDirectory, VolumeSpace] = {}
         self._shortages: dict[LocalLogDirectory, _Shortage] = {}
 
     def start(self) -> None:
         self._volumes = {directory: self.look_at(directory) for directory in self._registry.directories}
         self._space.add_guard(self._admit)
 
-    def look_at(self, directory: LocalLogDirectory) -> Volume:
-        return Volume(self._space.accepted_bytes, *self._context.filesystem.volume_bytes(directory.path))
+    def look_at(self, directory: LocalLogDirectory) -> VolumeSpace:
+        return VolumeSpace(self._space.accepted_bytes, *self._context.filesystem.volume_bytes(directory.path))
 
-    def note(self, directory: LocalLogDirectory, volume: Volume) -> None:
+    def note(self, directory: LocalLogDirectory, volume: VolumeSpace) -> None:
         """Take in a regular look, which shows what other programs have written and what has been deleted."""
         if directory not in self._volumes:  # it has only the metadata log
             return
@@ -207,7 +207,7 @@ class DiskReserve:
                     size_bytes += self._size_of(partition)
         return size_bytes
 
-    def _report(self, topic: str, config: LogConfig, directory: LocalLogDirectory, volume: Volume) -> None:
+    def _report(self, topic: str, config: LogConfig, directory: LocalLogDirectory, volume: VolumeSpace) -> None:
         groups = config.ottla_required_groups
         remedy = "free some space, enlarge the volume, or shorten a topic's retention"
         if groups:
