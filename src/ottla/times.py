@@ -1,4 +1,4 @@
-"""Released import path of `ottla.inputs.times`."""
+"""Times as arguments of the client and of `ottla.tables`."""
 
 from ottla.inputs.times import ExactTime, InvalidTime
 

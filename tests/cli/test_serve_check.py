@@ -7,7 +7,8 @@ import subprocess
 import pytest
 
 from ottla.cli.common.log_format import with_priority
-from ottla.security.tls.certificates import LOCAL_HOSTS, create_authority, issue_certificate
+from ottla.security.tls.certificates import create_authority, issue_certificate
+from ottla.system.addresses import LOCAL_HOSTS
 from tests.support.process import SECONDS, command, refused, started
 
 pytestmark = pytest.mark.slow

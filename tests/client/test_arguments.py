@@ -6,7 +6,6 @@ from array import array
 from collections import namedtuple
 from decimal import Decimal
 from functools import partial
-from types import SimpleNamespace
 
 import pytest
 
@@ -159,18 +158,14 @@ def test_a_fetch_limit_of_zero_still_returns_a_batch(ottla_broker):
         assert consumer.next_record(30_000).value == b"coffee"
 
 
-def test_settings_from_the_environment_or_a_parser_are_converted():
-    settings = ProducerSettings(
-        enable_idempotence="False", transaction_timeout_ms=None, max_block_ms=1e30, linger_ms=Decimal("0.1")
-    )
-    assert settings == ProducerSettings(enable_idempotence=False, max_block_ms=2**63 - 1, linger_ms=0.1)
-    assert ProducerSettings(enable_idempotence="true").enable_idempotence is True
+def test_a_duration_beyond_64_bits_stands_for_the_upper_limit():
+    assert ProducerSettings(max_block_ms=1e30) == ProducerSettings(max_block_ms=2**63 - 1)
 
 
-def test_duck_typed_topics_are_created(ottla_broker):
-    topic = SimpleNamespace(name="orders", partitions=2, replication_factor=1, configs=[], assignments=None)
-    with sync.Admin(ottla_broker.address) as admin:
-        assert admin.create_topics([topic])["orders"].partitions == 2
+@pytest.mark.parametrize("given", [{"enable_idempotence": "false"}, {"linger_ms": None}, {"linger_ms": Decimal(1)}])
+def test_a_setting_of_the_wrong_type_is_refused(given):
+    with pytest.raises(TypeError, match=f"{next(iter(given))} has type"):
+        ProducerSettings(**given)
 
 
 def test_admin_refuses_what_a_broker_would_misread(ottla_broker):

@@ -6,7 +6,8 @@ import pytest
 
 from ottla import client
 from ottla.client import sync
-from ottla.client.network.metadata import format_address, parse_bootstrap
+from ottla.client.network.metadata import parse_bootstrap
+from ottla.system.addresses import format_address
 
 
 @pytest.mark.parametrize(

@@ -20,6 +20,7 @@ from ottla.client.consumer.fetch_session import FetchPosition, FetchSessionHandl
 from ottla.client.errors import ConnectionLost
 from ottla.client.network.dialer import Dialer, open_connection
 from ottla.client.network.retry import Backoff
+from ottla.config.values import ConfigError
 from ottla.errors import RequestTimedOut
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.metadata import MetadataRequest
@@ -121,14 +122,9 @@ def test_keepalive_is_on_by_default(properties):
 
 
 @pytest.mark.parametrize("name", ["partitioner", "connections.max.idle.ms", "socket.keepalive.enable"])
-def test_a_value_that_earlier_releases_ignored_is_still_only_a_warning(name):
-    properties = ClientProperties({name: "sticky"})
-    assert properties.producer_settings() == ProducerSettings()
-    assert properties.cluster_settings() == ClusterSettings()
-    assert properties.ignored == (name,)
-    assert [text.partition("; expected")[0] for text in properties.warnings] == [
-        f"{name} has no effect with this value"
-    ]
+def test_an_invalid_value_is_refused(name):
+    with pytest.raises(ConfigError, match=f"{name}: .*expected"):
+        ClientProperties({name: "sticky"})
 
 
 @pytest.mark.parametrize("simultaneous", [1, 2])

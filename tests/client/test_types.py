@@ -6,7 +6,7 @@ import re
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any, Generic, TypeVar, get_args, get_origin
+from typing import Any, TypeVar, get_args
 
 import pytest
 
@@ -146,19 +146,6 @@ def test_a_client_with_type_parameters_still_checks_its_arguments():
         TypeError, match="value_serializer has type str; expected a function or an instance of Prepared"
     ):
         Producer[str, int]("localhost:9092", value_serializer="json")
-
-
-@pytest.mark.parametrize("base", GENERIC_CLASSES, ids=lambda base: f"{base.__module__}.{base.__name__}")
-def test_a_subclass_may_name_generic_before_or_after_its_base(base):
-    class Before(Generic[T], base):
-        pass
-
-    class After(base, Generic[T]):
-        pass
-
-    for subclass in (Before, After):
-        assert subclass.__parameters__ == (T,)
-        assert (get_origin(subclass[int]), get_args(subclass[int])) == (subclass, (int,))
 
 
 @pytest.mark.parametrize("base", [Producer, Consumer, sync.Producer, sync.LazyProducer, sync.Consumer])

@@ -15,7 +15,7 @@ import pytest
 from ottla.client import Admin, GroupSettings, TopicPartition, sync
 from ottla.client.admin.groups import GroupDescription
 from ottla.client.group.offsets import OffsetAndMetadata
-from ottla.client.network.cluster import ClusterSettings
+from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.network.connection_settings import ConnectionSettings
 from tests.interop.brokers import Broker
 from tests.interop.clients.scripts import script_output

@@ -12,7 +12,8 @@ from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
 from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from ottla.security.sasl.jaas import format_jaas_config
 from ottla.security.sasl.scram import ScramClient
-from ottla.security.tls.certificates import LOCAL_HOSTS, create_authority, issue_certificate
+from ottla.security.tls.certificates import create_authority, issue_certificate
+from ottla.system.addresses import LOCAL_HOSTS
 
 PASSWORD = "hunter2-secret"
 CA = create_authority()

@@ -22,11 +22,12 @@ from ottla.config.values import ConfigError
 from ottla.engines.base import StartError
 from ottla.protocol.messages.api_versions import ApiVersionsRequest
 from ottla.protocol.messages.fetch import FetchResponse
-from ottla.security.tls.certificates import LOCAL_HOSTS, create_authority, issue_certificate
+from ottla.security.tls.certificates import create_authority, issue_certificate
 from ottla.security.tls.contexts import client_context
 from ottla.security.tls.names import distinguished_name
 from ottla.security.tls.principals import PrincipalMapper
 from ottla.security.tls.server import ServerTls
+from ottla.system.addresses import LOCAL_HOSTS
 from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import running_broker
 from tests.security.support import (

@@ -27,6 +27,7 @@ PUBLIC_MODULES: Final = (
     "ottla.acls",
     "ottla.errors",
     "ottla.model",
+    "ottla.times",
     "ottla.commitlog",
     "ottla.testing",
     "ottla.testing.cluster",
@@ -39,13 +40,13 @@ HEAD: Final = """\
 # Python API
 
 Each module has a page, which `make docs` generates from the docstrings. These pages define the public interface.
-Their names keep working in later releases, as do the public import paths of earlier releases. All else is internal.
+If a release changes any of it, the changelog gives the upgrade step. All else is internal.
 
 `ottla.errors` also has one exception class for each [error code](errors.md).
 """
 
 BY_NAME_ONLY: Final = ("ottla.testing.memory.", "ottla.testing.faults.FaultyFileSystem")
-"""These were released and keep working, but only Ottla's own tests need them."""
+"""These get no description, because only Ottla's own tests need them."""
 
 MAX_SIGNATURE_WIDTH: Final = 100
 

@@ -5,9 +5,8 @@ from __future__ import annotations
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any, Final, NoReturn
+from typing import Any, Final, Generic, NoReturn
 
-from ottla.client.runtime.generics import Generic
 from ottla.client.runtime.outage import Outage
 from ottla.client.runtime.type_variables import ReadT, SentT
 from ottla.records.record import Headers

@@ -7,8 +7,7 @@ from dataclasses import dataclass
 from ssl import SSLContext
 from typing import Any, Final
 
-from ottla.client.network.cluster import ClusterSettings
-from ottla.client.network.cluster_settings import TOOL_CALL_TIMEOUT_MS
+from ottla.client.network.cluster_settings import TOOL_CALL_TIMEOUT_MS, ClusterSettings
 from ottla.client.network.connection_settings import ConnectionSettings
 from ottla.client.registry.settings import RegistrySettings
 from ottla.web.logins import LoginListener

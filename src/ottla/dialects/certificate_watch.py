@@ -22,7 +22,7 @@ from ottla.security.tls.trial import find_defect, find_lost_trust, lacks_name
 TRIAL_SECONDS: Final = 60.0
 """How often an unchanged certificate is tried again, because the dates of its chain begin and end."""
 
-_log = logging.getLogger("ottla.security.tls.server")
+_log = logging.getLogger(__name__)
 
 
 class Audience(NamedTuple):

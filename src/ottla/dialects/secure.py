@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from ottla.dialects.tls import TlsDialect
     from ottla.security.tls.server import ServerTls
 
-_log = logging.getLogger("ottla.security.tls.server")
+_log = logging.getLogger(__name__)
 
 
 class SecureListeners:

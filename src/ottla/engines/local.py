@@ -68,7 +68,7 @@ if TYPE_CHECKING:
     from ottla.broker.adapters.jafka_topics import ByteLogs
     from ottla.storage.cleanup.size_cap import CapUsage
 
-_log = logging.getLogger("ottla.storage.kraft.log")
+_log = logging.getLogger(__name__)
 
 METADATA_FORMAT_LEVEL: Final = 33
 """The `metadata.version` of new directories: that of Kafka 4.4."""

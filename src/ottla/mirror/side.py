@@ -14,7 +14,7 @@ from ottla.client.admin.configs import ConfigEntry, ConfigResource
 from ottla.client.consumer.fetch_session import FetchPosition
 from ottla.client.consumer.single_fetch import records_of, send_fetch, without_session
 from ottla.client.errors import raise_error
-from ottla.client.network.cluster import ClusterSettings
+from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.network.connection import Connection
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.requests.chunks import chunks

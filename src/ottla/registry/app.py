@@ -16,8 +16,7 @@ from starlette.responses import Response
 from starlette.routing import Route, Router
 from starlette.types import Receive, Scope, Send
 
-from ottla.client.network.cluster import ClusterSettings
-from ottla.client.network.cluster_settings import TOOL_CALL_TIMEOUT_MS
+from ottla.client.network.cluster_settings import TOOL_CALL_TIMEOUT_MS, ClusterSettings
 from ottla.client.network.connection_settings import ConnectionSettings
 from ottla.clock import Clock, SystemClock
 from ottla.errors import KafkaError

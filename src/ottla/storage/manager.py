@@ -84,7 +84,7 @@ from ottla.storage.shutdown import prepare_close, shut_down
 if TYPE_CHECKING:
     from ottla.storage.cleanup.size_cap import CapUsage
 
-_log = logging.getLogger("ottla.storage.loader")  # this module's name is a released alias of that logger
+_log = logging.getLogger(__name__)
 
 READ_ERROR_SECONDS: Final = 300.0
 """How long a failed cold read stays reported. Probing a bad sector could block for seconds."""

@@ -18,7 +18,7 @@ from typing import Any, Final, Literal, get_args
 import pyarrow as pa
 
 from ottla.client.arguments.validation import conform, wrong_type
-from ottla.client.network.cluster import ClusterSettings
+from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.registry.client import RegistryClient
 from ottla.schemas.numerals import DECIMAL_MARKS
 from ottla.search.fetching import Ranges

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
-from ottla.client.network.cluster import ClusterSettings
+from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.security.sasl import SaslOAuthBearer, SaslPlain, SaslScram
 from ottla.errors import KafkaError, SaslAuthenticationFailed
 from ottla.system.addresses import format_address

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from ssl import SSLContext
 
-from ottla.client.network.cluster import ClusterSettings
+from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.system.addresses import format_address
 from ottla.web.link import ListenerTarget
 from ottla.web.logins import MECHANISMS, LoginListener

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.admin.loggers import ALIASES, MODULES, alter_logger_resources, alter_loggers, describe_loggers
+from ottla.broker.admin.loggers import MODULES, alter_logger_resources, alter_loggers, describe_loggers
 from ottla.broker.metadata.alter_configs import ConfigAlteration
 from ottla.config.alter import ConfigOperation
 from ottla.errors import InvalidConfig, InvalidRequest, KafkaError
@@ -50,13 +50,7 @@ def test_every_broker_module_with_a_logger_is_listed() -> None:
         if "getLogger(__name__)" in path.read_text(encoding="utf-8") and not of_others & set(path.parents)
     }
     names = [".".join(path.relative_to(SOURCE).with_suffix("").parts) for path in logging_files]
-    named_otherwise = [
-        "ottla.health",
-        "ottla.cluster.migrations",
-        "ottla.cluster.stalled_sessions",
-        "ottla.broker.unread.readers",
-    ]
-    assert sorted([*names, *named_otherwise]) == list(MODULES)
+    assert sorted([*names, "ottla.health"]) == list(MODULES)
 
 
 def test_a_module_that_is_not_loaded_has_its_logger(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -114,11 +108,3 @@ def test_duplicate_resources_and_other_broker_ids_get_invalid_request() -> None:
     assert [error and error.name for error in response] == ["INVALID_REQUEST"] * 3
     assert alter_logger_resources([ConfigAlteration(LOGGER, "+1", [("root", SET, "ERROR")])], 1) == [None]
     assert level("root") == "ERROR"
-
-
-def test_released_logger_names_control_the_moved_modules():
-    assert set(ALIASES.values()) <= set(MODULES)
-    alter_loggers([("ottla.storage.cleaner", SET, "TRACE")])
-    assert level("ottla.storage.cleaner") == level("ottla.storage.cleanup.cleaner") == "TRACE"
-    alter_loggers([("ottla.storage.cleaner", DELETE, None)])
-    assert level("ottla.storage.cleanup.cleaner") == level("root")

@@ -459,7 +459,7 @@ async def test_only_a_bug_ends_a_run_with_until_end_and_an_earlier_outage_does_n
         times.append(script.loop.now)
         raise ConnectionError if times[-1] - times[0] < 100 else error
 
-    caplog.set_level("ERROR", "ottla.client.consumer.dead_letter_writer")  # the simulation fails at a logged bug
+    caplog.set_level("ERROR", "ottla.client.worker.letters.writer")  # the simulation fails at a logged bug
     await write(script, b"")
     times = []
     async with processing(member(), handle, on_error=POLICY, until_end=until_end) as task:

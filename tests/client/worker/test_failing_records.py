@@ -65,7 +65,7 @@ def rare_fetches(monkeypatch):
 def lines(monkeypatch):
     """The log records about dead letters. The simulation keeps them from `caplog`."""
     handler = BufferingHandler(100)
-    monkeypatch.setattr(logging.getLogger("ottla.client.consumer.dead_letter_writer"), "handlers", [handler])
+    monkeypatch.setattr(logging.getLogger("ottla.client.worker.letters.writer"), "handlers", [handler])
     return handler.buffer
 
 
@@ -226,7 +226,7 @@ async def test_an_outage_of_the_brokers_or_the_registry_uses_up_no_attempt(scrip
 
 @staged
 async def test_a_bug_does_not_end_a_run_that_limits_the_attempts(script, caplog):
-    caplog.set_level("ERROR", "ottla.client.consumer.dead_letter_writer")  # the simulation fails at a logged bug
+    caplog.set_level("ERROR", "ottla.client.worker.letters.writer")  # the simulation fails at a logged bug
     await prepare(script, "process", 1)
     await run("process", lambda _: {}["url"], DeadLetters("dead", max_attempts=13))
     assert len(await dead_letters()) == 1

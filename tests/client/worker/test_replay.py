@@ -260,7 +260,7 @@ async def test_a_handler_that_commits_its_record_does_not_move_the_group_back(sc
 @pytest.mark.slow
 @staged
 async def test_an_outage_is_outlasted_and_a_bug_is_raised(script, caplog):
-    caplog.set_level("ERROR", "ottla.client.consumer.dead_letter_writer")  # the simulation fails at a logged bug
+    caplog.set_level("ERROR", "ottla.client.worker.letters.writer")  # the simulation fails at a logged bug
 
     def handle(record):
         if record.offset == 1:

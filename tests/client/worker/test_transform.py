@@ -27,7 +27,6 @@ from ottla.client.admin import ConfigResource
 from ottla.client.producer.outputs import OutputWriter
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.serializers import PreparedSerializer
-from ottla.client.worker.stage import late_changes
 from ottla.errors import (
     GroupAuthorizationFailed,
     InvalidRecord,
@@ -824,57 +823,6 @@ async def test_a_generators_own_error_comes_before_that_of_an_output(script, out
     producer = new_producer(script, value_serializer=json.dumps)
     await transform(script, handler, producer=producer, on_error=DeadLetters("dead", bad=BadOrder))
     assert await numbers("dead") == [0]
-
-
-def filled_in_late(record):
-    yield NewRecord("out", order := {"lines": []})
-    order["lines"].append(1)
-
-
-def reused_beyond_the_sample(record):
-    row = {}
-    for row["line"] in range(late_changes.WATCHED_OUTPUTS + 1):
-        yield NewRecord("out", row)
-
-
-class Invoice:
-    def __init__(self, prices):
-        self.prices = prices
-
-
-def referring_to_a_growing_table(record):
-    prices = {}
-    for sku in ("tea", "cake"):
-        prices[sku] = 350
-        yield NewRecord("out", {"invoice": Invoice(prices)})
-
-
-def without_repr(record):
-    yield NewRecord("out", type("Row", (dict,), {"__repr__": None})())
-
-
-@pytest.mark.parametrize(
-    ("handler", "warnings"),
-    [
-        (filled_in_late, 1),
-        (referring_to_a_growing_table, 0),
-        (states_of_one_dict, 0),
-        (reused_beyond_the_sample, 0),
-        (without_repr, 0),
-        (Batched(lambda records: (None for _ in records)), 0),
-        (Batched(filled_in_late, max_records=1), 0),
-    ],
-)
-@staged
-async def test_a_change_after_the_last_yield_draws_one_warning(script, handler, warnings):
-    def stamping(value):
-        value["sent"] = True
-        return json.dumps(value, default=str)
-
-    await prepare(script, 2)
-    await transform(script, handler, producer=new_producer(script, value_serializer=stamping))
-    assert ["after yielding it" in str(warning) for warning in script.warnings] == [True] * warnings
-    assert (await committed())[-1] == 2
 
 
 @pytest.mark.parametrize("arrivals", [1, 2])

@@ -11,7 +11,8 @@ from ottla.acls import Acl, Operation, Resource
 from ottla.client.config.properties import ClientProperties
 from ottla.client.sync import Admin
 from ottla.security.development import create_setup
-from ottla.security.tls.certificates import LOCAL_HOSTS, create_authority, issue_certificate
+from ottla.security.tls.certificates import create_authority, issue_certificate
+from ottla.system.addresses import LOCAL_HOSTS
 from tests.support.polling import wait_until
 from tests.support.ports import find_free_port
 from tests.support.process import OTTLA, command, refused, serving

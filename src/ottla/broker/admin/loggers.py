@@ -49,7 +49,7 @@ MODULES: Final = (
     "ottla.broker.transactions.shard",
     "ottla.broker.unread.backlogs",
     "ottla.broker.unread.losses",
-    "ottla.broker.unread.readers",
+    "ottla.broker.unread.searches",
     "ottla.cluster.control.leadership",
     "ottla.cluster.control.leases",
     "ottla.cluster.control.monitor",
@@ -65,10 +65,11 @@ MODULES: Final = (
     "ottla.cluster.data.retention",
     "ottla.cluster.data.size_cap",
     "ottla.cluster.data.tasks",
-    "ottla.cluster.migrations",
+    "ottla.cluster.database.migrations",
+    "ottla.cluster.database.stalled_sessions",
     "ottla.cluster.services",
-    "ottla.cluster.stalled_sessions",
     "ottla.commitlog",
+    "ottla.dialects.certificate_watch",
     "ottla.dialects.connection_gate",
     "ottla.dialects.jafka.conversation",
     "ottla.dialects.kafka.authentication",
@@ -79,9 +80,11 @@ MODULES: Final = (
     "ottla.dialects.lite.handlers",
     "ottla.dialects.peer_listener",
     "ottla.dialects.request_memory",
+    "ottla.dialects.secure",
     "ottla.dialects.stream",
     "ottla.dialects.tls",
     "ottla.engines.cluster",
+    "ottla.engines.local",
     "ottla.health",
     "ottla.security.sasl.jwks",
     "ottla.security.sasl.oauthbearer",
@@ -116,6 +119,7 @@ MODULES: Final = (
     "ottla.storage.log.tail",
     "ottla.storage.logdir.checkpointer",
     "ottla.storage.maintenance",
+    "ottla.storage.manager",
     "ottla.storage.partitions.creation",
     "ottla.storage.partitions.future_log",
     "ottla.storage.partitions.location",
@@ -127,38 +131,6 @@ MODULES: Final = (
     "ottla.web.link",
 )
 """The broker modules that have a logger, listed because some are imported lazily."""
-
-ALIASES: Final = {
-    "ottla.broker.groups.consumer_sessions": "ottla.broker.groups.consumer.service",
-    "ottla.broker.groups.coordinator": "ottla.broker.runtime.shards",
-    "ottla.broker.groups.modern.service": "ottla.broker.groups.member_log",
-    "ottla.broker.groups.rebalance": "ottla.broker.groups.classic.rebalance",
-    "ottla.broker.leadership": "ottla.cluster.control.leadership",
-    "ottla.broker.transactions.markers": "ottla.broker.runtime.shards",
-    "ottla.cluster.data.space": "ottla.cluster.data.size_cap",
-    "ottla.storage.checkpointing": "ottla.storage.logdir.checkpointer",
-    "ottla.storage.chores": "ottla.storage.maintenance",
-    "ottla.storage.cleaner": "ottla.storage.cleanup.cleaner",
-    "ottla.storage.failed_flush": "ottla.storage.flush.failure_marker",
-    "ottla.storage.flusher": "ottla.storage.flush.flusher",
-    "ottla.storage.future_log": "ottla.storage.partitions.future_log",
-    "ottla.storage.jafka_log": "ottla.storage.jafka.log",
-    "ottla.storage.jafka_logs": "ottla.storage.jafka.manager",
-    "ottla.storage.jafka_topic_log": "ottla.storage.jafka.topic_log",
-    "ottla.storage.log": "ottla.storage.log.partition_log",
-    "ottla.storage.log.recovery": "ottla.storage.log.loading",
-    "ottla.storage.making": "ottla.storage.partitions.creation",
-    "ottla.storage.manager": "ottla.storage.loader",
-    "ottla.storage.metadata_log": "ottla.storage.kraft.log",
-    "ottla.storage.moves": "ottla.storage.partitions.moves",
-    "ottla.storage.place_finder": "ottla.storage.partitions.location",
-    "ottla.storage.places": "ottla.storage.partitions.registry",
-    "ottla.storage.recoveries": "ottla.storage.loader",
-    "ottla.storage.recovery": "ottla.storage.log.loading",
-    "ottla.storage.swap": "ottla.storage.log.swap",
-    "ottla.storage.sweeper": "ottla.storage.cleanup.retention",
-}
-"""Released logger names of modules that have moved. They are accepted in requests, but not listed."""
 
 LEVELS: Final = {"TRACE": 5, "DEBUG": 10, "INFO": 20, "WARN": 30, "ERROR": 40, "FATAL": 50}
 """Kafka's names of levels, lowest first, and Python's numbers for them."""
@@ -177,8 +149,8 @@ def describe_loggers(keys: Collection[str] | None = None) -> list[DescribedSetti
             synonyms=(),
             documentation="",
         )
-        for name in (*_names(), *ALIASES)
-        if (name in keys if keys else name not in ALIASES)
+        for name in _names()
+        if not keys or name in keys
     ]
 
 
@@ -212,7 +184,7 @@ def alter_loggers(changes: Sequence[tuple[str, int, str | None]], *, validate_on
     for name, operation, value in changes:
         if value is None and operation != ConfigOperation.DELETE:
             raise InvalidRequest(f"{name} needs a level")
-    existing = {*_names(), *ALIASES}
+    existing = set(_names())
     levels = [(name, _new_level(name, operation, value, existing)) for name, operation, value in changes]
     if not validate_only:
         for name, level in levels:
@@ -242,7 +214,7 @@ def _names() -> Iterator[str]:
 
 
 def _logger(name: str) -> logging.Logger:
-    return logging.getLogger(OURS if name == ROOT else ALIASES.get(name, name))
+    return logging.getLogger(OURS if name == ROOT else name)
 
 
 def _level_name(level: int) -> str:

@@ -26,8 +26,7 @@ A review makes several calls, and begins none after `guard.REVIEW_SECONDS`. Keep
 one silent broker uses up a whole review.
 """
 
-# An earlier release logged these messages under this name, and operators may have configured it. So the name stays.
-_log = logging.getLogger("ottla.broker.unread.readers")
+_log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 

@@ -13,8 +13,7 @@ from ottla.cli.common.options import F, parse_settings, with_options
 from ottla.cli.common.output import describe_os_error, warn
 from ottla.client.config.profiles import read_profile
 from ottla.client.config.properties import ClientProperties
-from ottla.client.network.cluster import ClusterSettings
-from ottla.client.network.cluster_settings import TOOL_CALL_TIMEOUT_MS
+from ottla.client.network.cluster_settings import TOOL_CALL_TIMEOUT_MS, ClusterSettings
 from ottla.client.network.connection_settings import ConnectionSettings
 from ottla.config.properties import read_properties, syntax_warnings
 from ottla.config.values import ConfigError

@@ -25,7 +25,7 @@ from ottla.config.values import ConfigError
 from ottla.inputs.doubts import Refusal
 
 _SOURCES: Final = "ottla.property_sources"
-_REPORTED_BY_COMMANDS: Final = ("ottla.client.properties", "ottla.client.producer.router")
+_REPORTED_BY_COMMANDS: Final = ("ottla.client.config.properties", "ottla.client.producer.router")
 """Loggers whose warnings the commands word themselves: unused properties, and timestamps in seconds."""
 _COMMON_FLAGS: Final = {
     "bootstrap": "bootstrap.servers",

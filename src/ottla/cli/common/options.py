@@ -17,7 +17,7 @@ from ottla.inputs import times
 from ottla.inputs.doubts import Doubt, Doubts, Refusal, doubt
 
 if TYPE_CHECKING:
-    from ottla.client.network.cluster import ClusterSettings
+    from ottla.client.network.cluster_settings import ClusterSettings
     from ottla.client.producer.producer import ProducerSettings
     from ottla.client.requests.positions import Position, Use
 

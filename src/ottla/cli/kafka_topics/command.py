@@ -30,7 +30,7 @@ from ottla.client.admin.rules import check_group_names
 from ottla.client.config.profiles import read_profile
 from ottla.client.config.properties import ClientProperties
 from ottla.client.errors import ClusterUnreachable, ConnectionLost, raise_error
-from ottla.client.network.cluster import ClusterSettings
+from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.network.connection_settings import ConnectionSettings
 from ottla.client.network.metadata import TopicInfo
 from ottla.config.properties import read_properties

@@ -119,6 +119,7 @@ class _Parser(argparse.ArgumentParser):
 def serve_parser() -> argparse.ArgumentParser:
     """Return the argument parser of `ottla serve`."""
     parser = _Parser(
+        allow_abbrev=False,
         prog="ottla serve",
         description=DESCRIPTION,
         epilog=EXAMPLES,
@@ -187,11 +188,6 @@ def serve_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--registry-client-config", metavar="FILE", help="the registry's own client properties, for a secured cluster"
     )
-    # Scripts may use these abbreviations. Each was unique in a release, and newer options would make it ambiguous.
-    parser.add_argument("--h", "--he", dest="help", action="help", help=argparse.SUPPRESS)
-    parser.add_argument("--ht", "--htt", dest="http", help=argparse.SUPPRESS)
-    parser.add_argument("--l", dest="listen", help=argparse.SUPPRESS)
-    parser.add_argument("--r", "--re", dest="read_only", type=parse_read_only, help=argparse.SUPPRESS)
     return parser
 
 

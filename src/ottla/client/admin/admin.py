@@ -27,7 +27,8 @@ from ottla.client.admin.controller import ask_controller, known_node, named_erro
 from ottla.client.arguments.forms import IsolationLevelLike, warn_of_doubtful_time
 from ottla.client.arguments.validation import check_fields, checked_arguments
 from ottla.client.errors import raise_error
-from ottla.client.network.cluster import Cluster, ClusterSettings
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.network.connection import Connection
 from ottla.client.network.metadata import BrokerAddress, TopicInfo, topic_info
 from ottla.client.requests.leaders import call_leaders

@@ -15,7 +15,7 @@ from ottla.inputs.times import MAX_TIMESTAMP_MS, ExactTime, doubt_about
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Headers
 
-_log = client_logger("ottla.client.arguments")
+_log = client_logger(__name__)
 
 Topics: TypeAlias = str | Collection[str]
 Partitions: TypeAlias = TopicPartition | Collection[TopicPartition]

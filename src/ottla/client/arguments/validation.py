@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import fields
 from enum import Enum
 from functools import cache, partial, wraps
-from numbers import Number, Real
+from numbers import Real
 from types import FunctionType, MethodDescriptorType, NoneType, SimpleNamespace, UnionType
 from typing import Annotated, Any, Final, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 
@@ -33,8 +33,6 @@ NON_NEGATIVE: Final = (0, INT64_MAX)
 POSITIVE: Final = (1, INT64_MAX)
 NON_NEGATIVE_INT32: Final = (0, INT32_MAX)
 POSITIVE_INT32: Final = (1, INT32_MAX)
-
-_TRUTH_VALUES: Final = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False, "": False}
 
 
 def wrong_type(name: str, value: object, expected: str) -> TypeError:
@@ -89,13 +87,13 @@ def check_fields(instance: Any) -> None:
 def check_settings(settings: Any, **limits: tuple[int, int]) -> None:
     """Like `check_fields`, with inclusive limits for sizes and durations.
 
-    For those, None stands for the default, and infinity or a float beyond 64 bits for the upper limit.
+    For those, infinity or a float beyond 64 bits stands for the upper limit.
     """
     for field in fields(settings):
         value = getattr(settings, field.name)
         if field.name in limits and value is not field.default:
             low, high = limits[field.name]
-            value = _number(field.name, field.default if value is None else value)
+            value = _number(field.name, value)
             if isinstance(value, float) and value > INT64_MAX:
                 value = high
             if not low <= value <= high:
@@ -193,7 +191,7 @@ def _class_converter(cls: Any) -> Converter:
         converters = {field: _declared(cls.__module__, hints[field], defaults.get(field)) for field in cls._fields}
         return partial(_named_tuple, cls, converters)
     if hasattr(cls, "__dataclass_fields__"):
-        return partial(_dataclass, cls)
+        return partial(_instance, cls, ())
     methods = [name for name, member in vars(cls).items() if isinstance(member, FunctionType | MethodDescriptorType)]
     interface = [name for name in methods if name == "__call__" or name[0] != "_"]
     return partial(_instance, cls, interface)
@@ -203,9 +201,7 @@ def _class_converter(cls: Any) -> Converter:
 
 
 def _boolean(name: str, value: object) -> bool:
-    if isinstance(value, str):  # as from an environment variable
-        value = _TRUTH_VALUES.get(value.lower(), value)
-    if not hasattr(value, "__bool__"):  # any other text or list would count as true
+    if not hasattr(value, "__bool__"):  # any text or list would count as true
         raise wrong_type(name, value, "True or False")
     return bool(value)
 
@@ -221,11 +217,11 @@ def _integer(name: str, value: Any) -> int:
 
 
 def _number(name: str, value: Any) -> Any:
-    if not (isinstance(value, Number) and hasattr(value, "__float__")):
+    if not isinstance(value, Real):
         raise wrong_type(name, value, "a number")
     if math.isnan(value):
         raise ValueError(f"{name} is NaN; expected a number")
-    return value if isinstance(value, Real) else float(value)  # a Decimal does not mix with floats
+    return value
 
 
 def _text(name: str, value: object) -> str:
@@ -279,12 +275,6 @@ def _named_tuple(cls: Any, converters: Mapping[str, Converter], name: str, value
     return cls(*[convert(f"{field} of {name}", item) for (field, convert), item in pairs])
 
 
-def _dataclass(cls: Any, name: str, value: object) -> object:
-    if isinstance(value, cls | type) or not all(hasattr(value, field.name) for field in fields(cls)):
-        return _instance(cls, (), name, value)
-    return cls(**{field.name: getattr(value, field.name) for field in fields(cls)})
-
-
 def _instance(cls: type, interface: Collection[str], name: str, value: object) -> object:
     """Accept an instance, or a duck-typed object that has a method of `interface`."""
     if cls in value.__class__.__mro__:
@@ -314,8 +304,6 @@ def _refuse_properties(bootstrap: Mapping[object, object]) -> None:
 
 
 def _mapping(convert_key: Converter, convert_value: Converter, name: str, value: Any) -> dict[object, object]:
-    if isinstance(value, list | tuple) and not value:
-        return {}
     if not hasattr(value, "items"):
         raise wrong_type(name, value, "a dict")
     key_name = f"a key of {name}"

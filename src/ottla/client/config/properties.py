@@ -46,16 +46,12 @@ Parser = Callable[[str], object]
 
 
 class Property(NamedTuple):
-    """One property. `field` defaults to the name with underscores; `aliases` are librdkafka's names for it.
-
-    An invalid value of one that `is_lenient` is ignored with a warning, since released programs may contain any value.
-    """
+    """One property. `field` defaults to the name with underscores; `aliases` are librdkafka's names for it."""
 
     section: Section
     parse: Parser
     field: str | None = None
     aliases: tuple[str, ...] = ()
-    is_lenient: bool = False
 
 
 def _integer(minimum: int = 0, maximum: int = INT32_MAX, *, unit: int = 1) -> Parser:
@@ -182,10 +178,10 @@ _KAFKA_PROPERTIES: Final[Mapping[str, Property]] = {
     "client.dns.lookup": Property("client", str),
     "config.providers": Property("client", str),
     "client.id": Property("connection", str),
-    "connections.max.idle.ms": Property("connection", _IDLE_MS, is_lenient=True),
+    "connections.max.idle.ms": Property("connection", _IDLE_MS),
     "request.timeout.ms": Property("connection", _integer(1), aliases=("socket.timeout.ms",)),
     "socket.connection.setup.timeout.ms": Property("connection", _integer(1), "connect_timeout_ms"),
-    "socket.keepalive.enable": Property("connection", _BOOLEAN, is_lenient=True),
+    "socket.keepalive.enable": Property("connection", _BOOLEAN),
     "allow.auto.create.topics": Property("cluster", _BOOLEAN),
     "default.api.timeout.ms": Property("cluster", _integer(), "api_timeout_ms"),
     "metadata.max.age.ms": Property("cluster", _integer(1, INT64_MAX)),
@@ -214,7 +210,7 @@ _KAFKA_PROPERTIES: Final[Mapping[str, Property]] = {
     "max.block.ms": Property("producer", _integer(0, INT64_MAX)),
     "max.in.flight.requests.per.connection": Property("producer", _integer(1), "max_in_flight", ("max.in.flight",)),
     "max.request.size": Property("producer", _integer(1), aliases=("message.max.bytes",)),
-    "partitioner": Property("producer", _choice(*KEY_PLACEMENTS), is_lenient=True),
+    "partitioner": Property("producer", _choice(*KEY_PLACEMENTS)),
     "transactional.id": Property("producer", lambda text: text or None),
     "transaction.timeout.ms": Property("producer", _integer(1)),
     "auto.offset.reset": Property("fetch", _offset_reset),
@@ -266,7 +262,7 @@ PROPERTIES: Final[Mapping[str, Property]] = {
 
 _ALIASES: Final = {alias: name for name, row in PROPERTIES.items() for alias in row.aliases}
 
-_log = logging.getLogger("ottla.client.properties")
+_log = logging.getLogger(__name__)
 
 
 def canonical_name(name: str) -> str:
@@ -341,19 +337,16 @@ class ClientProperties:
         if protocol := _named_protocol(texts):  # the address may have been a placeholder
             texts.setdefault("security.protocol", protocol)
         self._values: dict[str, Any] = {}
-        invalid: dict[str, str] = {}
         for name in filter(PROPERTIES.__contains__, texts):
             try:
                 self._values[name] = PROPERTIES[name].parse(texts[name])
             except ValueError as error:
-                if not PROPERTIES[name].is_lenient:
-                    raise ConfigError(f"{name}: {error}") from None
-                invalid[name] = f"with this value; {error}"
+                raise ConfigError(f"{name}: {error}") from None
         self.ignored = tuple(name for name in texts if name not in self._values or why_unused(name, texts))
         self.warnings = [
             f"{name} has no effect {reason}"
             for name in texts
-            if name in PROPERTIES and (reason := invalid.get(name) or why_unused(name, texts))
+            if name in PROPERTIES and (reason := why_unused(name, texts))
         ]
         if protocol and protocol != texts["security.protocol"].upper():
             self.warnings.append(f"{protocol}:// has no effect with security.protocol={texts['security.protocol']}")

@@ -32,7 +32,7 @@ from ottla.errors import (
 )
 from ottla.model import NO_OFFSET, TopicPartition
 
-_log = client_logger("ottla.client.consumer.commits")
+_log = client_logger(__name__)
 
 
 class HoldBack:

@@ -34,7 +34,7 @@ from ottla.errors import (
 )
 from ottla.model import TopicPartition
 
-_log = client_logger("ottla.client.consumer.commits")
+_log = client_logger(__name__)
 
 STALE_EPOCH_ATTEMPTS = 10
 """A commit is retried if the member's epoch or generation advances while it is in flight."""

@@ -22,7 +22,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, Self, overload
 
 from ottla.client.arguments.forms import (
     IsolationLevelLike,
@@ -40,11 +40,10 @@ from ottla.client.consumer.records import ConsumerBatch, ConsumerRecord
 from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata, with_metadata
-from ottla.client.network.cluster import ClusterSettings
+from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.producer.new_record import Outputs
 from ottla.client.producer.producer import Producer
 from ottla.client.requests.list_offsets import OffsetAndTimestamp, require_offsets
-from ottla.client.runtime.generics import Generic
 from ottla.client.runtime.type_variables import NewKeyT, NewValueT, ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.client.worker.batched import Batched
@@ -107,11 +106,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             clock=clock,
             on_retry=on_retry,
         )
-        # Add no attribute to this class; put new state in the core. Applications subclass `Consumer`, and a new name
-        # such as `_core` could collide with one of theirs. Python mangles `__core`, so that name cannot collide. The
-        # five names below it are safe as long as they stay the same, because any subclass that works avoids them.
-        self.__core = core
-        # Despite its name, this always exists. It runs `process`, `transform` and `replay`, and closes the consumer.
+        self._core = core
+        # This runs `process`, `transform` and `replay`, and closes the consumer.
         self._running_call = ConsumerCalls(core, self, self._letter_reader)
         # These shortcuts save a lookup in the methods that run for each record.
         self._cluster = core.cluster
@@ -178,7 +174,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             KafkaError: The committed offsets could not be fetched.
             ValueError: The consumer is subscribed.
         """
-        await self.__core.assign(partitions, resume)
+        await self._core.assign(partitions, resume)
 
     async def assign_topics(self, *topics: Topics, resume: bool | None = None) -> None:
         """Assign all current partitions of some topics.
@@ -229,11 +225,11 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             ValueError: There is no group, neither topic nor pattern, an illegal name, or an invalid pattern.
         """
-        await self.__core.subscribe(topics, pattern, listener or RebalanceListener())
+        await self._core.subscribe(topics, pattern, listener or RebalanceListener())
 
     async def unsubscribe(self) -> None:
         """Auto-commit as `close` does, leave the group and drop all partitions. Pending polls raise `NotAssigned`."""
-        await self.__core.unsubscribe()
+        await self._core.unsubscribe()
 
     async def commit(self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata] | None = None) -> None:
         """Commit offsets for the group.
@@ -247,10 +243,10 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             KafkaError: The coordinator rejected an offset.
             ValueError: The consumer has no group.
         """
-        self.__core.require_group()
+        self._core.require_group()
         if self._running_call.is_in_replay:  # the offset of a letter's record would move the group back
             return
-        await self.__core.commit(None if offsets is None else with_metadata(offsets))
+        await self._core.commit(None if offsets is None else with_metadata(offsets))
 
     def group_metadata(self) -> GroupMetadata:
         """Identify this consumer for `Producer.send_offsets_to_transaction`.
@@ -263,7 +259,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         """
         if self._running_call.is_in_replay:
             raise ValueError("a handler of `replay` cannot commit offsets, since that would move the group back")
-        commits = self.__core.require_group().commits
+        commits = self._core.require_group().commits
         commits.leave_to_transactions()
         return commits.metadata()
 
@@ -276,7 +272,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             KafkaError: The offsets could not be fetched.
             ValueError: The consumer has no group.
         """
-        await self.__core.seek_to_committed()
+        await self._core.seek_to_committed()
 
     async def committed(self, *partitions: Partitions) -> Mapping[TopicPartition, OffsetAndMetadata]:
         """Fetch the group's committed offsets, waiting for pending transactional commits.
@@ -294,7 +290,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         wanted = flatten_partitions(partitions)
         if partitions and not wanted:  # an empty list means no partition, but no argument means all
             return {}
-        return await self.__core.require_group().committed_for_application(wanted)
+        return await self._core.require_group().committed_for_application(wanted)
 
     # ---- positions
 
@@ -309,7 +305,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             NotAssigned: The partition is not assigned.
             OffsetOutOfRange: The offset is negative.
         """
-        self.__core.seek(partition, offset)
+        self._core.seek(partition, offset)
 
     def seek_to_beginning(self, *partitions: Partitions) -> None:
         """Seek to the first record.
@@ -320,7 +316,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             NotAssigned: A partition is not assigned.
         """
-        self.__core.seek_to_time(partitions, EARLIEST_TIMESTAMP)
+        self._core.seek_to_time(partitions, EARLIEST_TIMESTAMP)
 
     def seek_to_end(self, *partitions: Partitions) -> None:
         """Seek past the last record.
@@ -334,7 +330,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             NotAssigned: A partition is not assigned.
         """
-        self.__core.seek_to_time(partitions, LATEST_TIMESTAMP)
+        self._core.seek_to_time(partitions, LATEST_TIMESTAMP)
 
     def seek_to_time(self, timestamp_ms: int, *partitions: Partitions) -> None:
         """Seek to the first record at or after a time, or to the end if there is none.
@@ -349,7 +345,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             NotAssigned: A partition is not assigned.
         """
         warn_of_doubtful_time([timestamp_ms])
-        self.__core.seek_to_time(partitions, timestamp_ms)
+        self._core.seek_to_time(partitions, timestamp_ms)
 
     @hot_path
     async def position(self, partition: TopicPartition) -> int:
@@ -365,9 +361,9 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             NotAssigned: The partition is not assigned.
             KafkaError: The lookup failed.
         """
-        position = self.__core.known_position(partition)
+        position = self._core.known_position(partition)
         if position is None:
-            position = await self.__core.wait_for_position(partition)
+            position = await self._core.wait_for_position(partition)
         return position
 
     @hot_path
@@ -383,7 +379,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             NotAssigned: The partition is not assigned.
         """
-        return self.__core.known_position(partition)
+        return self._core.known_position(partition)
 
     async def beginning_offsets(self, partitions: Iterable[TopicPartition]) -> Mapping[TopicPartition, int]:
         """Look up log start offsets.
@@ -428,12 +424,12 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             KafkaError: A lookup failed.
         """
         warn_of_doubtful_time(timestamps_ms.values())
-        results = await require_offsets(self._cluster, timestamps_ms, self.__core.settings.isolation_level)
+        results = await require_offsets(self._cluster, timestamps_ms, self._core.settings.isolation_level)
         return {partition: result if result.offset >= 0 else None for partition, result in results.items()}
 
     async def _offsets_at(self, partitions: Iterable[TopicPartition], timestamp_ms: int) -> dict[TopicPartition, int]:
         requested = dict.fromkeys(partitions, timestamp_ms)
-        results = await require_offsets(self._cluster, requested, self.__core.settings.isolation_level)
+        results = await require_offsets(self._cluster, requested, self._core.settings.isolation_level)
         return {partition: result.offset for partition, result in results.items()}
 
     # ---- pausing and lag
@@ -447,7 +443,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             NotAssigned: A partition is not assigned.
         """
-        self.__core.pause(partitions)
+        self._core.pause(partitions)
 
     def resume(self, *partitions: Partitions) -> None:
         """Resume paused partitions.
@@ -458,12 +454,12 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             NotAssigned: A partition is not assigned.
         """
-        self.__core.resume(partitions)
+        self._core.resume(partitions)
 
     @property
     def paused(self) -> Sequence[TopicPartition]:
         """The paused partitions."""
-        return self.__core.paused()
+        return self._core.paused()
 
     @hot_path
     def high_watermark(self, partition: TopicPartition) -> int | None:
@@ -500,7 +496,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             NotAssigned: The partition is not assigned.
         """
-        return self.__core.lag(partition)
+        return self._core.lag(partition)
 
     def status(self) -> ConsumerStatus:
         """Describe the consumer for a health check or for metrics, without sending a request.
@@ -510,7 +506,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             progress in each partition.
         """
         self._cluster.check_loop()
-        core, now = self.__core, asyncio.get_running_loop().time()
+        core, now = self._core, asyncio.get_running_loop().time()
 
         def since(time: float | None) -> float | None:
             return None if time is None else now - time
@@ -709,7 +705,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         """Return a consumer like this one that has no group, creates no topic, and starts at the beginning."""
         from ottla.client.worker.replay import Reader
 
-        core = self.__core
+        core = self._core
         consumer = Consumer(
             core.bootstrap,
             settings=_with_overrides(core.settings, "earliest", isolation_level),

@@ -47,7 +47,8 @@ from ottla.client.consumer.subscription import NO_FINISHED_LIST, PartitionState,
 from ottla.client.errors import ClientClosed
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.group.offsets import OffsetAndMetadata, topic_id_of
-from ottla.client.network.cluster import Cluster, ClusterSettings
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.serializers import Deserializer, PreparedDeserializer
 from ottla.clock import Clock, SystemClock
 from ottla.config.offset_reset import NO_RESET, OffsetReset

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Generic, NamedTuple
 
-from ottla.client.runtime.generics import generic_tuple
 from ottla.client.runtime.type_variables import ReadKeyT, ReadValueT
 from ottla.model import TopicPartition
 from ottla.records.record import Headers, Record
@@ -15,7 +14,6 @@ new_tuple: Final = tuple.__new__
 """Bypasses a named tuple's constructor, which is a Python function and takes twice as long."""
 
 
-@generic_tuple
 class ConsumerRecord(NamedTuple, Generic[ReadKeyT, ReadValueT]):
     """One record; `key` and `value` are bytes or None unless the consumer has deserializers.
 

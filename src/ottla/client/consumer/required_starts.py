@@ -28,7 +28,7 @@ from ottla.protocol.messages.describe_configs import (
     DescribeConfigsResponse,
 )
 
-_log = client_logger("ottla.client.consumer.group_consumer")
+_log = client_logger(__name__)
 
 COORDINATOR_SECONDS: Final = 5.0
 """How long a reset waits for the coordinator. The other lookups at the same leader wait too."""

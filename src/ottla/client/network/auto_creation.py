@@ -33,7 +33,7 @@ from ottla.protocol.messages.describe_configs import (
 )
 from ottla.protocol.messages.metadata import MetadataResponse
 
-_log = client_logger("ottla.client.cluster")
+_log = client_logger(__name__)
 
 BROKER_RESOURCE: Final = 4
 DEFAULT_SOURCE: Final = 5

@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 
 from ottla.client.errors import ClusterUnreachable
 from ottla.client.network.auto_creation import AutoCreation
-from ottla.client.network.cluster_settings import ClusterSettings as ClusterSettings  # noqa: PLC0414  (a released import path)
+from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.network.connection import Connection
 from ottla.client.network.lifetime import Lifetime, mark_seen
 from ottla.client.network.metadata import (
@@ -61,7 +61,7 @@ USUAL_REPEATS: Final = 3
 RELIABLE_EPOCHS_FROM: Final = 9
 """Brokers with an older version of Metadata may report stale leader epochs, so the Java client discards them too."""
 
-_log = client_logger("ottla.client.cluster")
+_log = client_logger(__name__)
 
 
 class Cluster:

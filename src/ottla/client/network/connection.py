@@ -52,7 +52,7 @@ _KEEPALIVE_SECONDS: Final = 60
 _LONG_THROTTLE_SECONDS: Final = 120
 """No time limit ends a call while it is throttled, so a longer throttle would look like a hang unless it is logged."""
 
-_log = client_logger("ottla.client.connection")
+_log = client_logger(__name__)
 
 M = TypeVar("M", bound=Message)
 

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from ottla.model import NO_LEADER_EPOCH, TopicId, TopicPartition
 from ottla.protocol.messages.metadata import MetadataResponse, MetadataResponseTopic
-from ottla.system.addresses import format_address as format_address  # noqa: PLC0414  (a released import path)
+from ottla.system.addresses import format_address
 
 DEFAULT_PORT: Final = 9092
 

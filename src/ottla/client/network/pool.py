@@ -36,7 +36,7 @@ USE_BOOTSTRAP_ADVICE: Final = (
     "for a forwarded or remapped port, pass --use-bootstrap-address or set ClusterSettings.use_bootstrap_address"
 )
 
-_log = client_logger("ottla.client.cluster")
+_log = client_logger(__name__)
 
 
 class ConnectionPool:

@@ -26,7 +26,7 @@ _OPTIONS: Final = ("check_hostname", "verify_mode", "verify_flags", "options", "
 
 Build = Callable[[Mapping[str, str]], ssl.SSLContext]
 
-_log = client_logger("ottla.client.security.renewal")
+_log = client_logger(__name__)
 
 
 class _Renewal:

@@ -17,7 +17,7 @@ T = TypeVar("T")
 NOTICE_SECONDS: Final = 3.0
 """A shorter wait passes without a notice."""
 
-_log = client_logger("ottla.client.wait_notice")
+_log = client_logger(__name__)
 
 
 def is_interruption(error: BaseException | None) -> bool:

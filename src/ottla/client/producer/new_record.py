@@ -6,11 +6,9 @@ from collections.abc import Iterable
 from typing import Generic, NamedTuple
 
 from ottla.client.arguments.forms import HeadersLike
-from ottla.client.runtime.generics import generic_tuple
 from ottla.client.runtime.type_variables import NewKeyT, NewValueT
 
 
-@generic_tuple
 class NewRecord(NamedTuple, Generic[NewKeyT, NewValueT]):
     """A record to write, with the arguments of `Producer.send`. The producer's serializers convert its key and value.
 

@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from types import MappingProxyType, TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, Self, cast
 
 from ottla.client.arguments.forms import HeadersLike
 from ottla.client.arguments.validation import (
@@ -30,7 +30,8 @@ from ottla.client.arguments.validation import (
 )
 from ottla.client.errors import BufferFull, ClientClosed
 from ottla.client.group.offsets import GroupMetadata, OffsetAndMetadata
-from ottla.client.network.cluster import Cluster, ClusterSettings
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.network.time_limits import CLEANUP_SECONDS
 from ottla.client.network.wait_notice import WaitNotice
 from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS, Partitioner
@@ -44,7 +45,6 @@ from ottla.client.producer.sender import Sender, SenderSettings
 from ottla.client.producer.serializing import TopicSerializers, split
 from ottla.client.runtime.at_exit import OpenProducer, exit_flush
 from ottla.client.runtime.foreign_errors import add_note
-from ottla.client.runtime.generics import Generic
 from ottla.client.runtime.logs import client_logger, records_text
 from ottla.client.runtime.type_variables import SentKeyT, SentValueT
 from ottla.client.serializers import AnySerializer

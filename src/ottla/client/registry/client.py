@@ -8,7 +8,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 from urllib.parse import quote, urlsplit
-from weakref import WeakValueDictionary
+from weakref import WeakSet
 
 from ottla.client.arguments.validation import checked_arguments, conform
 from ottla.client.registry.cache import Cache
@@ -29,8 +29,7 @@ PAGE_SIZE: Final = 1_000
 T = TypeVar("T")
 ReadySchema = tuple[Schema, ParsedSchema]
 
-_clients: WeakValueDictionary[int, RegistryClient] = WeakValueDictionary()
-"""By `id`, since a subclass may be unhashable."""
+_clients: WeakSet[RegistryClient] = WeakSet()
 
 
 @checked_arguments
@@ -67,7 +66,7 @@ class RegistryClient:
         self._transport = Transport(endpoints, self.settings)
         self._schemas: Cache[tuple[int | str, str | None], Schema] = Cache(self.settings.cache_capacity)
         self._parsed: Cache[tuple[Schema, str, bool], tuple[Source, ParsedSchema]] = Cache(self.settings.cache_capacity)
-        _clients[id(self)] = self
+        _clients.add(self)
 
     def __repr__(self) -> str:
         return f"RegistryClient({self.url!r})"
@@ -409,7 +408,7 @@ async def unless_missing(request: Awaitable[T]) -> T | None:
 def note_reset(url: str) -> None:
     """Make this process's clients and serializers forget the ids of a test broker's registry, which reuses them."""
     port = urlsplit(url).port
-    for client in list(_clients.values()):
+    for client in list(_clients):
         first = urlsplit(client.url.partition(",")[0])
         if first.port == port and first.hostname in ("127.0.0.1", "localhost"):
             client.clear_cache()

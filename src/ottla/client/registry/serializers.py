@@ -234,10 +234,7 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
             first = next(iter(encodings.values()))
             return _EncodingByModel(first.subject, first.schema_id, first.schema, first.encode, self._writer, encodings)
         subject = self._subject or await self._subject_for(topic, is_key)
-        return await self._encodings.load((subject, self._count_resets()), partial(self._load_or_restore, subject))
-
-    def _count_resets(self) -> int:
-        return self._registry._resets if hasattr(self, "_registry") else 0  # a test's fake may skip the constructor
+        return await self._encodings.load((subject, self._registry._resets), partial(self._load_or_restore, subject))
 
     async def _load_or_restore(self, subject: str) -> Encoding:
         """If a test broker's reset has removed a schema that was only looked up, register it again."""
@@ -245,7 +242,7 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
             encoding = await self._load(subject)
         except RegistryError as error:
             earlier = self._latest.get(subject)
-            if earlier is None or not error.is_not_found or not self._count_resets():
+            if earlier is None or not error.is_not_found or not self._registry._resets:
                 raise
             encoding = replace(earlier, schema_id=await self._registry.register(subject, earlier.schema))
         self._latest.put(subject, encoding)
@@ -452,7 +449,7 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
             self._decoders.put(schema_id, self._decoder(schema.type, parsed))
 
     def _latest_failure(self) -> Outage | None:
-        return self._registry._transport.latest_failure if hasattr(self, "_registry") else None
+        return self._registry._transport.latest_failure
 
     def _follow_resets(self) -> None:
         if self._resets != self._registry._resets:

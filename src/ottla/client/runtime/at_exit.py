@@ -34,7 +34,7 @@ from ottla.client.runtime.loop_thread import shared_loop
 from ottla.errors import KafkaError
 from ottla.system.system import ProcessMarker, mark_process
 
-_log = client_logger("ottla.client.producer.producer")
+_log = client_logger(__name__)
 
 
 @dataclass(eq=False)

@@ -31,7 +31,7 @@ RECHECK_SECONDS: Final = 0.5
 """Limits the delay of a signal that does not interrupt the wait, such as one delivered to another thread."""
 SELECT_SECONDS: Final = 0.001
 
-_log = client_logger("ottla.client.loop_thread")
+_log = client_logger(__name__)
 
 
 class _ThreadSelector:

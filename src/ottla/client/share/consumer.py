@@ -15,16 +15,16 @@ import sys
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Generic, Self
 
 from ottla.client.arguments.forms import Topics, poll_timeout_ms, subscribed_topics
 from ottla.client.arguments.validation import checked_arguments, conform, hot_path, wrong_type
 from ottla.client.consumer.deserializing import Deserializers, Preparations, plain_deserializers
 from ottla.client.consumer.status import ConsumerPartitionStatus, ConsumerStatus
 from ottla.client.errors import ClientClosed, LockLost, NotAssigned
-from ottla.client.network.cluster import Cluster, ClusterSettings
+from ottla.client.network.cluster import Cluster
+from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.producer.producer import Producer
-from ottla.client.runtime.generics import Generic
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.type_variables import ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer, PreparedDeserializer

@@ -8,7 +8,6 @@ from typing import Any, Generic, NamedTuple, cast
 from ottla.client.consumer.deserializing import Deserializers
 from ottla.client.consumer.records import new_tuple
 from ottla.client.runtime.foreign_errors import add_note
-from ottla.client.runtime.generics import generic_tuple
 from ottla.client.runtime.type_variables import ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer
 from ottla.errors import KafkaError
@@ -18,7 +17,6 @@ from ottla.records.reading import RecordReader, split_readable
 from ottla.records.record import Headers
 
 
-@generic_tuple
 class ShareRecord(NamedTuple, Generic[ReadKeyT, ReadValueT]):
     """A `ConsumerRecord` with its `delivery_count`, which is 1 on the first attempt."""
 

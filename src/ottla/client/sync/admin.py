@@ -17,7 +17,7 @@ from ottla.client.admin.tokens import Tokens
 from ottla.client.admin.transactions import Transactions
 from ottla.client.admin.users import Users
 from ottla.client.arguments.validation import checked_arguments
-from ottla.client.network.cluster import ClusterSettings
+from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.runtime.loop_thread import LoopThread, shared_loop
 from ottla.client.sync.base import Client, Facade, blocking, opened
 from ottla.errors import KafkaError

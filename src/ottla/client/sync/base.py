@@ -8,10 +8,9 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from functools import partial, wraps
 from types import TracebackType
-from typing import Any, Concatenate, Final, NoReturn, ParamSpec, Self, TypeVar, overload
+from typing import Any, Concatenate, Final, Generic, NoReturn, ParamSpec, Self, TypeVar, overload
 
 from ottla.client.arguments.validation import hot_path
-from ottla.client.runtime.generics import Generic
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.loop_thread import LoopThread
 from ottla.system.timeouts import timeout_after

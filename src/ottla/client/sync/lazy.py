@@ -18,7 +18,7 @@ from types import TracebackType
 from typing import Any, Final
 
 from ottla.client.arguments.validation import checked_arguments
-from ottla.client.network.cluster import ClusterSettings
+from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.partitioner import Partitioner
 from ottla.client.producer.delivery import Written
 from ottla.client.producer.producer import ProducerSettings

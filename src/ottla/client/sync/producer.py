@@ -9,12 +9,12 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from types import TracebackType
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from ottla.client.arguments.forms import HeadersLike, as_headers, poll_timeout_ms
 from ottla.client.arguments.validation import check_callback, checked_arguments, conform, hot_path, wrong_type
 from ottla.client.errors import ClientClosed
-from ottla.client.network.cluster import ClusterSettings
+from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.network.time_limits import CLEANUP_SECONDS
 from ottla.client.partitioner import Partitioner
 from ottla.client.producer import producer as async_producer
@@ -24,7 +24,6 @@ from ottla.client.producer.queueing import QueueingProducer
 from ottla.client.producer.router import OutgoingRecord
 from ottla.client.producer.serializing import Serialized
 from ottla.client.runtime.at_exit import exit_flush
-from ottla.client.runtime.generics import Generic
 from ottla.client.runtime.loop_thread import LoopThread, shared_loop
 from ottla.client.runtime.type_variables import SentKeyT, SentValueT
 from ottla.client.serializers import AnySerializer, CheckedSerializer, PreparedSerializer, Serializer, as_bytes, checked

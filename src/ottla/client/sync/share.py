@@ -10,7 +10,7 @@ from functools import partial
 from ottla.client.arguments.validation import checked_arguments, hot_path
 from ottla.client.consumer.deserializing import Deserializers
 from ottla.client.errors import ClientClosed
-from ottla.client.network.cluster import ClusterSettings
+from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.runtime.foreign_errors import attribute_of
 from ottla.client.runtime.loop_thread import shared_loop
 from ottla.client.runtime.type_variables import ReadKeyT, ReadValueT

@@ -41,7 +41,7 @@ from ottla.client.worker.reasons import reason_of
 from ottla.client.worker.retries import RetryRequested, explain_raised_retry
 from ottla.client.worker.schedule import Schedule
 
-_log = client_logger("ottla.client.consumer.workers")
+_log = client_logger(__name__)
 
 
 class Attempt:

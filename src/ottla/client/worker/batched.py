@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Annotated
+from typing import Annotated, Generic
 
 from ottla.client.arguments.validation import NON_NEGATIVE_INT32, POSITIVE_INT32, check_settings, wrong_type
-from ottla.client.runtime.generics import Generic
 from ottla.client.runtime.type_variables import HandledT, ResultT
 
 

@@ -59,7 +59,7 @@ from ottla.errors import KafkaError
 from ottla.records.record import Record
 from ottla.system.timeouts import timeout_after
 
-_log = client_logger("ottla.client.consumer.replay")
+_log = client_logger(__name__)
 
 MARK: Final = letter_format.HEADER_PREFIX + "mark"
 MARK_GROUP: Final = MARK + ".group"

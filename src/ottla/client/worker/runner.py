@@ -28,7 +28,7 @@ from ottla.client.worker.retries import raise_if_retry
 from ottla.client.worker.schedule import Schedule
 from ottla.clock import real_monotonic
 
-_log = client_logger("ottla.client.consumer.workers")
+_log = client_logger(__name__)
 
 CLEANUP_SECONDS: Final = 5.0
 """How long the end of `process` waits for handlers that it has cancelled."""

@@ -25,7 +25,7 @@ from ottla.client.worker.schedule import Schedule
 from ottla.client.worker.throttle import Throttle
 from ottla.system.timeouts import timeout_after
 
-_log = client_logger("ottla.client.consumer.processing")
+_log = client_logger(__name__)
 
 CHECK_SECONDS: Final = 1.0
 STUCK_SECONDS: Final = 60.0

@@ -115,7 +115,7 @@ LAST_LOCK_TIMEOUT_MS: Final = 1500
 """Long enough for PostgreSQL to cancel an autovacuum that holds the lock."""
 ATTEMPTS: Final = 10
 
-_log = logging.getLogger("ottla.cluster.migrations")
+_log = logging.getLogger(__name__)
 
 
 async def migrate(session: DatabaseSession) -> None:

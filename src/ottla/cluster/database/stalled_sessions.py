@@ -43,7 +43,7 @@ _END: Final = f"""select set_config('client_min_messages', 'error', true), pid, 
 _IS_LOCK_AWAITED: Final = """select true from pg_stat_activity
     where datname = current_database() and wait_event_type = 'Lock'"""
 
-_log = logging.getLogger("ottla.cluster.stalled_sessions")
+_log = logging.getLogger(__name__)
 
 
 async def end_stalled_sessions(connection: Connection, limits: Limits) -> None:

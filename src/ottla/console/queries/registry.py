@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from ottla.client.network.cluster import ClusterSettings
+from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.registry.client import RegistryClient
 from ottla.client.security.sasl import SaslOAuthBearer, SaslPlain, SaslScram
 from ottla.console.settings import RegistryTarget

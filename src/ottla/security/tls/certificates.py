@@ -12,8 +12,6 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from ottla.system.addresses import LOCAL_HOSTS as LOCAL_HOSTS  # noqa: PLC0414  (a released import path)
-
 
 @dataclass(frozen=True, slots=True)
 class KeyPair:

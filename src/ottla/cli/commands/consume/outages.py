@@ -15,7 +15,7 @@ from ottla.cli.common.output import describe_error, say, warn
 from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.consumer import Consumer
 from ottla.client.consumer.records import ConsumerBatch
-from ottla.client.network.cluster import ClusterSettings
+from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.errors import CorruptMessage, KafkaError
 
 T = TypeVar("T")

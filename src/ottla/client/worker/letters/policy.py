@@ -6,7 +6,7 @@ the attempts of every record, and moves a whole topic.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field
 from typing import Annotated, NamedTuple
 
 from ottla.client.arguments.forms import subscribed_topics
@@ -66,24 +66,11 @@ class DeadLetters:
     topic: str
     bad: Annotated[ErrorTypes, _error_types] = ()
     retry_undecodable: bool = False
-    max_attempts: int | None = field(default=None, kw_only=True)  # so the fields of a subclass keep their positions
+    max_attempts: int | None = field(default=None, kw_only=True)
 
     def __post_init__(self) -> None:
         check_settings(self, max_attempts=POSITIVE_INT32)
         subscribed_topics([self.topic])  # refuses an illegal name now, and not at the first bad record
-
-
-def _set_state(policy: DeadLetters, state: list[object]) -> None:
-    """Restore a pickled policy. Fields that an earlier release did not have get their defaults."""
-    missing = len(fields(policy)) - len(state)
-    added = fields(DeadLetters)[-missing:] if missing > 0 else ()  # they precede the fields of a subclass
-    values = iter(state)
-    for one in fields(policy):
-        object.__setattr__(policy, one.name, one.default if one in added else next(values))
-
-
-# In Python 3.11.2, `dataclass` would replace a method of this name.
-DeadLetters.__setstate__ = _set_state  # type: ignore[attr-defined]
 
 
 class ReplayResult(NamedTuple):

@@ -42,7 +42,7 @@ from ottla.client.worker.throttle import Throttle, subject_of
 from ottla.errors import KafkaError, MessageTooLarge, RecordListTooLarge
 from ottla.records.record import Headers
 
-_log = client_logger("ottla.client.consumer.dead_letter_writer")
+_log = client_logger(__name__)
 
 RETRY_BACKOFF: Final = Backoff(initial_ms=100, maximum_ms=30_000)
 PROVISIONAL_REASON: Final = "Unfinished: stored before the job's last delivery; a receipt follows if the job succeeds"

@@ -12,7 +12,7 @@ from ottla.client.worker.throttle import subject_of
 from ottla.client.worker.worker import STUCK_SECONDS, Worker
 from ottla.errors import KafkaError
 
-_log = client_logger("ottla.client.consumer.processing")
+_log = client_logger(__name__)
 
 FULL_SECONDS: Final = 3.0
 """A record is reported after it has kept its partition at the limit for this long, while handlers could run."""

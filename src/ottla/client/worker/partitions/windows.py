@@ -19,7 +19,7 @@ from ottla.client.worker.jobs import JobWindow
 from ottla.client.worker.worker import Worker
 from ottla.model import NO_OFFSET, TopicPartition
 
-_log = client_logger("ottla.client.consumer.processing")
+_log = client_logger(__name__)
 
 
 class ConsumerParts(NamedTuple):

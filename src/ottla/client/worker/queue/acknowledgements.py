@@ -16,7 +16,7 @@ from ottla.client.share.member import ShareGroupMember
 from ottla.errors import KafkaError
 from ottla.model import AcknowledgeType
 
-_log = client_logger("ottla.client.share.consumer")
+_log = client_logger(__name__)
 
 STOP_SECONDS: Final = 15.0
 """The wait for the last confirmations, which is that of `Consumer.process` for its last commit."""

@@ -24,7 +24,7 @@ from ottla.protocol.messages.describe_configs import (
 )
 from ottla.system.timeouts import timeout_after
 
-_log = client_logger("ottla.client.share.consumer")
+_log = client_logger(__name__)
 
 LIMIT_SETTING: Final = "share.delivery.count.limit"
 LOWEST_LIMIT: Final = 2

@@ -60,7 +60,7 @@ from ottla.client.worker.worker import Worker
 from ottla.errors import KafkaError
 from ottla.model import AcknowledgeType
 
-_log = client_logger("ottla.client.share.consumer")
+_log = client_logger(__name__)
 
 MAX_RETRY_SECONDS: Final = 2.0
 """The longest delay before a letter or a receipt is sent again. It is short, because all jobs may be waiting."""

@@ -12,7 +12,7 @@ from ottla.client.worker.throttle import subject_of
 from ottla.client.worker.worker import STUCK_SECONDS, Worker
 from ottla.model import TopicPartition
 
-_log = client_logger("ottla.client.share.consumer")
+_log = client_logger(__name__)
 
 
 class QueueWatch:

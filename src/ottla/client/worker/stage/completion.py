@@ -26,7 +26,7 @@ from ottla.client.worker.worker import CHECK_SECONDS, Worker
 from ottla.errors import KafkaError
 from ottla.model import TopicPartition
 
-_log = client_logger("ottla.client.consumer.transforming")
+_log = client_logger(__name__)
 
 
 class TransactionCommits(Completion):

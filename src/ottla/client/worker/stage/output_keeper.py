@@ -21,13 +21,12 @@ from ottla.client.worker.attempts import current_work
 from ottla.client.worker.letters.letter_format import TOPIC_CONFIGS
 from ottla.client.worker.letters.outside_failures import mark_as_of_output
 from ottla.client.worker.options import Receipts
-from ottla.client.worker.stage.late_changes import LateChanges
 from ottla.client.worker.stage.outputs import OutputSteps, Preparation
 from ottla.client.worker.stage.transaction_failures import Remedy, remedy_for
 from ottla.client.worker.throttle import Throttle
 from ottla.records.record import Headers
 
-_log = client_logger("ottla.client.consumer.output_keeper")
+_log = client_logger(__name__)
 
 RETRY_SECONDS: Final = 1.0
 _NOT_RUN: Final = (AsyncGeneratorType, CoroutineType)
@@ -48,7 +47,6 @@ class OutputKeeper:
         """The failures of the registry, while a record waits for it."""
         self._handler = handler
         self._steps = OutputSteps(writer.serializer, receipts)
-        self._late_changes = LateChanges()
         self.writer = writer
         self.patience_seconds = patience_seconds
         self.receipts = receipts
@@ -62,7 +60,7 @@ class OutputKeeper:
             result = await result
         if isinstance(result, _NOT_RUN):  # the runner refuses it
             return result
-        for preparation in self._steps.keep(current_work(), self._late_changes.watched(result)):
+        for preparation in self._steps.keep(current_work(), result):
             await self._prepare(preparation)
         return None
 
@@ -71,7 +69,7 @@ class OutputKeeper:
         result = self._handler(given)
         if isinstance(result, _NOT_RUN):
             return result
-        for preparation in self._steps.keep(current_work(), self._late_changes.watched(result)):
+        for preparation in self._steps.keep(current_work(), result):
             asyncio.run_coroutine_threadsafe(self._prepare(preparation), self._loop).result()
         return None
 

@@ -40,7 +40,7 @@ from ottla.errors import KafkaError, RebalanceInProgress, UnknownTopicOrPartitio
 from ottla.model import NO_OFFSET
 from ottla.system.timeouts import timeout_after
 
-_log = client_logger("ottla.client.consumer.stage")
+_log = client_logger(__name__)
 
 PAUSE_SECONDS: Final = 0.01
 """The time between two transactions in which records gather, unless something waits for the next one."""

@@ -1,5 +1,0 @@
-"""Released import path of `ottla.client.sync.metrics`."""
-
-from ottla.client.sync.metrics import ConsumerCollector
-
-__all__ = ["ConsumerCollector"]
