@@ -30,7 +30,7 @@ async def _ottla_produce(bootstrap: str, topic: str, records: int, batch_size: i
         await producer.send_and_wait(topic, VALUE)
         started = time.perf_counter()
         for _ in range(records):
-            await producer.send(topic, VALUE)
+            await producer.enqueue(topic, VALUE)
         await producer.flush()
         return time.perf_counter() - started
 

@@ -120,7 +120,7 @@ def blocking_consume(address: str, topic: str, watch: Stopwatch) -> None:
 async def asyncio_produce(address: str, topic: str, watch: Stopwatch) -> None:
     async with client.Producer(address) as producer:
         for value, key in watch.over(cycle(RECORDS)):
-            await producer.send(topic, value, key=key)
+            await producer.enqueue(topic, value, key=key)
 
 
 async def asyncio_consume(address: str, topic: str, watch: Stopwatch) -> None:

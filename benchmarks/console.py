@@ -66,7 +66,7 @@ async def populate(address: str) -> None:
         async def fill(name: str) -> None:
             partitions = [TopicPartition(name, number) for number in range(PARTITIONS)]
             for partition in partitions * 2:
-                await producer.send(name, b"x" * 100, partition=partition.partition)
+                await producer.enqueue(name, b"x" * 100, partition=partition.partition)
             errors = await admin.groups.commit(name, dict.fromkeys(partitions, OffsetAndMetadata(1)))
             assert not any(errors.values()), errors
 
@@ -101,7 +101,7 @@ def measure(sheet: Sheet, row: str, server: Running, address: str, work: Callabl
 async def flood(address: str) -> None:
     async with Producer(address) as producer:
         for _ in range(TAIL_RECORDS):
-            await producer.send("t0", b"x" * 100)
+            await producer.enqueue("t0", b"x" * 100)
 
 
 def memory_mb(server: Running) -> float:
@@ -137,7 +137,7 @@ async def fill_haystack(address: str) -> None:
         for number in range(SEARCH_RECORDS):
             name = b"Miller" if number else rb"M\u00fcller"
             value = b'{"id": %d, "customer": {"name": "%b"}, "note": "%b"}' % (number, name, b"x" * 36)
-            await producer.send("haystack", value, key=b"%d" % number)
+            await producer.enqueue("haystack", value, key=b"%d" % number)
 
 
 def measure_search(server: Running, port: int, query: dict[str, str]) -> str:

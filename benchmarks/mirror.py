@@ -168,7 +168,7 @@ async def follow(copy: Copy, seconds: int) -> dict[str, float]:
         for number in range(total):
             await asyncio.sleep(began + number / RECORDS_PER_SECOND - time.monotonic())
             sent_at.append(time.monotonic())
-            await producer.send(WIDE_TOPIC, bytes(100), key=b"%d" % number, partition=number % WIDE_PARTITIONS)
+            await producer.enqueue(WIDE_TOPIC, bytes(100), key=b"%d" % number, partition=number % WIDE_PARTITIONS)
         await producer.flush()
 
     lags_ms, before, began = [], 0.0, 0.0

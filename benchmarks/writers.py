@@ -128,7 +128,7 @@ class OurWriter(Writer):
                 settling = group.create_task(self._settle(waiting))
                 while not self._is_stopping.is_set() and not settling.done():
                     for _ in range(BURST):
-                        delivery = await producer.send(self.topic, value_of(self.sent), partition=0)
+                        delivery = await producer.enqueue(self.topic, value_of(self.sent), partition=0)
                         await waiting.put((self.sent, delivery))
                         self.sent += 1
                     await asyncio.sleep(REST_S)

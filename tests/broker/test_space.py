@@ -79,7 +79,7 @@ async def test_a_transaction_ends_and_a_new_group_commits_while_all_records_are_
     await broker.create("t")
     settings = ProducerSettings(transactional_id="x")
     async with Producer(broker.address, settings=settings) as producer, producer.transaction():
-        await producer.send("t", b"before")
+        await producer.enqueue("t", b"before")
         await producer.flush()
         refuse_all(broker)
     reading = {"group": "g", "isolation_level": "read_committed", "auto_offset_reset": "earliest"}

@@ -158,7 +158,7 @@ async def test_write_permission_suffices_for_an_idempotent_producer_and_nothing_
     """KAFKA-10619."""
     with_topic(broker, "WRITE")
     async with Producer(broker.address) as producer, Admin(broker.address) as admin:
-        assert (await (await producer.send(TOPIC, b"v"))).offset == 0
+        assert (await producer.send(TOPIC, b"v")).offset == 0
         (error,) = (await admin.users.alter_quotas({QuotaEntity("ann"): {"producer_byte_rate": 1}})).values()
     assert isinstance(error, ClusterAuthorizationFailed)
     assert (await broker.request(FindCoordinatorRequest(key="x", key_type=1), 3)).error_code == 53

@@ -31,7 +31,7 @@ async def two_partitions(records: int) -> AsyncIterator[tuple[Admin, Producer, C
     ):
         await admin.create_topic("t", partitions=2)
         for number in range(records):
-            await producer.send("t", b"%d" % number, partition=0)
+            await producer.enqueue("t", b"%d" % number, partition=0)
         await producer.flush()
         yield admin, producer, consumer
 

@@ -25,7 +25,7 @@ async def send_each(producer: Producer, *values: bytes) -> list[Delivery]:
     """Send each value in a batch of its own."""
     deliveries = []
     for value in values:
-        deliveries.append(await producer.send(TOPIC, value, partition=0))
+        deliveries.append(await producer.enqueue(TOPIC, value, partition=0))
         await asyncio.sleep(0.001)
     return deliveries
 

@@ -52,7 +52,7 @@ def with_broker(work: Callable[[str], Coroutine[Any, Any, None]], partitions: in
 async def send(address: str, *values: bytes, **settings: Any) -> None:
     async with Producer(address, settings=ProducerSettings(linger_ms=0, **settings)) as producer:
         for value in values:
-            await producer.send("t", value, partition=0)
+            await producer.enqueue("t", value, partition=0)
 
 
 async def values(consumer: Consumer, count: int) -> list[bytes]:
@@ -68,8 +68,8 @@ async def values(consumer: Consumer, count: int) -> list[bytes]:
 def test_records_round_trip_with_every_codec(compression: str) -> None:
     async def work(address: str) -> None:
         async with Producer(address, settings=ProducerSettings(compression_type=compression)) as producer:
-            delivery = await producer.send("t", b"v", key=b"k", headers=[("h", b"1"), ("n", None)], timestamp_ms=5)
-            await producer.send("t", None, key="text")
+            delivery = await producer.enqueue("t", b"v", key=b"k", headers=[("h", b"1"), ("n", None)], timestamp_ms=5)
+            await producer.enqueue("t", None, key="text")
             await producer.flush()
             assert await delivery == ("t", 0, 0, 5)
         async with Consumer(address, auto_offset_reset="earliest") as consumer:
@@ -98,7 +98,7 @@ def test_all_acks_deliver_in_order(acks: int | str) -> None:
 def test_keys_and_stickiness_spread_over_partitions() -> None:
     async def work(address: str) -> None:
         async with Producer(address, settings=ProducerSettings(batch_size=200)) as producer:
-            deliveries = [await producer.send("t", b"x" * 50) for _ in range(500)]
+            deliveries = [await producer.enqueue("t", b"x" * 50) for _ in range(500)]
             keyed = {(await producer.send_and_wait("t", b"v", key=b"same")).partition for _ in range(3)}
             places = {(await delivery).partition for delivery in deliveries}
         assert places == {0, 1, 2}
@@ -124,9 +124,9 @@ def test_a_full_buffer_raises_after_max_block_ms(monkeypatch) -> None:
         producer = Producer(address, settings=settings)
         await producer.start()
         await producer.partitions_of("t")
-        await producer.send("t", b"x" * 900)
+        await producer.enqueue("t", b"x" * 900)
         with pytest.raises(BufferFull, match=r"buffer.memory is 1000 bytes"):
-            await producer.send("t", b"x" * 900)
+            await producer.enqueue("t", b"x" * 900)
         await producer.abandon()
 
     with_broker(work)
@@ -138,10 +138,10 @@ def test_flush_raises_the_errors_of_records_that_were_not_awaited() -> None:
             await admin.create_topic("small", configs={"max.message.bytes": "500"})
         producer = Producer(address, settings=ProducerSettings(linger_ms=0))
         await producer.start()
-        await producer.send("small", b"x" * 1000)
+        await producer.enqueue("small", b"x" * 1000)
         with pytest.raises(MessageTooLarge, match="small-0"):
             await producer.flush()
-        delivery = await producer.send("small", b"x" * 1000)
+        delivery = await producer.enqueue("small", b"x" * 1000)
         with pytest.raises(MessageTooLarge):
             await delivery
         assert (await producer.send_and_wait("small", b"fits")).offset == 0, "the sequence goes on after the gap"
@@ -156,7 +156,7 @@ def test_a_batch_above_max_message_bytes_is_split() -> None:
         async with Admin(address) as admin:
             await admin.create_topic("small", configs={"max.message.bytes": "2000"})
         async with Producer(address) as producer:
-            deliveries = [await producer.send("small", b"x" * 100) for _ in range(500)]
+            deliveries = [await producer.enqueue("small", b"x" * 100) for _ in range(500)]
             await producer.flush()
             assert [(await delivery).offset for delivery in deliveries] == list(range(500))
 
@@ -168,8 +168,8 @@ def test_one_record_that_the_topic_cannot_take_is_named_and_fails_its_batch() ->
         async with Admin(address) as admin:
             await admin.create_topic("keyed", configs={"cleanup.policy": "compact"})
         async with Producer(address) as producer:
-            keyed = await producer.send("keyed", b"v", key=b"k")
-            keyless = await producer.send("keyed", b"v")
+            keyed = await producer.enqueue("keyed", b"v", key=b"k")
+            keyless = await producer.enqueue("keyed", b"v")
             with pytest.raises(InvalidRecord, match=r"keyed-0: .*a record without a key"):
                 await keyless
             with pytest.raises(RefusedWithBatch):
@@ -212,7 +212,7 @@ def test_seeking_to_a_time() -> None:
     async def work(address: str) -> None:
         async with Producer(address) as producer:
             for number in range(5):
-                await producer.send("t", str(number), partition=0, timestamp_ms=1000 + number)
+                await producer.enqueue("t", str(number), partition=0, timestamp_ms=1000 + number)
         async with Consumer(address) as consumer:
             await consumer.assign([T0])
             consumer.seek_to_time(1003)
@@ -360,7 +360,7 @@ def test_a_producer_survives_a_restart_of_the_broker(tmp_path: Any) -> None:
             producer = Producer(address, settings=ProducerSettings(linger_ms=0), cluster=ClusterSettings())
             await producer.start()
             await producer.send_and_wait("t", b"before")
-        deliveries = [await producer.send("t", str(number)) for number in range(3)]
+        deliveries = [await producer.enqueue("t", str(number)) for number in range(3)]
         async with running_broker(settings):
             assert [(await delivery).offset for delivery in deliveries] == [1, 2, 3]
             await producer.close()

@@ -36,7 +36,7 @@ def test_a_consumer_reads_on():
 def test_a_producer_sends_on():
     async def work():
         async with a_producer() as producer:
-            first = asyncio.create_task(producer.send(TOPIC, b"first"))
+            first = asyncio.create_task(producer.enqueue(TOPIC, b"first"))
             await cancel_others_after(steps)
             async with asyncio.timeout(5):
                 await producer.flush()

@@ -251,7 +251,7 @@ def test_the_first_send_to_a_topic_outlasts_a_restart():
         async with Producer(BOOTSTRAP) as producer:
             cluster.brokers[1].stop()
             asyncio.get_running_loop().call_later(20, cluster.stopped.clear)
-            await producer.send(TOPIC, b"a")
+            await producer.enqueue(TOPIC, b"a")
 
     cluster.run(work)
     assert cluster.logs[0].values == [b"a"]

@@ -252,10 +252,10 @@ def test_abandon_releases_every_waiting_call(cluster):
     async def work():
         cluster.reply(ApiKey.PRODUCE, silence)
         producer = a_producer(batch_size=100, buffer_memory=100)
-        delivery = await producer.send(TOPIC, bytes(100))
-        tasks = await started(producer.send(TOPIC, bytes(100)), producer.send("missing", b""), delivery)
+        delivery = await producer.enqueue(TOPIC, bytes(100))
+        tasks = await started(producer.enqueue(TOPIC, bytes(100)), producer.enqueue("missing", b""), delivery)
         await producer.abandon()
-        kinds = await outcomes([producer.send(TOPIC, b""), *tasks])
+        kinds = await outcomes([producer.enqueue(TOPIC, b""), *tasks])
         assert kinds[:3] == [ClientClosed] * 3
         assert issubclass(kinds[3], KafkaError)
 
@@ -267,7 +267,7 @@ def test_a_send_that_races_with_close_is_delivered_or_rejected(cluster):
 
     async def send(producer):
         while True:
-            accepted.append(await producer.send(TOPIC, b"x", partition=1))
+            accepted.append(await producer.enqueue(TOPIC, b"x", partition=1))
             await asyncio.sleep(0)
 
     async def work():
@@ -286,12 +286,12 @@ def test_every_flush_reports_a_failure_that_no_waiter_received(cluster, case):
     async def work():
         cluster.reply(ApiKey.PRODUCE, refuse(TopicAuthorizationFailed))
         async with a_producer(linger_ms=10_000) as producer:
-            delivery = await producer.send(TOPIC, b"a", partition=1)
+            delivery = await producer.enqueue(TOPIC, b"a", partition=1)
             tasks = [] if case == "unawaited" else await started(delivery)
             if case == "cancelled waiter":
                 tasks[0].cancel()
             else:
-                await producer.send(TOPIC, b"b", partition=1)
+                await producer.enqueue(TOPIC, b"b", partition=1)
             assert await outcomes([producer.flush(), producer.flush()]) == [TopicAuthorizationFailed] * 2
             await outcomes(tasks)
 
@@ -303,15 +303,15 @@ def test_bad_user_code_does_not_affect_other_records(cluster):
         async with Producer(
             BOOTSTRAP, value_serializer=lambda value: value, partitioner=lambda _, key, *rest: int(key or 1)
         ) as producer:
-            (await producer.send(TOPIC, b"a")).add_done_callback(lambda _: 1 / 0)
+            (await producer.enqueue(TOPIC, b"a")).add_done_callback(lambda _: 1 / 0)
             bad = [
-                producer.send(TOPIC, [1]),
-                producer.send(TOPIC, b"", headers=[("h", [1])]),
-                producer.send(TOPIC, b"", timestamp_ms=1.5),
-                producer.send(TOPIC, b"", key="-1"),
+                producer.enqueue(TOPIC, [1]),
+                producer.enqueue(TOPIC, b"", headers=[("h", [1])]),
+                producer.enqueue(TOPIC, b"", timestamp_ms=1.5),
+                producer.enqueue(TOPIC, b"", key="-1"),
             ]
             assert await outcomes(bad) == [TypeError, TypeError, TypeError, UnknownTopicOrPartition]
-            await producer.send(TOPIC, b"b")
+            await producer.enqueue(TOPIC, b"b")
             raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):

@@ -46,11 +46,11 @@ def test_a_frozen_leader_costs_a_producer_one_request_timeout(bootstrap):
 
     async def work():
         async with Producer(bootstrap, cluster=settings()) as producer:
-            await (await producer.send(TOPIC, b"before"))
+            await producer.send(TOPIC, b"before")
             freeze(cluster, 1)
             cluster.logs[0].move(leader=2)
             async with asyncio.timeout(32):
-                await (await producer.send(TOPIC, b"after"))
+                await producer.send(TOPIC, b"after")
 
     cluster.run(work)
 
@@ -96,7 +96,7 @@ def test_a_producer_without_acknowledgements_follows_the_leader():
             cluster.logs[0].move(leader=2)
             cluster.brokers[1]._produce = disconnect
             for value in (b"lost", b"a", b"b"):
-                await producer.send(TOPIC, value)
+                await producer.enqueue(TOPIC, value)
                 await asyncio.sleep(1)
 
     cluster.run(work)

@@ -177,9 +177,9 @@ def test_a_batch_above_the_partition_limit_does_not_wait_for_the_backlog_of_othe
     async def work():
         async with running_broker({"max.incremental.fetch.session.cache.slots": slots, "num.partitions": 2}) as running:
             async with Producer(running.address, settings=ProducerSettings(batch_size=1)) as producer:
-                await producer.send("b", bytes(5000), partition=0)
+                await producer.enqueue("b", bytes(5000), partition=0)
                 for _ in range(40):
-                    await producer.send("a", bytes(1000), partition=1)
+                    await producer.enqueue("a", bytes(1000), partition=1)
             async with Consumer(running.address, settings=limits.fetch_settings()) as consumer:
                 await consumer.assign([idle, busy, large])
                 assert "b" in [(await consumer.next_record(30_000)).topic for _ in range(5)]

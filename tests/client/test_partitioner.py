@@ -74,7 +74,7 @@ def test_each_partitioner_spreads_only_the_keys_that_librdkafka_spreads(name, sp
     async def work():
         async with a_producer(partitioner=name, batch_size=1) as producer:
             for key in keys * 20:
-                await producer.send(TOPIC, b"value", key=key)
+                await producer.enqueue(TOPIC, b"value", key=key)
 
     cluster.run(work)
     stored = [{record.key for batch in log.batches for record in RecordBatch(batch).decode()} for log in cluster.logs]

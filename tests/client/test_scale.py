@@ -47,7 +47,7 @@ async def round_trip(names, *, subscribes):
             for name in names:
                 await producer.partitions_of(name)
             for name in names:
-                await producer.send(name, name)
+                await producer.enqueue(name, name)
         async with Consumer(running.address, group="g", auto_offset_reset="earliest") as consumer:
             await (consumer.subscribe if subscribes else consumer.assign_topics)(*names)
             found = {}
@@ -102,9 +102,9 @@ def test_acks_0_blocks_when_the_broker_stops_reading():
         for wire in cluster.brokers[1].wires:
             wire.write, wire.get_write_buffer_size = unread.extend, unread.__len__
         for _ in range(10):
-            await producer.send(TOPIC, bytes(100_000))
+            await producer.enqueue(TOPIC, bytes(100_000))
         with pytest.raises(BufferFull):
-            await producer.send(TOPIC, bytes(100_000))
+            await producer.enqueue(TOPIC, bytes(100_000))
         await asyncio.wait_for(producer.abandon(), 0.1)
         assert (producer.delivered_count, producer.failed_count) == (1, 10)
 

@@ -37,7 +37,7 @@ async def test_a_throttled_transaction_commits_with_the_default_limits(script):
     began = script.loop.now
     async with transactional(script) as producer, producer.transaction():
         for _ in range(190):
-            await producer.send("t", bytes(10_000))
+            await producer.enqueue("t", bytes(10_000))
     assert (producer.delivered_count, script.loop.now - began > 70) == (190, True)
 
 
@@ -50,7 +50,7 @@ async def test_a_transaction_ends_after_one_throttle_that_is_longer_than_every_l
         await producer.begin_transaction()
         sockets, began = list(script.sockets), script.loop.now
         for size_bytes in (900_000, 70_000, 70_000):
-            await producer.send("t", bytes(size_bytes))
+            await producer.enqueue("t", bytes(size_bytes))
         await asyncio.sleep(1)
         await getattr(producer, ending)()
         assert script.loop.now - began > 70
@@ -68,9 +68,9 @@ async def test_a_request_that_a_quota_holds_in_the_broker_does_not_time_out(scri
         await producer.send_and_wait("t", b"first")
         connection = producer._cluster.open_connection_to(producer._cluster.leader_of(T0))
         slow_down(script)
-        await producer.send("t", bytes(300_000))
+        await producer.enqueue("t", bytes(300_000))
         await asyncio.sleep(1.5)
-        await producer.send("t", b"held")
+        await producer.enqueue("t", b"held")
         await producer.flush()
         assert connection.is_open
 
@@ -83,7 +83,7 @@ async def test_a_transaction_commits_over_a_slow_link_but_not_once_it_falls_sile
         async def write_ten():
             await producer.begin_transaction()
             for _ in range(10):
-                await producer.send("t", b"x")
+                await producer.enqueue("t", b"x")
             await producer.commit_transaction()
 
         await producer.partitions_of("t")
@@ -129,7 +129,7 @@ async def test_an_exception_waits_for_the_records_for_as_long_as_they_are_acknow
             await producer.send_and_wait("t", b"x")
             slow_down(script)
             for _ in range(20):
-                await producer.send("t", b"x")
+                await producer.enqueue("t", b"x")
             raise LookupError
 
     with pytest.raises(LookupError):

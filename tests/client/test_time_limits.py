@@ -109,13 +109,13 @@ delivering = partial(producer, delivery_timeout_ms=SECONDS * 1000)
 
 
 async def after_a_send(it, call):
-    await it.send("t", b"x")
+    await it.enqueue("t", b"x")
     await call()
 
 
 async def fill_buffer(it):
     while True:
-        await it.send("t", bytes(600))
+        await it.enqueue("t", bytes(600))
 
 
 async def all_at_once(*calls):
@@ -329,7 +329,7 @@ async def test_a_commit_that_ran_out_of_time_can_be_repeated(script):
     await script.fill("t", 0)
     async with AsyncExitStack() as stack:
         it = await transactional(script, stack)
-        await it.send("t", b"unacknowledged")
+        await it.enqueue("t", b"unacknowledged")
         for is_silent, error in [(ApiKey.PRODUCE, ConnectionLost), (ApiKey.END_TXN, CommitOutcomeUnknown)]:
             script.stage.network.is_silent = lambda socket, api_key, key=is_silent: api_key == key
             with pytest.raises(error):
@@ -370,7 +370,7 @@ async def test_a_transaction_that_is_cut_off_at_any_request_is_stored_once_or_no
             await it.begin_transaction()
             await it.send_and_wait("t", value)
             network.is_silent = partial(cut_off, key, fault)
-            await it.send("t", value)
+            await it.enqueue("t", value)
             await asyncio.sleep(1)
             with pytest.raises((ConnectionLost, CommitOutcomeUnknown)) as raised:
                 await getattr(it, f"{first}_transaction")()
@@ -382,7 +382,7 @@ async def test_a_transaction_that_is_cut_off_at_any_request_is_stored_once_or_no
             await getattr(it, f"{second}_transaction")()
             if second != "begin":
                 await it.begin_transaction()
-            await it.send("t", b"next")
+            await it.enqueue("t", b"next")
             await it.commit_transaction()
             expected += [value, value, b"next"] if second == "commit" else [b"next"]
     await asyncio.sleep(1)  # the last marker follows the response
@@ -476,9 +476,9 @@ async def test_a_full_buffer_names_the_error_that_holds_up_its_records(script):
         stack.push_async_callback(producer.abandon)
         await producer.start()
         script.stage.network.is_silent = lambda _, api_key: api_key == ApiKey.PRODUCE
-        await producer.send("t", b"x" * 600)
+        await producer.enqueue("t", b"x" * 600)
         with pytest.raises(BufferFull, match=r"last error: .*no response"):
-            await producer.send("t", b"x" * 600)
+            await producer.enqueue("t", b"x" * 600)
 
 
 @pytest.mark.parametrize("is_during_call", [False, True])

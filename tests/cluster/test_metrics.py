@@ -23,7 +23,7 @@ async def test_each_series_is_reported_once_and_lag_covers_remote_partitions(tmp
             for number in range(4):
                 for hours in (2, 1):
                     timestamp_ms = int(time.time() - hours * 3600) * 1000
-                    await producer.send("orders", os.urandom(300_000), partition=number, timestamp_ms=timestamp_ms)
+                    await producer.enqueue("orders", os.urandom(300_000), partition=number, timestamp_ms=timestamp_ms)
         before_any_group = Samples((await first.metrics.render() + await second.metrics.render()).decode())
         await admin.groups.commit("g", {TopicPartition("orders", number): OffsetAndMetadata(1) for number in range(4)})
         samples = Samples((await first.metrics.render() + await second.metrics.render()).decode())

@@ -27,7 +27,7 @@ def test_pages_cover_all_matches_in_order(ottla_broker, is_newest_first):
 
     async def fill(producer):
         for at, offset, partition in records:
-            await producer.send("t", f"Ä{offset}".encode(), partition=partition, timestamp_ms=at)
+            await producer.enqueue("t", f"Ä{offset}".encode(), partition=partition, timestamp_ms=at)
         await producer.flush()
 
     async def read_all(admin, search):
@@ -122,7 +122,7 @@ def fill_with_ages(broker, *ages_by_partition):
     async def fill(producer):
         for partition, ages in enumerate(ages_by_partition):
             for age in ages:
-                await producer.send("t", b"<%d>" % age, partition=partition, timestamp_ms=now_ms - 1000 * age)
+                await producer.enqueue("t", b"<%d>" % age, partition=partition, timestamp_ms=now_ms - 1000 * age)
         await producer.flush()
 
     with Producer(broker.address) as producer:

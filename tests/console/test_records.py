@@ -132,7 +132,7 @@ def test_a_search_yields_within_a_batch_and_ends_when_the_visitor_leaves(ottla_b
     async def check():
         async with Producer(ottla_broker.address, settings=ProducerSettings(linger_ms=60_000)) as producer:
             for _ in range(500):
-                await producer.send("t", b"x")
+                await producer.enqueue("t", b"x")
             await producer.flush()
         request = {"type": "http", "method": "GET", "path": "/topics/t", "query_string": b"q=absent"}
         async with aclosing(Console(ConsoleSettings(ottla_broker.address))) as console:

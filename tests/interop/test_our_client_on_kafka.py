@@ -42,7 +42,7 @@ def test_every_codec_and_the_order_of_many_records(broker: Broker, topic: str, c
         settings = ProducerSettings(compression_type=compression, batch_size=16_384)
         async with Producer(broker.address, settings=settings) as producer:
             for value in sent:
-                await producer.send(topic, value)
+                await producer.enqueue(topic, value)
         found: list[bytes] = []
         async with Consumer(
             broker.address, auto_offset_reset="earliest", isolation_level=IsolationLevel.READ_COMMITTED
@@ -85,7 +85,7 @@ def test_start_middle_end_and_time(broker: Broker, topic: str) -> None:
             await admin.create_topic(topic, partitions=1, replication_factor=1)
         async with Producer(broker.address) as producer:
             for number in range(100):
-                await producer.send(topic, str(number), timestamp_ms=first_ms + number)
+                await producer.enqueue(topic, str(number), timestamp_ms=first_ms + number)
         async with Consumer(broker.address, auto_offset_reset="earliest") as consumer:
             await consumer.assign([partition])
             for where, expected in (("start", 0), ("middle", 50), ("time", 77)):
@@ -147,11 +147,11 @@ def test_batches_and_records_that_a_topic_does_not_take(broker: Broker, topic: s
             configs = {"max.message.bytes": "2000", "cleanup.policy": "compact"}
             await admin.create_topic(topic, partitions=1, replication_factor=1, configs=configs)
         async with Producer(broker.address) as producer:
-            deliveries = [await producer.send(topic, b"x" * 100, key=b"%d" % number) for number in range(200)]
+            deliveries = [await producer.enqueue(topic, b"x" * 100, key=b"%d" % number) for number in range(200)]
             await producer.flush()
             assert [(await delivery).offset for delivery in deliveries] == list(range(200)), "sent in pieces that fit"
-            keyed = await producer.send(topic, b"v", key=b"k")
-            keyless = await producer.send(topic, b"v")
+            keyed = await producer.enqueue(topic, b"v", key=b"k")
+            keyless = await producer.enqueue(topic, b"v")
             with pytest.raises(InvalidRecord):
                 await keyless
             with pytest.raises(RefusedWithBatch):
@@ -168,8 +168,8 @@ def test_a_commit_keeps_the_leader_epoch_and_is_checked_against_the_log(broker: 
         async with Admin(broker.address) as admin:
             await admin.create_topic(topic, partitions=1, replication_factor=1)
         async with Producer(broker.address) as producer:
-            await producer.send(topic, b"a")
-            await producer.send(topic, b"b")
+            await producer.enqueue(topic, b"a")
+            await producer.enqueue(topic, b"b")
         async with Consumer(broker.address, group=topic, auto_offset_reset="earliest") as consumer:
             await consumer.assign([partition])
             assert await consumer.next_record(60_000) is not None
@@ -242,7 +242,7 @@ def test_a_restart_of_the_broker_costs_no_record_and_doubles_none(
             number = 0
             while not restarting.done():
                 number += 1
-                deliveries.append(await producer.send(topic, str(number)))
+                deliveries.append(await producer.enqueue(topic, str(number)))
                 await asyncio.sleep(0.01)
             await restarting
             assert [(await delivery).offset for delivery in deliveries] == list(range(1, number + 1))

@@ -26,7 +26,7 @@ async def fill(broker: Broker, topic: str, *, partitions: int = 1, records: int 
     async with Producer(broker.address) as producer:
         for partition in range(partitions):
             for number in range(records):
-                await producer.send(topic, str(number), partition=partition)
+                await producer.enqueue(topic, str(number), partition=partition)
     return [TopicPartition(topic, partition) for partition in range(partitions)]
 
 

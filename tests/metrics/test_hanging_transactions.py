@@ -30,7 +30,7 @@ async def test_only_a_transaction_without_a_coordinator_hangs(tmp_path, monkeypa
     ):
         await admin.create_topic("orders")
         append_values(server.broker, "orders", b"orphan", producer=(777, 2, 0), is_transactional=True)
-        await (await producer.send("orders", b"tracked"))
+        await producer.send("orders", b"tracked")
         assert (await scrape(server))("ottla_hanging_transactions") == [1]
         assert json.loads((await run(server, "find-hanging", "--json")).stdout) == [
             {"topic": "orders", "partition": 0, "start_offset": 0, "producer_id": 777, "producer_epoch": 2}
@@ -55,7 +55,7 @@ async def test_a_tracked_transaction_hangs_once_it_has_outlived_every_timeout(tm
         Producer(server.address, settings=ProducerSettings(transactional_id="live")) as producer,
         producer.transaction(),
     ):
-        await (await producer.send("orders", b"tracked"))
+        await producer.send("orders", b"tracked")
         await scrape(server)
         assert (await scrape(server))("ottla_hanging_transactions") == [1]
 

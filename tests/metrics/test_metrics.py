@@ -34,7 +34,7 @@ async def produce_aged(server, *hours):
     """Write one batch whose records are this many hours old."""
     async with Producer(server.address) as producer:
         for age in hours:
-            await producer.send("orders", b"value", partition=0, timestamp_ms=int((time.time() - age * HOUR) * 1000))
+            await producer.enqueue("orders", b"value", partition=0, timestamp_ms=int((time.time() - age * HOUR) * 1000))
 
 
 async def lag(server):
@@ -113,7 +113,7 @@ async def test_open_transactions_and_their_trailing_marker(tmp_path):
     async with monitored(tmp_path) as server, Admin(server.address) as admin:
         async with Producer(server.address, settings=ProducerSettings(transactional_id="t")) as producer:
             async with producer.transaction():
-                await (await producer.send("orders", b"value"))
+                await producer.send("orders", b"value")
                 assert (await scrape(server))("ottla_open_transactions") == [1]
             await admin.transactions.fence("t")  # waits for the markers
         await admin.groups.commit("g", {ORDERS: OffsetAndMetadata(1)})

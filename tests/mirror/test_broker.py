@@ -274,9 +274,9 @@ async def test_a_transaction_that_tried_to_write_to_a_mirror_can_end(target):
     async with Producer(target.wire.address, settings=ProducerSettings(transactional_id="loader")) as producer:
         with pytest.raises(errors.PolicyViolation):
             async with producer.transaction():
-                await producer.send("orders", b"x")
+                await producer.enqueue("orders", b"x")
         async with producer.transaction():
-            await producer.send("other", b"y")
+            await producer.enqueue("other", b"y")
     assert await asyncio.to_thread(end_transaction, target.wire, 2**40, commit=False) == 0
     assert await target.wire.bounds("orders") == (0, 0)
 

@@ -169,7 +169,7 @@ async def test_clients_do_not_retry_a_wrong_password(broker):
             await admin.list_topics()
     with pytest.raises(SaslAuthenticationFailed):
         async with Producer(broker.address, cluster=cluster) as producer:
-            await (await producer.send("t", b"x"))
+            await producer.send("t", b"x")
     assert failures(broker) == 2
 
 

@@ -245,7 +245,7 @@ def produce(data):
 
     async def run():
         async with running_broker({"log.dirs": str(data)}) as running, Producer(running.address) as producer:
-            sent = await (await producer.send("a", b"value"))
+            sent = await producer.send("a", b"value")
             return sent.offset, running.broker.metadata.view.topic("a").partitions[0].leader_epoch
 
     return asyncio.run(run())

@@ -161,7 +161,7 @@ def test_the_bare_broker_takes_python_values_and_rejects_typos(tmp_path):
 def test_a_manual_clock_accepts_current_timestamps():
     async def scenario():
         async with running_broker(clock=ManualClock()) as running, Producer(running.address) as producer:
-            return await (await producer.send("t", b"x"))
+            return await producer.send("t", b"x")
 
     assert asyncio.run(scenario()).offset == 0
 

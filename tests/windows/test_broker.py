@@ -93,7 +93,7 @@ def test_more_connections_than_select_supports(ottla_broker):
 def test_a_broker_runs_on_the_default_loop():
     async def round_trip():
         async with running_broker() as broker, client.Producer(broker.address) as producer:
-            return await (await producer.send("t", bytes(900_000)))
+            return await producer.send("t", bytes(900_000))
 
     assert asyncio.run(round_trip()).offset == 0
 
@@ -106,7 +106,7 @@ def test_the_asyncio_client_and_waits_work_on_the_default_loop(ottla_broker):
         assert isinstance(asyncio.get_running_loop(), asyncio.ProactorEventLoop)
         async with client.Producer(address) as producer, client.Consumer(address) as consumer:
             waiting = asyncio.create_task(ottla_broker.wait_for_records_async("t", 1))
-            await producer.send("t", value)
+            await producer.enqueue("t", value)
             await waiting
             await consumer.assign_topics("t")
             consumer.seek_to_beginning()

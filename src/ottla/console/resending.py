@@ -212,7 +212,7 @@ class Resend:
         if is_trial:
             with suppress(KafkaError):  # each delivery keeps its error
                 await producer.flush()
-        delivery = await producer.send(
+        delivery = await producer.enqueue(
             self.plan.target, record.value, key=record.key, partition=partition, headers=record.headers
         )
         if is_trial:

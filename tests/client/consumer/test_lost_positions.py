@@ -75,7 +75,7 @@ def test_a_worker_whose_group_is_younger_than_the_backup_handles_every_new_recor
     async def write(broker, values):
         async with Producer(broker.address) as producer:
             for value in values:
-                await producer.send("t", value)
+                await producer.enqueue("t", value)
 
     async def handle(record):
         handled.append(record.value)

@@ -121,7 +121,7 @@ async def send(address: str, first: int, count: int) -> list[bytes]:
     values = [b"%d" % number for number in range(first, first + count)]
     async with Producer(address, settings=ProducerSettings(linger_ms=0)) as producer:
         for number, value in enumerate(values):
-            await producer.send("t", value, partition=number % PARTITIONS)
+            await producer.enqueue("t", value, partition=number % PARTITIONS)
     return values
 
 

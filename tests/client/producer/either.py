@@ -17,7 +17,7 @@ class BlockingProducer(sync.Producer):
 class AsyncioProducer:
     def __init__(self, *arguments, **options):
         self._producer = client.Producer(*arguments, **options)
-        self.add, self.deliver = self.send, self.send_and_wait
+        self.add, self.deliver = self.enqueue, self.send
         self.start()
 
     def __getattr__(self, name):

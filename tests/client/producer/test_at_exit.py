@@ -136,7 +136,7 @@ async def send(broker):
     producer = Producer(broker.address)
     await producer.send_and_wait("t", "first")
     broker.stop()
-    await producer.send("t", "second")
+    await producer.enqueue("t", "second")
     while producer._delaying_error() is None:
         await asyncio.sleep(0.01)
 

@@ -20,7 +20,7 @@ def committed(ottla_broker):
         async with Producer(ottla_broker.address, settings=settings, **options) as producer:
             await scenario(producer)
             async with producer.transaction():
-                await producer.send("ledger", b"next")
+                await producer.enqueue("ledger", b"next")
 
     def values():
         return [record.value for record in ottla_broker.records("ledger")]
@@ -47,7 +47,7 @@ def test_a_refused_send_prevents_the_commit(committed, mistake, error):
         await producer.begin_transaction()
         await producer.send_and_wait("ledger", b"debit")
         with suppress(error):
-            await producer.send(**{"topic": "ledger", "value": b"credit"} | mistake)
+            await producer.enqueue(**{"topic": "ledger", "value": b"credit"} | mistake)
         with pytest.raises(error):
             await producer.commit_transaction()
         await producer.abort_transaction()
@@ -70,10 +70,10 @@ def test_a_failed_lookup_for_the_partitioner_of_a_blocking_producer_prevents_the
 def test_a_cancelled_send_prevents_the_commit(committed):
     async def scenario(producer):
         await producer.begin_transaction()
-        await producer.send("ledger", b"debit")
+        await producer.enqueue("ledger", b"debit")
         with suppress(TimeoutError):
             async with asyncio.timeout(0):
-                await producer.send("other", b"credit")
+                await producer.enqueue("other", b"credit")
         with pytest.raises(TransactionAbortable):
             await producer.commit_transaction()
         await producer.abort_transaction()
@@ -94,7 +94,7 @@ def test_a_task_that_raises_while_the_commit_waits_prevents_it(committed, mistak
     async def scenario(producer):
         with pytest.raises(TransactionAbortable) as refusal:
             async with producer.transaction():
-                await producer.send("ledger", b"debit")
+                await producer.enqueue("ledger", b"debit")
                 task = asyncio.create_task(mistake(producer))
         assert refusal.value.__cause__ is task.exception()
 
@@ -106,8 +106,8 @@ def test_an_error_that_the_application_has_handled_leaves_the_transaction_usable
         for _ in range(2):
             async with producer.transaction():
                 with pytest.raises(TypeError):
-                    await producer.send("ledger", {"not": "serialized"})
-                await producer.send("ledger", b"dead letter")
+                    await producer.enqueue("ledger", {"not": "serialized"})
+                await producer.enqueue("ledger", b"dead letter")
 
     assert committed(scenario) == [b"dead letter"] * 2
 
@@ -125,7 +125,7 @@ def test_closing_warns_of_a_forgotten_commit(ottla_broker, caplog, commits):
 def test_a_commit_includes_a_send_that_is_waiting_for_metadata(committed):
     async def scenario(producer):
         async with producer.transaction():
-            send = asyncio.create_task(producer.send("ledger", b"credit"))
+            send = asyncio.create_task(producer.enqueue("ledger", b"credit"))
         await send
 
     assert committed(scenario) == [b"credit"]
@@ -139,7 +139,7 @@ def test_a_cancelled_commit_does_not_block_the_producer(ottla_broker, committed,
     async def scenario(producer):
         fault = ottla_broker.faults.delay(api, 0.5, times=1)
         await producer.begin_transaction()
-        await producer.send("ledger", b"a")
+        await producer.enqueue("ledger", b"a")
         commit = asyncio.create_task(producer.commit_transaction())
         await until(lambda: fault.hits)
         assert commit.cancel()
@@ -153,7 +153,7 @@ def test_a_cancelled_commit_does_not_block_the_producer(ottla_broker, committed,
 def test_a_commit_includes_offsets_that_a_task_is_about_to_send(ottla_broker, committed):
     async def scenario(producer):
         async with producer.transaction():
-            await producer.send("ledger", b"credit")
+            await producer.enqueue("ledger", b"credit")
             offsets = asyncio.create_task(producer.send_offsets_to_transaction({("ledger", 0): 0}, "audit"))
         await offsets
 
@@ -164,7 +164,7 @@ def test_a_commit_includes_offsets_that_a_task_is_about_to_send(ottla_broker, co
 def test_offsets_that_are_cancelled_behind_others_prevent_the_commit(committed):
     async def scenario(producer):
         await producer.begin_transaction()
-        await producer.send("ledger", b"credit")
+        await producer.enqueue("ledger", b"credit")
         sends = [asyncio.create_task(producer.send_offsets_to_transaction({("ledger", 0): 0}, one)) for one in "ab"]
         await asyncio.sleep(0)
         sends[1].cancel()
@@ -185,7 +185,7 @@ def test_an_abort_that_has_waited_for_its_turn_does_not_end_the_next_transaction
         await asyncio.gather(first, begin)
         with pytest.raises(RuntimeError, match="the transaction ended while this call was waiting"):
             await late
-        await producer.send("ledger", b"committed")
+        await producer.enqueue("ledger", b"committed")
         await producer.commit_transaction()
 
     assert committed(scenario) == [b"committed"]
@@ -203,7 +203,7 @@ class SlowToPrepare(PreparedSerializer):
 async def abort_during_a_send(producer):
     """Return the task of a send that still waits for its key's serializer."""
     await producer.begin_transaction()
-    send = asyncio.create_task(producer.send("ledger", b"aborted", key=b"k"))
+    send = asyncio.create_task(producer.enqueue("ledger", b"aborted", key=b"k"))
     await asyncio.sleep(0)
     await producer.abort_transaction()
     return send

@@ -25,7 +25,7 @@ def test_a_done_callback_does_not_hide_the_error_from_flush() -> None:
 
     async def work() -> None:
         async with a_producer() as producer:
-            delivery = await producer.send(TOPIC, b"x")
+            delivery = await producer.enqueue(TOPIC, b"x")
             told: list[Delivery] = []
             delivery.add_done_callback(told.append)
             with pytest.raises(TopicAuthorizationFailed):

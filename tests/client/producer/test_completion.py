@@ -68,7 +68,7 @@ def test_batches_behind_one_that_failed_wait_for_it_without_a_new_epoch() -> Non
 
     async def work() -> None:
         async with a_producer() as producer:
-            await asyncio.gather(*[await producer.send(TOPIC, bytes(50_000), partition=0) for _ in range(5)])
+            await asyncio.gather(*[await producer.enqueue(TOPIC, bytes(50_000), partition=0) for _ in range(5)])
 
     cluster.run(work)
 
@@ -334,7 +334,8 @@ def test_an_oversized_batch_is_split_and_each_record_gets_its_offset() -> None:
     async def work() -> None:
         async with a_producer(linger_ms=10) as producer:
             deliveries = [
-                await producer.send(TOPIC, value, key=b"k", headers=[("h", b"v")], timestamp_ms=5) for value in values
+                await producer.enqueue(TOPIC, value, key=b"k", headers=[("h", b"v")], timestamp_ms=5)
+                for value in values
             ]
             early = asyncio.ensure_future(asyncio.wait_for(deliveries[7], 100))
             told: list[int] = []
@@ -373,7 +374,7 @@ def test_a_single_record_that_is_too_large_fails_alone(is_idempotent: bool) -> N
     async def work() -> None:
         async with a_producer(linger_ms=10, enable_idempotence=is_idempotent) as producer:
             values = [b"a", b"b", bytes(1000), b"c"]
-            deliveries = [await producer.send(TOPIC, value) for value in values]
+            deliveries = [await producer.enqueue(TOPIC, value) for value in values]
             found = await asyncio.gather(*deliveries, return_exceptions=True)
             assert [type(one).__name__ for one in found] == ["RecordMetadata"] * 2 + [
                 "MessageTooLarge",
@@ -396,15 +397,15 @@ def test_a_record_error_fails_that_record_and_marks_the_rest_as_refused_with_it(
     async def work() -> None:
         async with a_producer(linger_ms=10) as producer:
             cluster.reply(ApiKey.PRODUCE, refuse_second)
-            deliveries = [await producer.send(TOPIC, value) for value in (b"a", b"b", b"c")]
+            deliveries = [await producer.enqueue(TOPIC, value) for value in (b"a", b"b", b"c")]
             with pytest.raises(InvalidTimestamp, match="t-0: too old"):
                 await deliveries[1]
             for delivery in (deliveries[0], deliveries[2]):
                 with pytest.raises(RefusedWithBatch, match="1 of the 3 records in its batch"):
                     await delivery
             cluster.reply(ApiKey.PRODUCE, refuse_second)
-            await producer.send(TOPIC, b"a")
-            await producer.send(TOPIC, b"b")
+            await producer.enqueue(TOPIC, b"a")
+            await producer.enqueue(TOPIC, b"b")
             with pytest.raises(InvalidTimestamp):
                 await producer.flush()
             await producer.send_and_wait(TOPIC, b"d")
@@ -429,7 +430,7 @@ def test_several_record_errors_each_keep_their_message() -> None:
 
     async def work() -> None:
         async with a_producer(linger_ms=10) as producer:
-            deliveries = [await producer.send(TOPIC, value) for value in (b"a", b"b")]
+            deliveries = [await producer.enqueue(TOPIC, value) for value in (b"a", b"b")]
             for index, delivery in enumerate(deliveries):
                 with pytest.raises(InvalidRecord, match=f"wrong {index}") as caught:
                     await delivery

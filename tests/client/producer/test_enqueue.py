@@ -261,7 +261,7 @@ if not os.fork():
 os.wait()
 
 async def main():
-    await Producer(sys.argv[1], settings=settings).send("t", b"lost")
+    await Producer(sys.argv[1], settings=settings).enqueue("t", b"lost")
 asyncio.run(main())
 """
 
@@ -274,7 +274,7 @@ def work():
     global blocking, other
     blocking, other = sync.Producer(sys.argv[1], settings=settings), Producer(sys.argv[1], settings=settings)
     blocking.enqueue("t", b"flushed at exit")
-    asyncio.run(other.send("t", b"lost"))
+    asyncio.run(other.enqueue("t", b"lost"))
 multiprocessing.get_context("fork").Process(target=work).start()
 """
 

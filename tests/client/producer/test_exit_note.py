@@ -17,6 +17,6 @@ async def test_the_error_keeps_its_type_and_gains_a_note(script, kind):
         await admin.create_topic("tiny", partitions=1, configs={"max.message.bytes": "100"})
     with pytest.raises(kind) as raised:
         async with Producer(PLAIN_ADDRESS, clock=asyncio.get_running_loop()) as producer:
-            await producer.send("tiny", bytes(range(256)))
+            await producer.enqueue("tiny", bytes(range(256)))
             raise kind
     assert raised.value.__notes__ == ["the producer closed with 1 undelivered records"]

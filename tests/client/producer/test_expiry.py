@@ -21,9 +21,9 @@ async def test_a_written_batch_is_not_repeated_after_an_earlier_one_expires(scri
         await producer.send_and_wait("t", b"first")
         for socket in script.sockets:
             socket.incoming.put = lambda response: None
-        expired = await producer.send("t", b"expired")
+        expired = await producer.enqueue("t", b"expired")
         await asyncio.sleep(8)
-        later = await producer.send("t", b"later")
+        later = await producer.enqueue("t", b"later")
         with pytest.raises(DeliveryExpired):
             await expired
         for socket in list(script.sockets):
@@ -44,13 +44,13 @@ async def test_a_record_sent_after_a_freeze_has_its_own_delivery_timeout(script,
     script.loop.call_soon_threadsafe = script.loop.call_soon
     async with QueueingProducer(PLAIN_ADDRESS, settings=settings, clock=script.loop) as producer:
         await producer.send_and_wait("t", b"first")
-        left_over = await producer.send("t", b"left over", timestamp_ms=timestamp_ms)
+        left_over = await producer.enqueue("t", b"left over", timestamp_ms=timestamp_ms)
         script.loop.now += frozen_seconds
         if way == "enqueue":
             delivery = await producer.delivery_of(producer.inbox.offer("t", b"new", None, None, (), None))
         else:
             producer._is_simple = way != "send in a busy producer"
-            delivery = await producer.send("t", b"new", timestamp_ms=timestamp_ms)
+            delivery = await producer.enqueue("t", b"new", timestamp_ms=timestamp_ms)
         assert (await delivery).offset > 0
         with suppress(DeliveryExpired):
             await left_over
@@ -78,9 +78,9 @@ async def test_written_batches_are_not_repeated_after_a_restart_from_a_snapshot(
         await producer.send_and_wait("t", b"first")
         for socket in script.sockets:
             socket.incoming.put = lambda response: None
-        forgotten = await producer.send("t", b"forgotten")
+        forgotten = await producer.enqueue("t", b"forgotten")
         await asyncio.sleep(1)
-        last = await producer.send("t", b"last")
+        last = await producer.enqueue("t", b"last")
         await asyncio.sleep(1)
         await script.world.machine.stop()
         assert await script.world.machine.start() is None
@@ -99,7 +99,7 @@ async def test_a_batch_does_not_overtake_one_that_was_sent_to_a_deleted_topic(sc
         script.stage.network.delay = lambda: 1
         refreshing = asyncio.create_task(producer._cluster.refresh())
         await asyncio.sleep(1.5)
-        earlier = await producer.send("t", b"old id")
+        earlier = await producer.enqueue("t", b"old id")
         await refreshing
-        later = await producer.send("t", b"new id")
+        later = await producer.enqueue("t", b"new id")
         assert [(await earlier).offset, (await later).offset] == [0, 1]

@@ -25,7 +25,7 @@ async def test_records_fail_at_once_if_a_recreated_topic_lacks_their_partition(s
         began = script.loop.now
         if transactional_id:
             await producer.begin_transaction()
-        kept, gone = [await producer.send("t", b"v", partition=partition) for partition in (0, 1)]
+        kept, gone = [await producer.enqueue("t", b"v", partition=partition) for partition in (0, 1)]
         with pytest.raises(UnknownTopicOrPartition, match="t-1 no longer exists"):
             await gone
         assert script.loop.now - began < 5
@@ -41,7 +41,7 @@ def test_records_wait_while_stale_metadata_lacks_a_new_partition():
 
     async def work():
         async with a_producer(linger_ms=1000) as producer:
-            delivery = await producer.send(TOPIC, b"v", partition=1)
+            delivery = await producer.enqueue(TOPIC, b"v", partition=1)
             newest = cluster.logs.pop()
             await producer._cluster.refresh()
             await asyncio.sleep(10)

@@ -16,9 +16,9 @@ def test_a_time_that_no_record_can_have_is_refused_before_anything_is_sent(times
     async def work() -> None:
         async with a_producer() as producer:
             with pytest.raises(ValueError, match="timestamp_ms"):
-                await producer.send(TOPIC, b"never", timestamp_ms=timestamp_ms)
+                await producer.enqueue(TOPIC, b"never", timestamp_ms=timestamp_ms)
             for possible in (0, 2**63 - 1):
-                await producer.send(TOPIC, b"once", timestamp_ms=possible)
+                await producer.enqueue(TOPIC, b"once", timestamp_ms=possible)
 
     cluster.run(work)
 

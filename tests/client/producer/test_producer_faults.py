@@ -101,7 +101,7 @@ def send_through(faults: list[str], sizes: list[int], pauses: list[bool]) -> Non
             cluster.reply(ApiKey.PRODUCE, *(FAULTS[fault] for fault in faults))
             deliveries = []
             for batch, must_pause in zip(values, pauses, strict=True):
-                deliveries += [await producer.send(TOPIC, value, partition=0) for value in batch]
+                deliveries += [await producer.enqueue(TOPIC, value, partition=0) for value in batch]
                 await asyncio.sleep(0.5 if must_pause else 0.002)
             await producer.flush()
             return [(await delivery).offset for delivery in deliveries]

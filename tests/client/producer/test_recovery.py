@@ -153,7 +153,7 @@ def test_seeing_one_error_does_not_hide_the_other_records_of_its_batch(notice, c
 
     async def work():
         producer = a_producer(linger_ms=100)
-        first, *_ = [await producer.send(TOPIC, value, partition=0) for value in (b"a", b"b", b"c")]
+        first, *_ = [await producer.enqueue(TOPIC, value, partition=0) for value in (b"a", b"b", b"c")]
         if notice == "callback":
             first.add_done_callback(bool)
         await asyncio.sleep(0.5)
@@ -206,7 +206,7 @@ def test_max_block_ms_limits_the_wait_for_a_silent_broker():
             cluster.reply(ApiKey.METADATA, *[silence] * 10)
             started = asyncio.get_running_loop().time()
             with pytest.raises(RequestTimedOut, match=r"max\.block\.ms"):
-                await producer.send(TOPIC, b"a")
+                await producer.enqueue(TOPIC, b"a")
             assert asyncio.get_running_loop().time() - started < 12
 
     cluster.run(work)
@@ -232,7 +232,7 @@ def test_a_timestamp_in_another_unit_draws_one_warning(caplog, number, unit):
     async def work():
         async with a_producer() as producer:
             for timestamp_ms in (2026, 1_777_896_000_000, number, number):
-                await producer.send(TOPIC, b"a", timestamp_ms=timestamp_ms)
+                await producer.enqueue(TOPIC, b"a", timestamp_ms=timestamp_ms)
 
     ScriptedCluster().run(work)
     assert [unit in text for text in caplog.messages] == [True]

@@ -48,7 +48,7 @@ async def test_an_open_transaction_fails_and_the_next_succeeds(script, first_cal
                 await producer.send_offsets_to_transaction({TopicPartition("t", 0): 1}, "g")
         await producer.abort_transaction()
         async with producer.transaction():
-            await producer.send("t", b"new")
+            await producer.enqueue("t", b"new")
         assert script.loop.now - began < 10
     assert await committed_values() == [b"new"]
 
@@ -58,11 +58,11 @@ async def test_an_idle_producer_that_has_noticed_loses_no_transaction(script):
     await script.fill("t", 0)
     async with new_producer(script) as producer:
         async with producer.transaction():
-            await producer.send("t", b"old")
+            await producer.enqueue("t", b"old")
         await replace_cluster(script)
         await asyncio.sleep(400)  # until the next metadata refresh
         async with producer.transaction():
-            await producer.send("t", b"new")
+            await producer.enqueue("t", b"new")
     assert await committed_values() == [b"new"]
 
 

@@ -133,8 +133,8 @@ def test_one_partition_in_trouble_does_not_hold_up_another() -> None:
             await producer.partitions_of(TOPIC)
             cluster.logs[0].leader = 9  # nobody
             await producer._cluster.refresh()
-            waiting = await producer.send(TOPIC, b"waits", partition=0)
-            await producer.send(TOPIC, b"goes", partition=1)
+            waiting = await producer.enqueue(TOPIC, b"waits", partition=0)
+            await producer.enqueue(TOPIC, b"goes", partition=1)
             await asyncio.sleep(10)
             assert cluster.logs[1].values == [b"goes"]
             cluster.logs[0].leader = 1
@@ -167,7 +167,7 @@ def test_full_batches_leave_while_more_is_sent() -> None:
         async with a_producer(linger_ms=1000, batch_size=200) as producer:
             await producer.send_and_wait(TOPIC, b"first")
             for _ in range(100):
-                await producer.send(TOPIC, bytes(100))
+                await producer.enqueue(TOPIC, bytes(100))
             assert producer.delivered_count > 10
 
     cluster.run(work)
@@ -181,7 +181,7 @@ def test_the_batches_of_several_partitions_share_a_request_only_up_to_max_reques
     async def work() -> None:
         async with a_producer(linger_ms=1000, max_request_size=2500) as producer:
             for partition in range(5):
-                await producer.send(TOPIC, bytes(1000), partition=partition)
+                await producer.enqueue(TOPIC, bytes(1000), partition=partition)
 
     cluster.run(work)
 

@@ -94,7 +94,7 @@ class TransactionConformance:
                 await producer.abort_transaction()
                 async with producer.transaction():
                     results = await asyncio.gather(*sends, return_exceptions=True)
-                    await producer.send(name, "next")
+                    await producer.enqueue(name, "next")
                 assert {TransactionAborted, RuntimeError} <= set(map(type, results))
 
         asyncio.run(work())

@@ -116,7 +116,7 @@ class Scene(AsyncExitStack):
     async def fill(self, count, partition=None, *, producer=None, value=b"v", **options):
         topic, number = partition or self.first
         for _ in range(count):
-            await (producer or self.producer).send(topic, value, partition=number, **options)
+            await (producer or self.producer).enqueue(topic, value, partition=number, **options)
         await (producer or self.producer).flush()
 
     async def consumer(self, reset="earliest", *, group=True, fetch=None, cluster=None, decode=None, **settings):

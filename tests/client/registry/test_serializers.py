@@ -127,12 +127,12 @@ def test_a_producer_keeps_the_order_and_needs_the_registry_once(ottla_broker):
             await producer.partitions_of("t")
             server.failure = OUTAGE
             with pytest.raises(RegistryUnavailable):
-                await producer.send("t", 0)
+                await producer.enqueue("t", 0)
             server.failure = None
-            await asyncio.gather(*(producer.send("t", value, key="k") for value in (1, 2, None, 3)))
+            await asyncio.gather(*(producer.enqueue("t", value, key="k") for value in (1, 2, None, 3)))
             server.failure = OUTAGE
-            await producer.send("t", 4, key="k")
-            await producer.send("other", 5)  # leaves the block while the earlier records are buffered
+            await producer.enqueue("t", 4, key="k")
+            await producer.enqueue("other", 5)  # leaves the block while the earlier records are buffered
 
     with scripted_registry(NUMBERS) as server, pytest.raises(RegistryUnavailable):
         asyncio.run(produce())
@@ -145,7 +145,7 @@ def test_a_cancelled_send_lets_no_tombstone_overtake_a_value_that_waits_for_its_
         serializer = RegistrySerializer(RegistryClient(server.url), Schema('"int"'))
         async with Producer(ottla_broker.address, value_serializer=serializer) as producer:
             await producer.partitions_of("t")
-            sends = [asyncio.create_task(producer.send("t", value, key="k")) for value in (1, 2, None)]
+            sends = [asyncio.create_task(producer.enqueue("t", value, key="k")) for value in (1, 2, None)]
             await asyncio.sleep(0)
             sends[1].cancel()
             await asyncio.wait(sends)

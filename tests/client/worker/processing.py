@@ -18,7 +18,7 @@ async def fill(script, keys, *, partitions=1, padding=b""):
     async with Producer(PLAIN_ADDRESS, settings=ProducerSettings(batch_size=4000), clock=script.loop) as producer:
         for partition in range(partitions):
             for offset, key in enumerate(keys):
-                await producer.send("t", b"%d" % offset + padding, key=key, partition=partition)
+                await producer.enqueue("t", b"%d" % offset + padding, key=key, partition=partition)
 
 
 def distinct(count):

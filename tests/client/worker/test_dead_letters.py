@@ -49,7 +49,7 @@ async def write(script, value, **options):
     await script.fill("t", 0)
     settings = ProducerSettings(compression_type="gzip", max_request_size=10**8)
     async with Producer(PLAIN_ADDRESS, settings=settings, clock=script.loop) as producer:
-        await producer.send("t", value, **options)
+        await producer.enqueue("t", value, **options)
 
 
 def caused_by(cause):

@@ -217,7 +217,7 @@ async def test_slow_retries_and_other_keys_take_turns(script, concurrency):
         await asyncio.sleep(30)
         async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
             for number in range(count):
-                await producer.send("t", "v", key=f"later {number}")
+                await producer.enqueue("t", "v", key=f"later {number}")
         await asyncio.sleep(60)
     assert sorted(handler.finished) == list(range(failing, failing + count))
     first, last = handler.started.index(failing), handler.started.index(failing + count - 1)

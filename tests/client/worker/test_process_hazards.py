@@ -43,7 +43,7 @@ async def test_equal_keys_of_different_topics_do_not_wait_for_each_other(script)
     await fill(script, "a")
     await script.fill("other", 0)
     async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
-        await producer.send("other", "v", key="a")
+        await producer.enqueue("other", "v", key="a")
     handler = Handler()
     async with member() as consumer:
         await consumer.subscribe("t", "other")

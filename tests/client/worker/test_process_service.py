@@ -271,7 +271,7 @@ async def test_compressed_records_are_decoded_only_up_to_the_memory_limit(script
     settings, data = ProducerSettings(compression_type="gzip", batch_size=1), b"x" * 20_000
     async with Producer(PLAIN_ADDRESS, settings=settings, clock=script.loop) as producer:
         for _ in range(50):
-            await producer.send("t", data * (place == "value"), headers=[("h", data)] * (place == "header"))
+            await producer.enqueue("t", data * (place == "value"), headers=[("h", data)] * (place == "header"))
     consumer = member(settings=FetchSettings(max_buffered_bytes=200_000))
     async with processing(consumer, Handler(default=FOREVER), concurrency=2, order="partition", drain_timeout_ms=0):
         assert 10 <= consumer.status().partitions[T0].pending_records <= 13

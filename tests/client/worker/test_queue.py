@@ -252,7 +252,7 @@ async def test_a_job_that_is_corrupted_on_its_way_is_raised_and_released(script)
 
     await prepare(script, 0)
     async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
-        await producer.send("t", b"intact")
+        await producer.enqueue("t", b"intact")
     respond = Socket.on_response
     async with worker() as consumer:
         await consumer.subscribe("t")

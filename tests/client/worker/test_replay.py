@@ -71,9 +71,9 @@ async def test_each_letter_of_the_group_is_handled_until_it_has_passed_once(scri
 @staged
 async def test_the_handler_gets_the_record_that_failed_and_one_that_cannot_be_decoded_stays(script):
     async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
-        await producer.send("dead", b"tea", headers=letter_headers(6))
-        await producer.send("dead", b"12", key=b"k", headers=letter_headers(7))
-        await producer.send("dead", None, headers={**letter_headers(8, "soon"), "ottla.dead.origin": b"\xff"})
+        await producer.enqueue("dead", b"tea", headers=letter_headers(6))
+        await producer.enqueue("dead", b"12", key=b"k", headers=letter_headers(7))
+        await producer.enqueue("dead", None, headers={**letter_headers(8, "soon"), "ottla.dead.origin": b"\xff"})
     records = []
     async with member(key_deserializer=bytes.decode, value_deserializer=int) as consumer:
         assert await consumer.replay(records.append, DeadLetters("dead", retry_undecodable=True)) == (2, 1)
@@ -86,7 +86,7 @@ async def test_a_record_that_was_stored_twice_is_handled_once_but_a_reused_offse
     await script.fill("dead", 0, partitions=2)
     async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
         for partition, timestamp in [(0, 5), (1, 5), (0, 5), (0, 6)]:
-            await producer.send("dead", b"tea", partition=partition, headers=letter_headers(1, timestamp))
+            await producer.enqueue("dead", b"tea", partition=partition, headers=letter_headers(1, timestamp))
     assert [await replayed(), await replayed()] == [[1, 1], []]
 
 
@@ -99,7 +99,7 @@ async def test_a_copy_stays_finished_when_retention_deletes_the_other_partition(
     await script.fill("dead", 0, partitions=2)
     async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
         for partition in (0, 1):
-            await producer.send("dead", b"tea", partition=partition, headers=letter_headers(1))
+            await producer.enqueue("dead", b"tea", partition=partition, headers=letter_headers(1))
     settings = ProducerSettings(transactional_id="replay")
     async with Producer(PLAIN_ADDRESS, settings=settings, clock=script.loop) as producer:
         assert await replay(Handler(), producer=producer if is_transactional else None) == (1, 0)
@@ -122,7 +122,7 @@ async def test_a_record_that_fails_again_after_its_replay_is_handled_again(scrip
 @staged
 async def test_a_receipt_finishes_its_letter_although_the_workers_clock_is_ahead(script):
     async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
-        await producer.send("dead", b"tea", headers=letter_headers(1), timestamp_ms=script.loop.wall_ms() + 600_000)
+        await producer.enqueue("dead", b"tea", headers=letter_headers(1), timestamp_ms=script.loop.wall_ms() + 600_000)
     assert [await replayed(), await replayed()] == [[1], []]
 
 
@@ -154,7 +154,7 @@ async def transactional(script, name, **settings):
 
 async def store_letter(script, offset, partition):
     async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
-        await producer.send("dead", b"tea", partition=partition, headers=letter_headers(offset))
+        await producer.enqueue("dead", b"tea", partition=partition, headers=letter_headers(offset))
 
 
 @pytest.mark.parametrize("partition", [0, 1, 2])
@@ -305,7 +305,7 @@ async def test_a_stop_counts_the_letters_that_the_replay_has_not_read_yet(script
     await script.fill("dead", 0, partitions=3)
     async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
         for offset in range(30):
-            await producer.send("dead", b"tea", partition=offset % 3, headers=letter_headers(offset))
+            await producer.enqueue("dead", b"tea", partition=offset % 3, headers=letter_headers(offset))
 
     async def handle(_):
         await consumer.close()
@@ -456,7 +456,7 @@ async def test_a_replay_says_why_it_has_found_nothing(script):
     assert await replayed() == []
     await script.fill("dead", 1)
     async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
-        await producer.send("dead", b"", headers=letter_headers(0))
+        await producer.enqueue("dead", b"", headers=letter_headers(0))
     assert await replayed(group=None) == []
     missing, stranger, no_group = script.warnings
     assert ("does not exist" in missing, "dead-0@0" in stranger, "workers' group" in no_group) == (True, True, True)

@@ -31,7 +31,7 @@ async def store_letters(script, count, *, key=b"same", group="g", first=0):
     async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
         for offset in range(first, first + count):
             own_key = key(offset) if callable(key) else key
-            await producer.send("dead", b"%d" % offset, key=own_key, headers=letter_headers(offset, group))
+            await producer.enqueue("dead", b"%d" % offset, key=own_key, headers=letter_headers(offset, group))
 
 
 def own_key(offset):
@@ -228,7 +228,7 @@ async def test_two_suspects_of_one_key_that_an_earlier_release_has_marked_run_in
         for mark in (first, first, third, first):  # so it is the turn of the third
             for text in (b"started", mark):
                 headers = {"ottla.dead.replayed": "none", "ottla.dead.mark": text, "ottla.dead.mark.group": "g"}
-                await producer.send("dead", b"", key=text, headers=headers)
+                await producer.enqueue("dead", b"", key=text, headers=headers)
     program = Program(concurrency=4)
     assert (await program.run(), program.finished) == ((4, 0), [0, 1, 2, 3])
 

@@ -415,7 +415,7 @@ async def test_a_fenced_producer_stays_fenced_if_the_broker_cannot_describe_tran
         with pytest.raises(ProducerFenced):
             await task
         async with successor.transaction():
-            await successor.send("out", b"9")
+            await successor.enqueue("out", b"9")
     assert (await numbers(), await committed()) == ([0, 9], [1])
 
 
@@ -618,7 +618,7 @@ async def test_nothing_else_writes_with_the_producer_until_the_call_has_ended(sc
         await consumer.subscribe("t")
         await consumer.transform(handle, producer, until_end=True)
         async with producer.transaction():
-            await producer.send("out", b"2")
+            await producer.enqueue("out", b"2")
     assert await numbers() == [0, 1, 2]
 
 
@@ -628,7 +628,7 @@ async def test_a_transaction_that_the_application_has_left_open_is_neither_abort
     async with new_producer(script) as producer, new_consumer() as consumer:
         await consumer.subscribe("t")
         async with producer.transaction():
-            await producer.send("out", b"7")
+            await producer.enqueue("out", b"7")
             with pytest.raises(RuntimeError, match="has an open transaction"):
                 await consumer.transform(Copier(), producer, until_end=True)
     assert await numbers() == [7]

@@ -39,7 +39,7 @@ def confluent(address, topic):
 async def _produce(producer, topic):
     async def send(number, sent_at):
         try:
-            await (await producer.send(topic, value(number), partition=number % PARTITIONS))
+            await producer.send(topic, value(number), partition=number % PARTITIONS)
         except Exception as error:
             print("failed", number, repr(error), flush=True)
         else:
@@ -78,7 +78,7 @@ async def pipeline(address, source, target):
             async with producer.transaction():
                 for batch in batches:
                     for record in batch.records:
-                        await producer.send(target, record.value)
+                        await producer.enqueue(target, record.value)
                 offsets = {batch.partition: batch.next_offset for batch in batches}
                 await producer.send_offsets_to_transaction(offsets, consumer.group_metadata())
 

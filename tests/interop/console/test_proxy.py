@@ -75,7 +75,7 @@ def test_a_path_prefix(page, tmp_path, settings):
 
         async def fill(producer):
             for partition in range(PARTITIONS):
-                await producer.send("wide", b"x", partition=partition)
+                await producer.enqueue("wide", b"x", partition=partition)
             await producer.flush()
 
         admin.create_topic("wide", partitions=PARTITIONS)

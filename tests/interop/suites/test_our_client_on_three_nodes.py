@@ -107,7 +107,7 @@ async def write(cluster, history, stop):
         deliveries = []
         while not stop.is_set():
             value = f"client-{len(deliveries)}"
-            deliveries.append((value, await producer.send("events", value.encode(), partition=len(deliveries) % 3)))
+            deliveries.append((value, await producer.enqueue("events", value.encode(), partition=len(deliveries) % 3)))
             await asyncio.sleep(0.1)
         for value, delivery in deliveries:
             stored = await delivery
@@ -236,7 +236,7 @@ def test_process_finishes_each_key_in_order_while_members_change_and_a_node_cras
         async with Producer(cluster.address, settings=ProducerSettings(delivery_timeout_ms=300_000)) as producer:
             for number in itertools.takewhile(lambda _: not stop.is_set(), itertools.count()):
                 written[b"%d" % (number % 20)].append(b"%d" % number)
-                await producer.send("jobs", b"%d" % number, key=b"%d" % (number % 20))
+                await producer.enqueue("jobs", b"%d" % number, key=b"%d" % (number % 20))
                 await asyncio.sleep(0.02)
 
     async def check_commits(admin, protocol):

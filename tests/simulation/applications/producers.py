@@ -138,7 +138,7 @@ def new_producer(application, **settings):
 
 async def send(producer, partition, write, timestamp_ms=None):
     topic, value = partition.topic.name, b"%d" % write.serial
-    return await producer.send(topic, value, key=write.key, partition=partition.index, timestamp_ms=timestamp_ms)
+    return await producer.enqueue(topic, value, key=write.key, partition=partition.index, timestamp_ms=timestamp_ms)
 
 
 def confirm(writes):

@@ -26,7 +26,7 @@ class Script(Application):
     async def append(self, topic, count, *, partition=0):
         async with Producer(PLAIN_ADDRESS, clock=self.loop) as producer:
             for number in range(count):
-                await producer.send(topic, b"%d" % number, partition=partition)
+                await producer.enqueue(topic, b"%d" % number, partition=partition)
 
     def consumer(
         self, protocol, *, reset="earliest", address=PLAIN_ADDRESS, cluster=None, isolation_level=None, **settings

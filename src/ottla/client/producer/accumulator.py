@@ -194,6 +194,17 @@ class Accumulator:
                 queue.is_due = True
                 self.mark_due(queue)
 
+    def skip_linger_if_alone(self, batch: ProducerBatch) -> None:
+        """Make a batch due if it has only one record, for which the caller is about to wait.
+
+        That caller sends nothing more until then, so lingering would mostly delay it in vain. Concurrent callers still
+        share batches, because a due batch accepts records until the sender takes it.
+        """
+        queue = batch.queue
+        if batch.count == 1 and queue.open is batch:
+            queue.is_due = True
+            self.mark_due(queue)
+
     def replace(self, batch: ProducerBatch) -> Sequence[ProducerBatch]:
         """Replace an oversized batch with two halves that keep its deadline."""
         parts = batch.split(self._settings.codec, self._settings.level)

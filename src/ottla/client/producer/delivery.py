@@ -47,7 +47,7 @@ class Written(NamedTuple):
 
 
 class Delivery:
-    """The pending result of `Producer.send`. Awaiting it returns `RecordMetadata` or raises the record's error."""
+    """The pending result of `Producer.enqueue`. Awaiting it returns `RecordMetadata` or raises the record's error."""
 
     __slots__ = ("_batch", "_index", "_timestamp_ms")
 

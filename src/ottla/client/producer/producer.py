@@ -1,8 +1,8 @@
 """The producer's public interface.
 
     async with Producer("localhost:9092") as producer:
-        delivery = await producer.send("orders", b"value", key=b"key")
-        print((await delivery).offset)
+        stored = await producer.send("orders", b"value", key=b"key")
+        print(stored.offset)
 
 Defaults match Kafka 4.0 (idempotent, acks=all, 5 ms linger), except that batches are larger, because the cost per
 request dominates in Python.
@@ -76,9 +76,10 @@ class ProducerSettings:
         compression_type: "none", "gzip", "snappy", "lz4" or "zstd".
         compression_level: The codec's level, or None for its default.
         batch_size: The target batch size in bytes, before compression.
-        linger_ms: How long a batch waits for more records; capped at half of `delivery_timeout_ms`.
+        linger_ms: How long a batch waits for more records; capped at half of `delivery_timeout_ms`. A batch does not
+            wait if `send` has begun it.
         buffer_memory: The limit in bytes for undelivered batches.
-        max_block_ms: How long `send` waits for metadata or buffer space.
+        max_block_ms: How long `send` and `enqueue` wait for metadata or buffer space.
         max_request_size: The limit in bytes for a request, and thus for a record.
         max_in_flight: The limit of unacknowledged requests per connection; capped at 5 with idempotence.
         delivery_timeout_ms: How long a record is retried.
@@ -359,10 +360,11 @@ class Producer(Generic[SentKeyT, SentValueT]):
         partition: int | None = None,
         headers: HeadersLike = (),
         timestamp_ms: int | None = None,
-    ) -> Delivery:
-        """Add a record to its batch, waiting up to `max_block_ms` for metadata and buffer space.
+    ) -> RecordMetadata:
+        """Send a record and wait until it is stored. For many records in a row, `enqueue` is much faster.
 
-        In a transaction, a `KafkaError` or the cancellation of this call prevents the commit.
+        If this call is cancelled, the record may still be stored. In a transaction, a `KafkaError` prevents the commit,
+        as does a cancellation that comes before the record is in the buffer.
 
         Args:
             topic: The topic name.
@@ -373,7 +375,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
             timestamp_ms: The record's timestamp; by default the current time.
 
         Returns:
-            A `Delivery` to await. If it is never awaited, its error is logged, and raised by `flush`.
+            The record's partition, offset and timestamp.
 
         Raises:
             ValueError: The timestamp is out of range.
@@ -382,18 +384,49 @@ class Producer(Generic[SentKeyT, SentValueT]):
             UnknownTopicOrPartition: The topic or partition does not exist.
             BufferFull: No buffer space became free in time.
             RuntimeError: The producer is transactional and no transaction is open.
-            KafkaError: The producer is closed, or it or its transaction has failed.
+            DeliveryExpired: The record was not acknowledged within `delivery_timeout_ms`.
+            KafkaError: The broker refused the record, the producer is closed, or it or its transaction has failed.
             Exception: A serializer failed, for example with `RegistryError`. The record is not sent.
+        """
+        delivery = await self.enqueue(
+            topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
+        )
+        self._accumulator.skip_linger_if_alone(delivery._batch)
+        return await delivery
+
+    send_and_wait = send
+    """The same as `send`."""
+
+    @hot_path
+    async def enqueue(
+        self,
+        topic: str,
+        value: SentValueT | None,
+        *,
+        key: SentKeyT | None = None,
+        partition: int | None = None,
+        headers: HeadersLike = (),
+        timestamp_ms: int | None = None,
+    ) -> Delivery:
+        """Put a record in the buffer, and return before it is stored. Takes the arguments of `send`.
+
+        This waits only for the topic's metadata and for buffer space, up to `max_block_ms`.
+
+        Returns:
+            A `Delivery` to await. If it is never awaited, its error is logged, and raised by `flush` or `close`.
+
+        Raises:
+            Exception: As for `send`, except for the errors of the delivery.
         """
         if self._is_simple and not self._sender.is_woken:
             placed = self._router.send(topic, value, key, partition, headers, timestamp_ms)
             return placed if type(placed) is Delivery else await self._place_blocking(cast(OutgoingRecord, placed))
-        return await self._send_in_steps(topic, value, key, partition, headers, timestamp_ms)
+        return await self._enqueue_in_steps(topic, value, key, partition, headers, timestamp_ms)
 
-    async def _send_in_steps(
+    async def _enqueue_in_steps(
         self, topic: str, value: Any, key: Any, partition: int | None, headers: HeadersLike, timestamp_ms: int | None
     ) -> Delivery:
-        """The slow path of `send`. It also yields to the sender, prepares serializers and checks the transaction."""
+        """The slow path of `enqueue`. It also yields to the sender, prepares serializers and checks the transaction."""
         self._cluster.check_loop()
         transactions = self._transactions
         transaction = 0 if transactions is None else transactions.start_send()
@@ -413,30 +446,6 @@ class Producer(Generic[SentKeyT, SentValueT]):
         finally:
             if transactions is not None:
                 transactions.end_send(transaction)
-
-    @hot_path
-    async def send_and_wait(
-        self,
-        topic: str,
-        value: SentValueT | None,
-        *,
-        key: SentKeyT | None = None,
-        partition: int | None = None,
-        headers: HeadersLike = (),
-        timestamp_ms: int | None = None,
-    ) -> RecordMetadata:
-        """Send a record and wait for its acknowledgement. Takes the arguments of `send`.
-
-        Returns:
-            The record's partition, offset and timestamp.
-
-        Raises:
-            KafkaError: The record was rejected or its delivery timed out.
-        """
-        delivery = await self.send(
-            topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
-        )
-        return await delivery
 
     async def flush(self) -> None:
         """Send all buffered records now and wait for their results.

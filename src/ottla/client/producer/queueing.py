@@ -94,11 +94,9 @@ class QueueingProducer(Producer):
     async def send_in_order(
         self, topic: str, value: Any, key: Any, partition: int | None, headers: HeadersLike, timestamp_ms: int | None
     ) -> RecordMetadata:
-        """Like `send_and_wait`, but behind the records that were enqueued for the topic."""
+        """Like `send`, but behind the records that were enqueued for the topic."""
         await self.catch_up(topic)
-        return await self.send_and_wait(
-            topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms
-        )
+        return await self.send(topic, value, key=key, partition=partition, headers=headers, timestamp_ms=timestamp_ms)
 
     async def flush(self) -> None:
         self.send_buffered()

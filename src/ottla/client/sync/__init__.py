@@ -1,7 +1,7 @@
 """Blocking versions of the producer, consumer and admin client.
 
     with Producer("localhost:9092") as producer:
-        producer.send_and_wait("orders", "value")
+        producer.send("orders", "value")
 
     with Consumer("localhost:9092", group="printers", auto_offset_reset="earliest") as consumer:
         consumer.subscribe("orders")
@@ -11,7 +11,7 @@ Threads may share a client; each process needs its own, which a `LazyProducer` m
 
 Network I/O runs on one background event loop. Serializers, deserializers, partitioners, iterables and plain listener
 methods run on the calling thread, so they may block or use any client. Switching threads costs more than a record, so
-use `enqueue` instead of `send_and_wait` for throughput.
+use `enqueue` instead of `send` for throughput.
 """
 
 from typing import TYPE_CHECKING

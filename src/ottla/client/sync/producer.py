@@ -140,7 +140,7 @@ class _Feed:
                 await self._producer.catch_up(self._topic)
                 while self._values and self._error is None:
                     value, partition = self._values.popleft()
-                    self._deliveries.append(await self._producer.send(self._topic, value, partition=partition))
+                    self._deliveries.append(await self._producer.enqueue(self._topic, value, partition=partition))
                 if self._partition_count:
                     await self._count_partitions()  # the topic may grow during a long call
                 while self._deliveries and self._deliveries[0].is_done:
@@ -240,7 +240,7 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
         headers: HeadersLike = (),
         timestamp_ms: int | None = None,
     ) -> RecordMetadata:
-        """Send a record and wait for its acknowledgement. See `ottla.client.Producer.send_and_wait`."""
+        """Send a record and wait until it is stored. See `ottla.client.Producer.send`."""
         sent_value: Any = value
         sent_key: Any = key
         if not self._is_plain:

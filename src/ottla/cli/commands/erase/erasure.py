@@ -175,14 +175,14 @@ class Erasure:
         """A key that already has a tombstone gets another, because that one may belong to an aborted transaction."""
         places = sorted({(scan.partition.partition, key) for scan in scans for key in scan.values})
         for partition, key in places:
-            await self._producer.send(self._topic, None, key=key, partition=partition)
+            await self._producer.enqueue(self._topic, None, key=key, partition=partition)
         await self._producer.flush()
         say(f"wrote {count_text(len(places), 'tombstone')}")
 
     async def _roll(self, scans: Sequence[Scan]) -> None:
         """Start a new segment with one more tombstone, because compaction skips the active segment."""
         for partition, scan in {scan.partition.partition: scan for scan in scans}.items():
-            await self._producer.send(self._topic, None, key=min(scan.values), partition=partition)
+            await self._producer.enqueue(self._topic, None, key=min(scan.values), partition=partition)
         await self._producer.flush()
 
     async def _roll_again(self, scans: Sequence[Scan]) -> None:

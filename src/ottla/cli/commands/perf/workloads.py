@@ -69,10 +69,10 @@ async def produce_load(
                 if rate is not None:
                     await _keep_pace(started, number, rate)
                 if number % timed:
-                    await producer.send(topic, value)
+                    await producer.enqueue(topic, value)
                 else:
                     sent = time.perf_counter()
-                    delivery = await producer.send(topic, value)
+                    delivery = await producer.enqueue(topic, value)
                     delivery.add_done_callback(partial(acknowledged, sent))
                 if producer.failed_count:
                     break  # flush raises the error
@@ -190,7 +190,7 @@ async def measure_latency(
             for number in range(records):
                 await _keep_pace(started, number, rate)
                 sent = sent_at[number] = time.perf_counter()
-                delivery = await producer.send(topic, next(values), key=number.to_bytes(8, "big"), partition=0)
+                delivery = await producer.enqueue(topic, next(values), key=number.to_bytes(8, "big"), partition=0)
                 delivery.add_done_callback(partial(on_acknowledged, sent))
                 if producer.failed_count:
                     break  # flush raises the error

@@ -203,7 +203,7 @@ class TopicSender:
             if is_risky:
                 await self.producer.flush()
             try:
-                delivery = await self.producer.send(
+                delivery = await self.producer.enqueue(
                     self._topic,
                     record.value,
                     key=record.key,
