@@ -36,7 +36,7 @@ def address(cluster):
 async def move(address, partition, replicas):
     """Reassign a partition and wait until its first replica leads it."""
     async with Admin(address) as admin, asyncio.timeout(60):
-        assert await admin.replicas.reassign({partition: replicas}) == {partition: None}
+        assert await admin.replicas.reassign({partition: replicas}, return_errors=True) == {partition: None}
         while (await admin.describe_topic(partition.topic)).partitions[0].leader != replicas[0]:
             await admin.replicas.elect_leaders([partition])
             await asyncio.sleep(0.1)
@@ -65,9 +65,9 @@ def test_admin_calls_follow_a_reassignment(address):
             await admin.create_topics([NewTopic("moved", assignments={0: [1]})])
             for value in "abc":
                 await producer.send_and_wait("moved", value)
-            assert await admin.delete_records({partition: 1}) == {partition: 1}
+            assert await admin.delete_records({partition: 1}, return_errors=True) == {partition: 1}
             await move(address, partition, [2])
-            assert await admin.delete_records({partition: 2}) == {partition: 2}
+            assert await admin.delete_records({partition: 2}, return_errors=True) == {partition: 2}
             await move(address, partition, [3])
             assert [one.last_sequence for one in (await admin.replicas.producers([partition]))[partition]] == [2]
 
@@ -143,7 +143,7 @@ def test_nothing_is_lost_when_the_leader_and_coordinator_is_killed(cluster, addr
                         read(classic),
                         read(modern),
                         until(lambda: lists_both_groups(admin), "the groups are listed"),
-                        admin.delete_records({partition: 1}),
+                        admin.delete_records({partition: 1}, return_errors=True),
                         ottla(address, "groups", "describe", "classic", "--json"),
                         ottla(address, "produce", "lines", stdin=b"a\nb\n"),
                         admin.create_topic("during", replication_factor=2),

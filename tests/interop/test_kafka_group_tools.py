@@ -95,7 +95,7 @@ def commit(broker: Broker, group: str, *offsets: int) -> None:
     async def work() -> None:
         async with Admin(broker.address) as admin:
             rows = {TopicPartition(group, number): OffsetAndMetadata(offset) for number, offset in enumerate(offsets)}
-            assert set((await admin.groups.commit(group, rows)).values()) == {None}
+            assert set((await admin.groups.commit(group, rows, return_errors=True)).values()) == {None}
 
     asyncio.run(work())
 

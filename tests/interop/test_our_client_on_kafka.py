@@ -133,7 +133,9 @@ def test_settings_are_read_and_changed(broker: Broker, topic: str) -> None:
         before = admin.describe_configs([resource])[resource]
         assert not isinstance(before, KafkaError)
         assert (before["retention.ms"].value, before["retention.ms"].source) == ("1000000", ConfigSource.TOPIC)
-        assert admin.alter_configs({resource: {"retention.ms": None, "segment.bytes": "2000000"}}) == {resource: None}
+        assert admin.alter_configs(
+            {resource: {"retention.ms": None, "segment.bytes": "2000000"}}, return_errors=True
+        ) == {resource: None}
         expect_metadata(lambda: admin.describe_configs([resource])[resource] != before)
         after = admin.describe_configs([resource])[resource]
         assert not isinstance(after, KafkaError)
@@ -207,18 +209,24 @@ def test_administration_of_replicas_users_and_the_quorum(broker: Broker, topic: 
             producers = (await admin.replicas.producers([partition]))[partition]
             assert isinstance(producers, list)
             assert [(one.producer_epoch, one.last_sequence) for one in producers] == [(0, 0)]
-            assert isinstance((await admin.replicas.elect_leaders([partition]))[partition], ElectionNotNeeded)
+            assert isinstance(
+                (await admin.replicas.elect_leaders([partition], return_errors=True))[partition], ElectionNotNeeded
+            )
             assert await admin.replicas.reassignments([partition]) == {}
-            assert await admin.users.alter_quotas({entity: {"producer_byte_rate": 1e9}}) == {entity: None}
+            assert await admin.users.alter_quotas({entity: {"producer_byte_rate": 1e9}}, return_errors=True) == {
+                entity: None
+            }
             await expect_propagated(lambda: admin.users.quotas(entity), {entity: {"producer_byte_rate": 1e9}})
-            assert await admin.users.alter_quotas({entity: {"producer_byte_rate": None}}) == {entity: None}
+            assert await admin.users.alter_quotas({entity: {"producer_byte_rate": None}}, return_errors=True) == {
+                entity: None
+            }
             await admin.users.set_scram_password(topic, "secret", ScramMechanism.SHA_256)
             credentials = {topic: [(ScramMechanism.SHA_256, 8192)]}
             await expect_propagated(lambda: admin.users.scram_credentials([topic]), credentials)
             await admin.users.remove_scram_password(topic, ScramMechanism.SHA_256)
             quorum = await admin.quorum.describe()
             assert quorum.leader_id == quorum.voters[0].replica_id
-            assert await admin.quorum.update_features({"group.version": 1}, validate_only=True) == {
+            assert await admin.quorum.update_features({"group.version": 1}, validate_only=True, return_errors=True) == {
                 "group.version": None
             }
             assert ConfigResource.topic(topic) in await admin.list_config_resources()

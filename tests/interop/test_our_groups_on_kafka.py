@@ -92,8 +92,10 @@ def test_a_group_is_listed_described_and_kept_from_changes_while_a_member_is_in_
                 assert described.assignor == {"classic": "range", "consumer": "uniform"}[protocol]
                 (only,) = described.members
                 assert (only.client_id, only.client_host, only.assignment) == ("ottla", "/127.0.0.1", [partition])
-                assert isinstance((await admin.groups.delete([topic]))[topic], NonEmptyGroup)
-                refused = (await admin.groups.commit(topic, {partition: OffsetAndMetadata(0)}))[partition]
+                assert isinstance((await admin.groups.delete([topic], return_errors=True))[topic], NonEmptyGroup)
+                refused = (await admin.groups.commit(topic, {partition: OffsetAndMetadata(0)}, return_errors=True))[
+                    partition
+                ]
                 assert isinstance(refused, UnknownMemberId)
                 (lag,) = await admin.groups.lag(topic)
                 assert lag[1:5] == (2, 0, 6, 4)
@@ -109,17 +111,17 @@ def test_offsets_are_set_forgotten_and_deleted_with_the_group(broker: Broker, to
         async with Admin(broker.address) as admin:
             assert await admin.groups.committed(topic) == {}
             offsets = {first: OffsetAndMetadata(2, metadata="by hand"), second: OffsetAndMetadata(4)}
-            assert await admin.groups.commit(topic, offsets) == {first: None, second: None}
+            assert await admin.groups.commit(topic, offsets, return_errors=True) == {first: None, second: None}
             committed = await admin.groups.committed(topic)
             assert {row: (one.offset, one.metadata) for row, one in committed.items()} == {
                 first: (2, "by hand"),
                 second: (4, ""),
             }
-            assert await admin.groups.commit(topic, {first: OffsetAndMetadata(1)}) == {first: None}
-            assert await admin.groups.delete_offsets(topic, [second]) == {second: None}
+            assert await admin.groups.commit(topic, {first: OffsetAndMetadata(1)}, return_errors=True) == {first: None}
+            assert await admin.groups.delete_offsets(topic, [second], return_errors=True) == {second: None}
             assert [(row.partition, row.lag) for row in await admin.groups.lag(topic)] == [(first, 5)]
-            assert await admin.groups.delete([topic]) == {topic: None}
-            assert isinstance((await admin.groups.delete([topic]))[topic], GroupIdNotFound)
+            assert await admin.groups.delete([topic], return_errors=True) == {topic: None}
+            assert isinstance((await admin.groups.delete([topic], return_errors=True))[topic], GroupIdNotFound)
             assert isinstance((await admin.groups.describe([topic]))[topic], GroupIdNotFound)
             assert await admin.groups.committed(topic) == {}
 
@@ -135,10 +137,10 @@ def test_a_static_member_that_is_gone_is_removed_by_name(broker: Broker, topic: 
                 await read(consumer, 1)
             left = (await describe(admin, topic)).members
             assert [one.instance_id for one in left] == ["one"], "a static member stays when its process ends"
-            assert await admin.groups.remove_members(topic, left) == {"one": None}
+            assert await admin.groups.remove_members(topic, left, return_errors=True) == {"one": None}
             described = await describe(admin, topic)
             assert (described.state, described.members) == ("Empty", [])
-            (refused,) = (await admin.groups.remove_members(topic, left)).values()
+            (refused,) = (await admin.groups.remove_members(topic, left, return_errors=True)).values()
             assert isinstance(refused, UnknownMemberId)
 
     asyncio.run(work())

@@ -242,10 +242,12 @@ async def test_lite_and_jafka_cannot_write(target):
 async def test_an_admin_can_neither_trim_grow_nor_unmark_a_mirror(target):
     await target.copy(batch(b"a"))
     resource = ConfigResource.topic("orders")
-    assert isinstance((await target.admin.delete_records({ORDERS: 1}))[ORDERS], errors.PolicyViolation)
+    assert isinstance(
+        (await target.admin.delete_records({ORDERS: 1}, return_errors=True))[ORDERS], errors.PolicyViolation
+    )
     with pytest.raises(errors.PolicyViolation):
         await target.admin.grow_topic("orders", 2)
-    results = await target.admin.alter_configs({resource: {"ottla.mirror": None}})
+    results = await target.admin.alter_configs({resource: {"ottla.mirror": None}}, return_errors=True)
     assert isinstance(results[resource], errors.InvalidConfig)
     await target.wire.request(
         AlterConfigsRequest(resources=[AlterConfigsResource(resource_type=2, resource_name="orders")]), 2

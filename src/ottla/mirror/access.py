@@ -85,8 +85,8 @@ class AccessCopier:
         current = set(await acls.describe())
         revoked = (self._acls - wanted) & current
         with only_warning():  # the source's ACLs are data, and a standby needs them all
-            results = [*(await acls.create(sorted(wanted - current))).values()]
-        deleted = await acls.delete([AclFilter(*acl) for acl in sorted(revoked)])
+            results = [*(await acls.create(sorted(wanted - current), return_errors=True)).values()]
+        deleted = await acls.delete([AclFilter(*acl) for acl in sorted(revoked)], return_errors=True)
         for result in (*results, *deleted.values()):
             if isinstance(result, KafkaError):
                 raise result
@@ -103,6 +103,5 @@ class AccessCopier:
             if changed := {name: one for name, one in values.items() if current.get(entity, {}).get(name) != one}:
                 changes[entity] = changed
         if changes:
-            for error in filter(None, (await self._target.admin.users.alter_quotas(changes)).values()):
-                raise error
+            await self._target.admin.users.alter_quotas(changes)
         self._quotas = wanted

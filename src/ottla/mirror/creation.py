@@ -22,7 +22,7 @@ async def create_mirror(
     for is_first_pass in (True, False):  # an older broker does not know that field
         configs = {**(settings or {}), MIRROR: mark._replace(is_first_pass=is_first_pass).format()}
         new = NewTopic(original.name, len(original.partitions), configs=configs)
-        result = (await target.admin.create_topics([new], validate_only=is_dry))[original.name]
+        result = (await target.admin.create_topics([new], validate_only=is_dry, return_errors=True))[original.name]
         if not isinstance(result, InvalidConfig):
             break
     if not isinstance(result, KafkaError) or isinstance(result, TopicAlreadyExists):

@@ -12,7 +12,7 @@ from typing import Final
 
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.topic_settings import required_in, topic_settings
-from ottla.client.requests.results import all_or_raise, or_raise
+from ottla.client.requests.results import or_raise
 from ottla.config.replication import SHARE_STATE_FACTOR
 from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import (
@@ -68,7 +68,7 @@ class QueueCopier:
         if changed:
             if not current and (problem := await refused_groups(self._target, SHARE_STATE_FACTOR)):
                 raise InvalidReplicationFactor(problem)  # the request would wait until its timeout
-            all_or_raise(await self._target.admin.share_groups.alter_offsets(group_id, changed))
+            await self._target.admin.share_groups.alter_offsets(group_id, changed)
         if not self._source.is_backup_of(self._target):  # a backup would undo later changes
             await self._copy_settings(group_id)
         return [key for key, offset in changed.items() if current.get(key, UNKNOWN) > offset]
@@ -113,7 +113,8 @@ class QueueCopier:
                         f"{value}; if that is not intended, change it with `ottla configs set group`"
                     )
                     continue
-                error = (await self._target.admin.alter_configs({resource: {name: value}}))[resource]
+                errors = await self._target.admin.alter_configs({resource: {name: value}}, return_errors=True)
+                error = errors[resource]
                 if error is not None and (error.retriable or isinstance(error, GroupAuthorizationFailed)):
                     raise error
                 if error is not None:

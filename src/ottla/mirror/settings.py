@@ -85,7 +85,8 @@ async def copy_settings(source: Side, target: Side, topics: Sequence[str]) -> di
                     changes[ConfigResource.topic(name)] = changed
                 if MIRROR in copy and required_in(original) != required_in(copy):
                     required[name] = required_in(original)
-        results |= {one.name: error for one, error in (await target.admin.alter_configs(changes)).items() if error}
+        errors = await target.admin.alter_configs(changes, return_errors=True)
+        results |= {one.name: error for one, error in errors.items() if error}
         for name, error in (await _require_groups(source, target, required)).items():
             if not isinstance(error, InvalidConfig):
                 results[name] = error
@@ -104,7 +105,7 @@ async def _require_groups(source: Side, target: Side, groups: Mapping[str, list[
         # Neither a backup nor Kafka can have removed the setting, so an operator has set it for the promotion.
         groups = {name: ids for name, ids in groups.items() if ids}
     changes = {ConfigResource.topic(name): {REQUIRED_GROUPS: ",".join(ids) or None} for name, ids in groups.items()}
-    errors = await target.admin.alter_configs(changes) if changes else {}
+    errors = await target.admin.alter_configs(changes, return_errors=True) if changes else {}
     return {resource.name: error for resource, error in errors.items() if error is not None}
 
 

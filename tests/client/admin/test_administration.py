@@ -62,18 +62,20 @@ def test_log_dirs_lists_replicas_with_their_sizes() -> None:
 
 def test_moving_to_an_unknown_directory_gives_log_dir_not_found() -> None:
     async def work(client: Admin, running: RunningBroker) -> None:
-        assert isinstance((await client.replicas.move_to_directories(1, {T0: "/nowhere"}))[T0], LogDirNotFound)
+        assert isinstance(
+            (await client.replicas.move_to_directories(1, {T0: "/nowhere"}, return_errors=True))[T0], LogDirNotFound
+        )
 
     with_admin(work)
 
 
 def test_elections_and_reassignments_that_change_nothing() -> None:
     async def work(client: Admin, running: RunningBroker) -> None:
-        outcomes = await client.replicas.elect_leaders([T0, TopicPartition("nope", 0)])
+        outcomes = await client.replicas.elect_leaders([T0, TopicPartition("nope", 0)], return_errors=True)
         assert isinstance(outcomes[T0], ElectionNotNeeded)
         assert isinstance(outcomes[TopicPartition("nope", 0)], UnknownTopicOrPartition)
         await client.replicas.elect_leaders()
-        assert await client.replicas.reassign({T0: [1]}) == {T0: None}
+        assert await client.replicas.reassign({T0: [1]}, return_errors=True) == {T0: None}
         assert await client.replicas.reassignments() == {}
         assert await client.replicas.reassignments([T0]) == {}
 
@@ -100,7 +102,8 @@ def test_quotas_are_set_found_and_taken_away() -> None:
     async def work(client: Admin, running: RunningBroker) -> None:
         everybody = QuotaEntity(user=DEFAULT_ENTITY)
         changed = await client.users.alter_quotas(
-            {ann: {"producer_byte_rate": 1000.0, "request_percentage": 50.0}, everybody: {"consumer_byte_rate": 7.0}}
+            {ann: {"producer_byte_rate": 1000.0, "request_percentage": 50.0}, everybody: {"consumer_byte_rate": 7.0}},
+            return_errors=True,
         )
         assert changed == {ann: None, everybody: None}
         assert await client.users.quotas() == {
@@ -111,7 +114,9 @@ def test_quotas_are_set_found_and_taken_away() -> None:
         assert await client.users.quotas(QuotaEntity(user="ann"), strict=True) == {}
         await client.users.alter_quotas({ann: {"producer_byte_rate": None, "request_percentage": None}})
         assert (await client.users.quotas()).keys() == {everybody}
-        (error,) = (await client.users.alter_quotas({ann: {"nonsense": 1.0}}, validate_only=True)).values()
+        (error,) = (
+            await client.users.alter_quotas({ann: {"nonsense": 1.0}}, validate_only=True, return_errors=True)
+        ).values()
         assert isinstance(error, KafkaError)
 
     with_admin(work)
@@ -148,7 +153,9 @@ def test_the_quorum_its_features_and_its_brokers() -> None:
         quorum = await client.quorum.describe()
         assert (quorum.leader_id, [voter.replica_id for voter in quorum.voters]) == (1, [1])
         assert quorum.high_watermark == quorum.voters[0].log_end_offset > 0
-        assert await client.quorum.update_features({"group.version": 1}, validate_only=True) == {"group.version": None}
+        assert await client.quorum.update_features({"group.version": 1}, validate_only=True, return_errors=True) == {
+            "group.version": None
+        }
         with pytest.raises(InvalidUpdateVersion):
             await client.quorum.update_features({"group.version": 9}, UpgradeType.UPGRADE)
         with pytest.raises(BrokerIdNotRegistered):

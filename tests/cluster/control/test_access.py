@@ -73,6 +73,6 @@ async def test_an_unresponsive_broker_does_not_block_a_change(nodes):
     first, second = await nodes.start_all(2, AUTHORIZING)
     admin = await nodes.admin(first)
     second.proxy.cut()
-    assert await admin.acls.create([DENIAL]) == {DENIAL: None}
+    assert await admin.acls.create([DENIAL], return_errors=True) == {DENIAL: None}
     second.proxy.restore()
     await until(lambda: len(second.broker.image.access_rules))

@@ -87,8 +87,8 @@ async def test_a_reassignment_is_listed_until_the_leader_has_drained_and_can_be_
 
     await admin.replicas.reassign({partition: [2]})
     assert list(await admin.replicas.reassignments()) == [partition]
-    assert await admin.replicas.elect_leaders([partition]) == {partition: None}
-    assert await admin.replicas.reassign({partition: None}) == {partition: None}
+    assert await admin.replicas.elect_leaders([partition], return_errors=True) == {partition: None}
+    assert await admin.replicas.reassign({partition: None}, return_errors=True) == {partition: None}
     resign(partition).on_done(drained.settle)
 
     assert await leader.wire.append("t", b"w") == 1

@@ -63,7 +63,7 @@ async def run_aiokafka():
     while True:
         for partition, records in (await consumer.getmany(timeout_ms=1000, max_records=20)).items():
             await producer.begin_transaction()
-            await asyncio.gather(*[await producer.enqueue(TARGET, one.value, one.value) for one in records])
+            await asyncio.gather(*[await producer.send(TARGET, one.value, one.value) for one in records])
             await producer.send_offsets_to_transaction({partition: records[-1].offset + 1}, NAME)
             if aborts():
                 await producer.abort_transaction()

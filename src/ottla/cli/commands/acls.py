@@ -186,7 +186,7 @@ def add(
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             with unless_forced(force):
                 await check_acls(admin, new)
-            return _report(await admin.acls.create(new), "added", as_json=as_json)
+            return _report(await admin.acls.create(new, return_errors=True), "added", as_json=as_json)
 
     run(work())
 
@@ -233,7 +233,7 @@ def delete(filters: Sequence[AclFilter], deletes_all: bool, dry_run: bool, as_js
                 await require_api(admin, ApiKey.DELETE_ACLS)
                 denial = await cluster_denial(admin, Operation.ALTER)
                 return _report(dict.fromkeys(found, denial), "would delete", as_json=as_json)
-            results = await admin.acls.delete(AclFilter(*acl) for acl in found)
+            results = await admin.acls.delete((AclFilter(*acl) for acl in found), return_errors=True)
         errors = [result if isinstance(result, KafkaError) else None for result in results.values()]
         return _report(dict(zip(found, errors, strict=True)), "deleted", as_json=as_json)
 

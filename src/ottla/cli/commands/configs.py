@@ -230,7 +230,7 @@ def _alter(
             await check_are_set(admin, resource, [key for key, value in changes.items() if value is None])
             if not force:
                 await check_change(admin, resource, changes)
-            results = await admin.alter_configs({resource: changes})
+            results = await admin.alter_configs({resource: changes}, return_errors=True)
             if resource.type is ResourceType.BROKER and not any(results.values()):
                 await _warn_of_ignored_cap(admin, changes)
                 if resource == _DEFAULTS_OF_BROKERS:

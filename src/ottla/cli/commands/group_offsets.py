@@ -203,10 +203,12 @@ def forget(
                     for one, error in results.items()
                 }
             elif is_share:
-                by_topic = await admin.share_groups.delete_offsets(name, (one.topic for one in chosen))
+                by_topic = await admin.share_groups.delete_offsets(
+                    name, (one.topic for one in chosen), return_errors=True
+                )
                 results = {one: by_topic[one.topic] for one in chosen}
             else:
-                results = await admin.groups.delete_offsets(name, chosen)
+                results = await admin.groups.delete_offsets(name, chosen, return_errors=True)
         by_name = {str(partition): error for partition, error in results.items()}
         code = report_changes(by_name, "would be forgotten" if dry_run else "forgotten", as_json=as_json)
         if dry_run:

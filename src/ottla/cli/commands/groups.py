@@ -357,7 +357,7 @@ def members(name: str, removed: tuple[str, ...], remove_all: bool, reason: str, 
             results: Mapping[str, KafkaError | None] = {}
             if removed or remove_all:
                 leaving = group.members if remove_all else _find_members(group, removed)
-                results = await admin.groups.remove_members(name, leaving, reason=reason)
+                results = await admin.groups.remove_members(name, leaving, reason=reason, return_errors=True)
                 group = await _get(admin, name)
         for one, error in results.items():
             if error is None:
@@ -446,7 +446,7 @@ def delete(names: tuple[str, ...], force: bool, as_json: bool, bootstrap: str) -
         async with _admin(bootstrap) as admin:
             if not force:
                 (await impact_of_deleting(admin, names)).check()
-            results = await admin.groups.delete(names)
+            results = await admin.groups.delete(names, return_errors=True)
         return report_changes(results, "deleted", as_json=as_json)
 
     run(work())

@@ -58,7 +58,7 @@ def grant(*, user: str, source: SourceOptions, only: str | None, force: bool, as
 
 
 async def _grant(side: Side, role: str, principal: str) -> dict[Acl, KafkaError | None]:
-    results = await side.admin.acls.create(needed_acls(role, principal))
+    results = await side.admin.acls.create(needed_acls(role, principal), return_errors=True)
     if any(isinstance(error, SecurityDisabled) for error in results.values()):
         say(f"the {role} has no authorizer, so there is nothing to grant")
         return {}

@@ -127,7 +127,7 @@ def _alter(entity: QuotaEntity, changes: Mapping[str, float | None], as_json: bo
                 with suppress(KafkaError):  # a change does not require the permission to read quotas
                     if unset := changes.keys() - (await admin.users.quotas(entity)).get(entity, {}).keys():
                         doubt(f"{_label(entity)} has no {min(unset)} to unset; see `ottla quotas list`")
-            results = await admin.users.alter_quotas({entity: changes})
+            results = await admin.users.alter_quotas({entity: changes}, return_errors=True)
         return report_changes({_label(one): error for one, error in results.items()}, "changed", as_json=as_json)
 
     run(work())

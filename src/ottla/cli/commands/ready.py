@@ -151,7 +151,7 @@ async def _first_failure(bootstrap: str, timeout_seconds: float, progress: _Prog
         await admin.start()
         await _check_brokers(admin, progress)
         progress.step = "checking that a topic can be created"
-        probe = await admin.create_topics([NewTopic(PROBE_TOPIC, 1, 1)], validate_only=True)
+        probe = await admin.create_topics([NewTopic(PROBE_TOPIC, 1, 1)], validate_only=True, return_errors=True)
         result = probe.get(PROBE_TOPIC)
         if isinstance(result, KafkaError) and result.retriable:
             return result

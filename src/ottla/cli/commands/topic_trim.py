@@ -104,7 +104,7 @@ async def _trim(
     """Return the new beginnings or the errors. A DeleteRecords response has no messages, so they are added here."""
     if dry_run:
         await require_api(admin, ApiKey.DELETE_RECORDS)
-    results = targets if dry_run else await admin.delete_records(targets)
+    results = targets if dry_run else await admin.delete_records(targets, return_errors=True)
     has_failed = any(isinstance(result, KafkaError) for result in results.values())
     if (dry_run or has_failed) and (refusal := await _refusal(admin, topic)):
         return {key: refusal if dry_run or isinstance(one, type(refusal)) else one for key, one in results.items()}

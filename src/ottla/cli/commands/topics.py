@@ -123,7 +123,7 @@ def create(
         async with _admin(bootstrap) as admin:
             if not force:
                 await check_group_names(admin, names[0], settings)
-            results = await admin.create_topics(wanted, validate_only=validate_only)
+            results = await admin.create_topics(wanted, validate_only=validate_only, return_errors=True)
         if if_not_exists:
             for name in [name for name, row in results.items() if isinstance(row, TopicAlreadyExists)]:
                 say(f"{name} already exists")
@@ -388,7 +388,7 @@ def alter(
             await check_are_set(admin, resource, unset)
             if not force:
                 await check_change(admin, resource, changes)
-            results = await admin.alter_configs({resource: changes})
+            results = await admin.alter_configs({resource: changes}, return_errors=True)
         return report_changes({row.name: result for row, result in results.items()}, "altered", as_json=as_json)
 
     run(work())
@@ -407,7 +407,7 @@ def grow(name: str, partitions: int, force: bool, as_json: bool, bootstrap: str)
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
-            results = await admin.grow_topics({name: partitions})
+            results = await admin.grow_topics({name: partitions}, return_errors=True)
         return report_changes(results, f"has {partitions} partitions", as_json=as_json)
 
     run(work())
@@ -428,7 +428,7 @@ def delete(names: tuple[str, ...], force: bool, as_json: bool, bootstrap: str) -
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
-            results = await admin.delete_topics(names)
+            results = await admin.delete_topics(names, return_errors=True)
         return report_changes(results, "deleted", as_json=as_json)
 
     run(work())

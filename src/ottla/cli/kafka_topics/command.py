@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from ottla._build import version_line
@@ -25,7 +25,7 @@ from ottla.cli.common.output import (
 from ottla.cli.kafka_topics.arguments import USAGE, Arguments, InvalidCommandLine
 from ottla.cli.kafka_topics.describe import print_topics
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin, NewTopic
-from ottla.client.admin.controller import ask_controller, only
+from ottla.client.admin.controller import ask_controller
 from ottla.client.admin.rules import check_group_names
 from ottla.client.config.profiles import read_profile
 from ottla.client.config.properties import ClientProperties
@@ -136,7 +136,7 @@ async def _create(admin: Admin, arguments: Arguments) -> None:
     await check_group_names(admin, name, configs)
     topic = NewTopic(name, partitions or BROKER_DEFAULT, factor or BROKER_DEFAULT, configs, dict(enumerate(assignment)))
     try:
-        only(await admin.create_topics([topic]))
+        await admin.create_topics([topic])
     except TopicAlreadyExists:
         if "if-not-exists" not in arguments:
             raise
@@ -185,9 +185,8 @@ async def _alter(admin: Admin, arguments: Arguments) -> None:
 
 async def _delete(admin: Admin, arguments: Arguments) -> None:
     names = [topic.name for topic in await _existing(admin, arguments)]
-    errors: Mapping[str, KafkaError | None] = await admin.delete_topics(names) if names else {}
-    if error := next(filter(None, errors.values()), None):
-        raise error
+    if names:
+        await admin.delete_topics(names)
 
 
 async def _existing(admin: Admin, arguments: Arguments) -> list[TopicInfo]:

@@ -7,6 +7,7 @@ from typing import Final, TypeVar
 
 from ottla.acls import Acl, AclFilter
 from ottla.client.admin.controller import ask_controller
+from ottla.client.admin.refusals import checked_changes
 from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error
 from ottla.client.network.cluster import Cluster
@@ -66,14 +67,15 @@ class Acls:
             for one in row.acls
         )
 
-    async def create(self, acls: Iterable[Acl]) -> dict[Acl, KafkaError | None]:
+    async def create(self, acls: Iterable[Acl], *, return_errors: bool = False) -> dict[Acl, KafkaError | None]:
         """Create ACLs. Creating one that exists succeeds, and one that can never match logs a warning.
 
         Args:
             acls: The ACLs to create.
+            return_errors: Return the error of a refused item instead of raising it.
 
         Returns:
-            Each ACL's error, or None.
+            None for each ACL, or with `return_errors` its error.
         """
         from ottla.security.acl_checks import problems_among
 
@@ -86,24 +88,29 @@ class Acls:
             request = CreateAclsRequest(creations=[_creation(acl) for acl in chunk])
             response = await ask_controller(self._cluster, ApiKey.CREATE_ACLS, request, CreateAclsResponse)
             errors += [error_for_code(row.error_code, row.error_message) for row in response.results]
-        return dict(zip(acls, errors, strict=True))
+        results = dict(zip(acls, errors, strict=True))
+        return checked_changes(results, return_errors=return_errors)
 
-    async def delete(self, filters: Iterable[AclFilter]) -> dict[AclFilter, list[Acl] | KafkaError]:
+    async def delete(
+        self, filters: Iterable[AclFilter], *, return_errors: bool = False
+    ) -> dict[AclFilter, list[Acl] | KafkaError]:
         """Delete the ACLs that match any filter.
 
         Args:
             filters: `AclFilter(*acl)` selects exactly one ACL; `AclFilter()` selects all.
+            return_errors: Return the error of a refused item instead of raising it.
 
         Returns:
-            Each filter's deleted ACLs or error.
+            Each filter's deleted ACLs, or with `return_errors` its error.
         """
         filters = list(dict.fromkeys(filters))
-        results: list[list[Acl] | KafkaError] = []
+        deleted: list[list[Acl] | KafkaError] = []
         for chunk in chunks(filters, ITEMS_PER_REQUEST):
             request = DeleteAclsRequest(filters=[_encode_filter(DeleteAclsFilter, one) for one in chunk])
             response = await ask_controller(self._cluster, ApiKey.DELETE_ACLS, request, DeleteAclsResponse)
-            results += map(_deleted, response.filter_results)
-        return dict(zip(filters, results, strict=True))
+            deleted += map(_deleted, response.filter_results)
+        results = dict(zip(filters, deleted, strict=True))
+        return checked_changes(results, return_errors=return_errors)
 
 
 def _creation(acl: Acl) -> AclCreation:

@@ -24,6 +24,7 @@ from ottla.client.admin.configs import (
     describe_rows,
 )
 from ottla.client.admin.controller import ask_controller, known_node, named_error, only
+from ottla.client.admin.refusals import checked_changes
 from ottla.client.arguments.forms import IsolationLevelLike, warn_of_doubtful_time
 from ottla.client.arguments.validation import check_fields, checked_arguments
 from ottla.client.errors import raise_error
@@ -33,8 +34,8 @@ from ottla.client.network.connection import Connection
 from ottla.client.network.metadata import BrokerAddress, TopicInfo, topic_info
 from ottla.client.requests.leaders import call_leaders
 from ottla.client.requests.list_offsets import OffsetAndTimestamp, list_offsets
-from ottla.errors import KafkaError, error_for_code
-from ottla.model import IsolationLevel, TopicId, TopicPartition
+from ottla.errors import KafkaError, TopicAlreadyExists, error_for_code
+from ottla.model import ZERO_TOPIC_ID, IsolationLevel, TopicId, TopicPartition
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.api_versions import ApiVersionsResponse
 from ottla.protocol.messages.create_partitions import (
@@ -119,7 +120,8 @@ class ClusterDescription(NamedTuple):
 class Admin:
     """Administers any Kafka-compatible cluster. Tasks on one event loop may share it.
 
-    Batch methods return a result or `KafkaError` per item; their singular forms raise. Any method may raise
+    A method that changes something raises `KafkaError` if the broker refuses any item; the other items stay changed.
+    A method that looks up several items returns a result or a `KafkaError` for each. Any method may raise
     `ClusterUnreachable`, `UnsupportedVersion` or `ClientClosed`. Requests follow a moving leader, coordinator or
     controller for up to `api_timeout_ms`.
 
@@ -234,6 +236,7 @@ class Admin:
         partitions: int = BROKER_DEFAULT,
         replication_factor: int = BROKER_DEFAULT,
         configs: Mapping[str, str] | None = None,
+        exist_ok: bool = False,
     ) -> CreatedTopic:
         """Create a topic.
 
@@ -242,6 +245,7 @@ class Admin:
             partitions: The partition count; by default the broker's.
             replication_factor: The replica count; by default the broker's.
             configs: Topic settings.
+            exist_ok: Accept a topic that exists already. Its partitions and settings stay as they are.
 
         Returns:
             The topic's id and actual counts.
@@ -249,20 +253,27 @@ class Admin:
         Raises:
             KafkaError: For example `TopicAlreadyExists`, `InvalidTopicException` or `InvalidConfig`.
         """
-        results = await self.create_topics([NewTopic(name, partitions, replication_factor, configs)])
+        results = await self.create_topics([NewTopic(name, partitions, replication_factor, configs)], exist_ok=exist_ok)
         return only(results)
 
     async def create_topics(
-        self, topics: Sequence[NewTopic], *, validate_only: bool = False
+        self,
+        topics: Sequence[NewTopic],
+        *,
+        exist_ok: bool = False,
+        validate_only: bool = False,
+        return_errors: bool = False,
     ) -> dict[str, CreatedTopic | KafkaError]:
         """Create topics.
 
         Args:
             topics: The topics.
+            exist_ok: As for `create_topic`.
             validate_only: Check the request without applying it.
+            return_errors: Return the error of a refused item instead of raising it.
 
         Returns:
-            Each topic's result or error.
+            Each topic's result, or with `return_errors` its error.
         """
         request = CreateTopicsRequest(
             topics=[_creatable(topic) for topic in topics],
@@ -270,11 +281,15 @@ class Admin:
             validate_only=validate_only,
         )
         response = await ask_controller(self._cluster, ApiKey.CREATE_TOPICS, request, CreateTopicsResponse)
-        return {
+        results = {
             row.name: error_for_code(row.error_code, row.error_message)
             or CreatedTopic(row.name, TopicId(row.topic_id), row.num_partitions, row.replication_factor)
             for row in response.topics
         }
+        existing = [name for name, result in results.items() if isinstance(result, TopicAlreadyExists)]
+        if exist_ok and existing:
+            results |= {name: _existing(name, found) for name, found in (await self.describe_topics(existing)).items()}
+        return checked_changes(results, return_errors=return_errors)
 
     async def delete_topic(self, name: str) -> None:
         """Delete a topic and its records.
@@ -285,16 +300,17 @@ class Admin:
         Raises:
             KafkaError: For example `UnknownTopicOrPartition`.
         """
-        only(await self.delete_topics([name]))
+        await self.delete_topics([name])
 
-    async def delete_topics(self, names: Sequence[str]) -> dict[str, KafkaError | None]:
+    async def delete_topics(self, names: Sequence[str], *, return_errors: bool = False) -> dict[str, KafkaError | None]:
         """Delete topics and their records.
 
         Args:
             names: The topic names.
+            return_errors: Return the error of a refused item instead of raising it.
 
         Returns:
-            Each topic's error, or None.
+            None for each topic, or with `return_errors` its error.
         """
         request = DeleteTopicsRequest(
             topics=[DeleteTopicState(name=name) for name in names],
@@ -305,7 +321,10 @@ class Admin:
         if connection.version_for(ApiKey.DELETE_TOPICS) < 6:
             request.topics = []
         response = await ask_controller(self._cluster, ApiKey.DELETE_TOPICS, request, DeleteTopicsResponse)
-        return {row.name or "": named_error(row.error_code, row.error_message, row.name) for row in response.responses}
+        results = {
+            row.name or "": named_error(row.error_code, row.error_message, row.name) for row in response.responses
+        }
+        return checked_changes(results, return_errors=return_errors)
 
     async def grow_topic(self, name: str, partitions: int) -> None:
         """Add partitions to a topic.
@@ -317,19 +336,20 @@ class Admin:
         Raises:
             InvalidPartitions: The total is not larger than the current count.
         """
-        only(await self.grow_topics({name: partitions}))
+        await self.grow_topics({name: partitions})
 
     async def grow_topics(
-        self, counts: Mapping[str, int], *, validate_only: bool = False
+        self, counts: Mapping[str, int], *, validate_only: bool = False, return_errors: bool = False
     ) -> dict[str, KafkaError | None]:
         """Add partitions to topics. This changes which partition a key maps to.
 
         Args:
             counts: The new total of each topic.
             validate_only: Check the request without applying it.
+            return_errors: Return the error of a refused item instead of raising it.
 
         Returns:
-            Each topic's error, or None.
+            None for each topic, or with `return_errors` its error.
         """
         request = CreatePartitionsRequest(
             topics=[CreatePartitionsTopic(name=name, count=count, assignments=None) for name, count in counts.items()],
@@ -337,7 +357,8 @@ class Admin:
             validate_only=validate_only,
         )
         response = await ask_controller(self._cluster, ApiKey.CREATE_PARTITIONS, request, CreatePartitionsResponse)
-        return {row.name: named_error(row.error_code, row.error_message, row.name) for row in response.results}
+        results = {row.name: named_error(row.error_code, row.error_message, row.name) for row in response.results}
+        return checked_changes(results, return_errors=return_errors)
 
     async def list_topics(self, *, include_internal: bool = False) -> list[TopicInfo]:
         """List topics.
@@ -401,21 +422,23 @@ class Admin:
         return await list_offsets(self._cluster, timestamps_ms, cast(IsolationLevel, isolation_level))
 
     async def delete_records(
-        self, before_offsets: Mapping[TopicPartition, int]
+        self, before_offsets: Mapping[TopicPartition, int], *, return_errors: bool = False
     ) -> dict[TopicPartition, int | KafkaError]:
         """Delete the records before an offset.
 
         Args:
             before_offsets: The offset for each partition; -1 means the high watermark.
+            return_errors: Return the error of a refused item instead of raising it.
 
         Returns:
-            Each partition's new log start offset or error.
+            Each partition's new log start offset, or with `return_errors` its error.
 
         Raises:
             UnknownTopicOrPartition: A topic does not exist.
         """
         await self._cluster.require_topics(partition.topic for partition in before_offsets)
-        return await call_leaders(self._cluster, before_offsets, partial(self._delete_records, before_offsets))
+        results = await call_leaders(self._cluster, before_offsets, partial(self._delete_records, before_offsets))
+        return checked_changes(results, return_errors=return_errors)
 
     async def _delete_records(
         self, before_offsets: Mapping[TopicPartition, int], connection: Connection, partitions: list[TopicPartition]
@@ -466,16 +489,21 @@ class Admin:
         return results
 
     async def alter_configs(
-        self, changes: Mapping[ConfigResource, Mapping[str, ConfigValue]], *, validate_only: bool = False
+        self,
+        changes: Mapping[ConfigResource, Mapping[str, ConfigValue]],
+        *,
+        validate_only: bool = False,
+        return_errors: bool = False,
     ) -> dict[ConfigResource, KafkaError | None]:
         """Change individual settings (KIP-339).
 
         Args:
             changes: New values for each resource. None resets a setting to its default.
             validate_only: Check the request without applying it.
+            return_errors: Return the error of a refused item instead of raising it.
 
         Returns:
-            Each resource's error, or None.
+            None for each resource, or with `return_errors` its error.
         """
         results: dict[ConfigResource, KafkaError | None] = {}
         for node_id, group in _by_broker(changes).items():
@@ -492,7 +520,7 @@ class Admin:
             for row in response.responses:
                 resource = ConfigResource.of(row.resource_type, row.resource_name)
                 results[resource] = error_for_code(row.error_code, row.error_message)
-        return results
+        return checked_changes(results, return_errors=return_errors)
 
     async def list_config_resources(self, types: Iterable[ResourceTypeLike] = ()) -> list[ConfigResource]:
         """List configurable resources (KIP-1142).
@@ -581,6 +609,12 @@ def _creatable(topic: NewTopic) -> CreatableTopic:
         ],
         configs=[CreatableTopicConfig(name=name, value=value) for name, value in (topic.configs or {}).items()],
     )
+
+
+def _existing(name: str, found: TopicInfo | KafkaError) -> CreatedTopic:
+    if isinstance(found, KafkaError):  # a user may be allowed to create a topic, but not to describe it
+        return CreatedTopic(name, ZERO_TOPIC_ID, BROKER_DEFAULT, BROKER_DEFAULT)
+    return CreatedTopic(name, found.topic_id, len(found.partitions), len(found.partitions[0].replicas))
 
 
 def _by_broker(resources: Iterable[ConfigResource]) -> dict[int | None, list[ConfigResource]]:

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from ottla.client.admin.controller import call_all_brokers
 from ottla.client.admin.lag import GroupLag, PartitionLag, measure_group, measure_groups
+from ottla.client.admin.refusals import checked_changes
 from ottla.client.admin.streams_tasks import TaskInputs, task_ids
 from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error
@@ -223,16 +224,18 @@ class Groups:
             raise GroupIdNotFound(f"group {link.key!r} does not exist")
         return _described_classic(group)
 
-    async def delete(self, group_ids: Iterable[str]) -> dict[str, KafkaError | None]:
+    async def delete(self, group_ids: Iterable[str], *, return_errors: bool = False) -> dict[str, KafkaError | None]:
         """Delete empty groups and their offsets.
 
         Args:
             group_ids: The groups.
+            return_errors: Return the error of a refused item instead of raising it.
 
         Returns:
-            Each group's error, or None.
+            None for each group, or with `return_errors` its error.
         """
-        return await _for_each(group_ids, self._delete)
+        results = await _for_each(group_ids, self._delete)
+        return checked_changes(results, return_errors=return_errors)
 
     async def _delete(self, group_id: str) -> KafkaError | None:
         try:
@@ -247,7 +250,7 @@ class Groups:
         return None if failure is None else type(failure)(f"group {group_id!r}: {failure.sentence}")
 
     async def remove_members(
-        self, group_id: str, members: Iterable[MemberDescription], *, reason: str = ""
+        self, group_id: str, members: Iterable[MemberDescription], *, reason: str = "", return_errors: bool = False
     ) -> dict[str, KafkaError | None]:
         """Remove members from a group. Clients that are still running rejoin.
 
@@ -255,9 +258,10 @@ class Groups:
             group_id: The group.
             members: Members from `describe`. Static members are removed by instance id.
             reason: Text for the broker's log.
+            return_errors: Return the error of a refused item instead of raising it.
 
         Returns:
-            Each member's error or None, by instance id if it has one and otherwise by member id.
+            None for each member, or with `return_errors` its error. The key is its instance id, or else its member id.
 
         Raises:
             KafkaError: The whole request was rejected.
@@ -277,7 +281,8 @@ class Groups:
         request = LeaveGroupRequest(group_id=group_id, members=leaving)
         response = await link.call(ApiKey.LEAVE_GROUP, request, LeaveGroupResponse)
         raise_error(response.error_code)
-        return {row.group_instance_id or row.member_id: error_for_code(row.error_code) for row in response.members}
+        results = {row.group_instance_id or row.member_id: error_for_code(row.error_code) for row in response.members}
+        return checked_changes(results, return_errors=return_errors)
 
     # ---- offsets
 
@@ -301,7 +306,9 @@ class Groups:
             CoordinatorLink(self._cluster, group_id), partitions, require_stable=require_stable
         )
 
-    async def commit(self, group_id: str, offsets: Mapping[TopicPartition, int | OffsetAndMetadata]) -> CommitResults:
+    async def commit(
+        self, group_id: str, offsets: Mapping[TopicPartition, int | OffsetAndMetadata], *, return_errors: bool = False
+    ) -> CommitResults:
         """Set the offsets of an empty group. It then reads every record from there on.
 
         Metadata in which `Consumer.process` has listed finished records is therefore dropped.
@@ -309,21 +316,26 @@ class Groups:
         Args:
             group_id: The group.
             offsets: The new offsets.
+            return_errors: Return the error of a refused item instead of raising it.
 
         Returns:
-            Each partition's error, or None.
+            None for each partition, or with `return_errors` its error.
         """
-        return await commit_offsets(CoordinatorLink(self._cluster, group_id), without_lists(with_metadata(offsets)))
+        results = await commit_offsets(CoordinatorLink(self._cluster, group_id), without_lists(with_metadata(offsets)))
+        return checked_changes(results, return_errors=return_errors)
 
-    async def delete_offsets(self, group_id: str, partitions: Iterable[TopicPartition]) -> CommitResults:
+    async def delete_offsets(
+        self, group_id: str, partitions: Iterable[TopicPartition], *, return_errors: bool = False
+    ) -> CommitResults:
         """Delete committed offsets of topics to which no member subscribes.
 
         Args:
             group_id: The group.
             partitions: The partitions.
+            return_errors: Return the error of a refused item instead of raising it.
 
         Returns:
-            Each partition's error, or None.
+            None for each partition, or with `return_errors` its error.
 
         Raises:
             GroupIdNotFound: The group does not exist.
@@ -339,11 +351,12 @@ class Groups:
         )
         response = await link.call(ApiKey.OFFSET_DELETE, request, OffsetDeleteResponse)
         raise_error(response.error_code)
-        return {
+        results = {
             TopicPartition(topic.name, row.partition_index): error_for_code(row.error_code)
             for topic in response.topics
             for row in topic.partitions
         }
+        return checked_changes(results, return_errors=return_errors)
 
     async def lag(self, group_id: str, partitions: Iterable[TopicPartition] = ()) -> list[PartitionLag]:
         """Measure lag from the committed offset, or the log start if that is later, to the high watermark.

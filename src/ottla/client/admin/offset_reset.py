@@ -11,7 +11,6 @@ from ottla.client.admin.configs import ConfigResource, ConfigSource
 from ottla.client.admin.groups import SHARE, GroupDescription, PartitionLag
 from ottla.client.admin.share_groups import ShareOffset
 from ottla.client.admin.unread import share_offsets
-from ottla.client.group.offsets import OffsetAndMetadata
 from ottla.client.requests.positions import RESET, Anchor, Position, check_one_offset, resolve
 from ottla.client.requests.results import or_raise
 from ottla.errors import GroupIdNotFound, KafkaError
@@ -152,8 +151,8 @@ async def apply_reset(
     group = await _find_group(admin, name)
     _check_is_idle(group)
     if is_share or (group is not None and group.group_type == SHARE):
-        return await admin.share_groups.alter_offsets(name, offsets)
-    return await admin.groups.commit(name, {key: OffsetAndMetadata(offset) for key, offset in offsets.items()})
+        return await admin.share_groups.alter_offsets(name, offsets, return_errors=True)
+    return await admin.groups.commit(name, offsets, return_errors=True)
 
 
 async def _find_group(admin: Admin, name: str) -> GroupDescription | None:

@@ -8,6 +8,7 @@ from enum import IntEnum
 from typing import Final, Literal, NamedTuple, TypeAlias, cast
 
 from ottla.client.admin.controller import ask_controller
+from ottla.client.admin.refusals import checked_changes
 from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error
 from ottla.client.network.cluster import Cluster
@@ -101,6 +102,7 @@ class Quorum:
         upgrade_type: UpgradeTypeLike = UpgradeType.UPGRADE,
         *,
         validate_only: bool = False,
+        return_errors: bool = False,
     ) -> dict[str, KafkaError | None]:
         """Set feature levels.
 
@@ -108,9 +110,10 @@ class Quorum:
             levels: The level of each feature; 0 disables it.
             upgrade_type: Whether downgrades are allowed.
             validate_only: Check the request without applying it.
+            return_errors: Return the error of a refused item instead of raising it.
 
         Returns:
-            Each feature's error, or None.
+            None for each feature, or with `return_errors` its error.
 
         Raises:
             KafkaError: The update was rejected as a whole, as newer clusters do.
@@ -126,7 +129,8 @@ class Quorum:
         response = await ask_controller(self._cluster, ApiKey.UPDATE_FEATURES, request, UpdateFeaturesResponse)
         raise_error(response.error_code, response.error_message)
         errors = {row.feature: error_for_code(row.error_code, row.error_message) for row in response.results}
-        return {name: errors.get(name) for name in levels}
+        results = {name: errors.get(name) for name in levels}
+        return checked_changes(results, return_errors=return_errors)
 
     async def unregister_broker(self, node_id: int) -> None:
         """Remove the registration of a decommissioned broker.

@@ -9,6 +9,7 @@ from enum import IntEnum
 from typing import Literal, NamedTuple, TypeAlias, cast
 
 from ottla.client.admin.controller import ask_controller, known_node, named_error
+from ottla.client.admin.refusals import checked_changes
 from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error
 from ottla.client.network.cluster import Cluster
@@ -136,15 +137,18 @@ class Replicas:
             row.log_dir: named_error(row.error_code, None, row.log_dir) or _directory(row) for row in response.results
         }
 
-    async def move_to_directories(self, node_id: int, paths: Mapping[TopicPartition, str]) -> Outcomes:
+    async def move_to_directories(
+        self, node_id: int, paths: Mapping[TopicPartition, str], *, return_errors: bool = False
+    ) -> Outcomes:
         """Move replicas between a broker's log directories.
 
         Args:
             node_id: The broker.
             paths: The target directory of each partition.
+            return_errors: Return the error of a refused item instead of raising it.
 
         Returns:
-            Each partition's error, or None.
+            None for each partition, or with `return_errors` its error.
         """
         directories: defaultdict[str, list[TopicPartition]] = defaultdict(list)
         for partition, path in paths.items():
@@ -167,27 +171,34 @@ class Replicas:
             AlterReplicaLogDirsResponse,
             await known_node(self._cluster, node_id),
         )
-        return {
+        results = {
             TopicPartition(topic.topic_name, row.partition_index): named_error(
                 row.error_code, None, TopicPartition(topic.topic_name, row.partition_index)
             )
             for topic in response.results
             for row in topic.partitions
         }
+        return checked_changes(results, return_errors=return_errors)
 
     # ---- leaders and brokers
 
     async def elect_leaders(
-        self, partitions: Iterable[TopicPartition] | None = None, election: ElectionLike = Election.PREFERRED
+        self,
+        partitions: Iterable[TopicPartition] | None = None,
+        election: ElectionLike = Election.PREFERRED,
+        *,
+        return_errors: bool = False,
     ) -> Outcomes:
         """Trigger leader elections.
 
         Args:
             partitions: The partitions, or None for all.
             election: Preferred or unclean.
+            return_errors: Return the error of a refused item instead of raising it.
 
         Returns:
-            Each partition's error, or None. `ElectionNotNeeded` means that the leader is already correct.
+            None for each partition, or with `return_errors` its error. A partition that has the right leader already
+            has `ElectionNotNeeded`, which is never raised.
         """
         topics = None
         if partitions is not None:
@@ -196,20 +207,24 @@ class Replicas:
         request = ElectLeadersRequest(election_type=election, topic_partitions=topics, timeout_ms=self._timeout_ms)
         response = await ask_controller(self._cluster, ApiKey.ELECT_LEADERS, request, ElectLeadersResponse)
         raise_error(response.error_code)
-        return {
+        results = {
             TopicPartition(topic.topic, row.partition_id): error_for_code(row.error_code, row.error_message)
             for topic in response.replica_election_results
             for row in topic.partition_result
         }
+        return checked_changes(results, return_errors=return_errors)
 
-    async def reassign(self, replicas: Mapping[TopicPartition, Sequence[int] | None]) -> Outcomes:
+    async def reassign(
+        self, replicas: Mapping[TopicPartition, Sequence[int] | None], *, return_errors: bool = False
+    ) -> Outcomes:
         """Reassign partitions to other brokers.
 
         Args:
             replicas: The new replicas of each partition. None cancels a reassignment.
+            return_errors: Return the error of a refused item instead of raising it.
 
         Returns:
-            Each partition's error, or None.
+            None for each partition, or with `return_errors` its error.
         """
         request = AlterPartitionReassignmentsRequest(
             timeout_ms=self._timeout_ms,
@@ -225,11 +240,12 @@ class Replicas:
             self._cluster, ApiKey.ALTER_PARTITION_REASSIGNMENTS, request, AlterPartitionReassignmentsResponse
         )
         raise_error(response.error_code, response.error_message)
-        return {
+        results = {
             TopicPartition(topic.name, row.partition_index): error_for_code(row.error_code, row.error_message)
             for topic in response.responses
             for row in topic.partitions
         }
+        return checked_changes(results, return_errors=return_errors)
 
     async def reassignments(
         self, partitions: Iterable[TopicPartition] | None = None

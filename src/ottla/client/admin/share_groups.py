@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from ottla.client.admin.refusals import checked_changes
 from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error
 from ottla.client.group.coordinator import CoordinatorLink
@@ -61,16 +62,17 @@ class ShareGroups:
         }
 
     async def alter_offsets(
-        self, group_id: str, offsets: Mapping[TopicPartition, int]
+        self, group_id: str, offsets: Mapping[TopicPartition, int], *, return_errors: bool = False
     ) -> dict[TopicPartition, KafkaError | None]:
         """Set start offsets, discarding the partitions' acknowledgements and delivery counts.
 
         Args:
             group_id: A share group without members. It is created if necessary.
             offsets: The new start offsets.
+            return_errors: Return the error of a refused item instead of raising it.
 
         Returns:
-            Each partition's error, or None.
+            None for each partition, or with `return_errors` its error.
 
         Raises:
             KafkaError: The group has members (`NonEmptyGroup`) or another type (`GroupIdNotFound`).
@@ -87,21 +89,25 @@ class ShareGroups:
         link = CoordinatorLink(self._cluster, group_id)
         response = await link.call(ApiKey.ALTER_SHARE_GROUP_OFFSETS, request, alter.AlterShareGroupOffsetsResponse)
         raise_error(response.error_code, response.error_message)
-        return {
+        results = {
             TopicPartition(topic.topic_name, row.partition_index): error_for_code(row.error_code, row.error_message)
             for topic in response.responses
             for row in topic.partitions
         }
+        return checked_changes(results, return_errors=return_errors)
 
-    async def delete_offsets(self, group_id: str, topics: Iterable[str]) -> dict[str, KafkaError | None]:
+    async def delete_offsets(
+        self, group_id: str, topics: Iterable[str], *, return_errors: bool = False
+    ) -> dict[str, KafkaError | None]:
         """Delete a share group's state for whole topics.
 
         Args:
             group_id: A share group without members.
             topics: The topic names.
+            return_errors: Return the error of a refused item instead of raising it.
 
         Returns:
-            Each topic's error, or None.
+            None for each topic, or with `return_errors` its error.
 
         Raises:
             KafkaError: The group has members (`NonEmptyGroup`) or does not exist (`GroupIdNotFound`).
@@ -111,7 +117,8 @@ class ShareGroups:
         link = CoordinatorLink(self._cluster, group_id)
         response = await link.call(ApiKey.DELETE_SHARE_GROUP_OFFSETS, request, delete.DeleteShareGroupOffsetsResponse)
         raise_error(response.error_code, response.error_message)
-        return {row.topic_name: error_for_code(row.error_code, row.error_message) for row in response.responses}
+        results = {row.topic_name: error_for_code(row.error_code, row.error_message) for row in response.responses}
+        return checked_changes(results, return_errors=return_errors)
 
 
 def _first_error_code(response: describe.DescribeShareGroupOffsetsResponse) -> int:

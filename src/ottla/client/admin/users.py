@@ -8,6 +8,7 @@ from enum import IntEnum
 from typing import Final, Literal, NamedTuple, TypeAlias, cast
 
 from ottla.client.admin.controller import ask_controller, named_error, only
+from ottla.client.admin.refusals import checked_changes
 from ottla.client.arguments.validation import checked_arguments
 from ottla.client.errors import raise_error
 from ottla.client.network.cluster import Cluster
@@ -118,16 +119,21 @@ class Users:
         }
 
     async def alter_quotas(
-        self, changes: Mapping[QuotaEntity, Mapping[str, float | None]], *, validate_only: bool = False
+        self,
+        changes: Mapping[QuotaEntity, Mapping[str, float | None]],
+        *,
+        validate_only: bool = False,
+        return_errors: bool = False,
     ) -> dict[QuotaEntity, KafkaError | None]:
         """Set or remove quotas.
 
         Args:
             changes: Values by quota name, such as `producer_byte_rate`, per entity. None removes a quota.
             validate_only: Check the request without applying it.
+            return_errors: Return the error of a refused item instead of raising it.
 
         Returns:
-            Each entity's error, or None.
+            None for each entity, or with `return_errors` its error.
         """
         request = AlterClientQuotasRequest(
             entries=[
@@ -143,12 +149,13 @@ class Users:
             validate_only=validate_only,
         )
         response = await ask_controller(self._cluster, ApiKey.ALTER_CLIENT_QUOTAS, request, AlterClientQuotasResponse)
-        return {
+        results = {
             QuotaEntity.of((part.entity_type, part.entity_name) for part in row.entity): error_for_code(
                 row.error_code, row.error_message
             )
             for row in response.entries
         }
+        return checked_changes(results, return_errors=return_errors)
 
     async def scram_credentials(
         self, users: Iterable[str] | None = None

@@ -188,13 +188,15 @@ class Admin(Client[async_admin.Admin]):
         """The same as `acls.describe`."""
         return self.acls.describe(selection)
 
-    def create_acls(self, acls: Iterable[Acl]) -> dict[Acl, KafkaError | None]:
+    def create_acls(self, acls: Iterable[Acl], *, return_errors: bool = False) -> dict[Acl, KafkaError | None]:
         """The same as `acls.create`."""
-        return self.acls.create(acls)
+        return self.acls.create(acls, return_errors=return_errors)
 
-    def delete_acls(self, filters: Iterable[AclFilter]) -> dict[AclFilter, list[Acl] | KafkaError]:
+    def delete_acls(
+        self, filters: Iterable[AclFilter], *, return_errors: bool = False
+    ) -> dict[AclFilter, list[Acl] | KafkaError]:
         """The same as `acls.delete`."""
-        return self.acls.delete(filters)
+        return self.acls.delete(filters, return_errors=return_errors)
 
     def call(self, work: Callable[[async_admin.Admin], Coroutine[Any, Any, T]]) -> T:
         """Run `work` with the asyncio client and return its result."""

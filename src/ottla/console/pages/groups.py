@@ -13,7 +13,6 @@ from ottla.client.admin.lag import GroupLag
 from ottla.client.admin.offset_reset import PlannedOffset, ResetRefused, apply_reset, plan_reset
 from ottla.client.admin.unread import may_be_markers, measure_progress
 from ottla.client.requests.positions import RESET, parse_position
-from ottla.client.requests.results import all_or_raise
 from ottla.console.forms import Form, FormField, run_form
 from ottla.console.problems import Rejected, explain
 from ottla.console.queries.lag import list_groups, time_lags
@@ -129,9 +128,9 @@ async def forget(visit: Visit) -> Response:
         chosen = [partition for partition in partitions if partition.topic == topic]
         (await impact_of_forgetting(visit.admin, group.group_id, chosen)).check()
         if group.group_type == SHARE:
-            only(await visit.admin.share_groups.delete_offsets(group.group_id, [topic]))
+            await visit.admin.share_groups.delete_offsets(group.group_id, [topic])
         else:
-            all_or_raise(await visit.admin.groups.delete_offsets(group.group_id, chosen))
+            await visit.admin.groups.delete_offsets(group.group_id, chosen)
         return visit.redirect(_home(visit), f"Deleted the offsets for {topic}.")
 
     fields = [FormField("topic", "Topic", choices=sorted({partition.topic for partition in partitions}))]
@@ -144,7 +143,7 @@ async def delete(visit: Visit) -> Response:
 
     async def submit() -> Response:
         impact.check()
-        only(await visit.admin.groups.delete([visit.text("id")]))
+        await visit.admin.groups.delete([visit.text("id")])
         return visit.redirect("/groups", f"Deleted group {visit.text('id')}.")
 
     warning = (

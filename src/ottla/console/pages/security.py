@@ -69,7 +69,7 @@ async def create_acl(visit: Visit) -> Response:
         acl = _parse_acl(visit)._replace(principal=parse_principal(visit.text("principal")))
         await check_acls(visit.admin, [acl])
         with only_warning():  # a mistyped grant opens nothing, and the next page shows the warning
-            only(await visit.admin.acls.create([acl]))
+            await visit.admin.acls.create([acl])
         return visit.redirect("/acls", "Created the ACL.")
 
     fields = [

@@ -158,7 +158,7 @@ async def edit_setting(visit: Visit) -> Response:
         await check_group_names(visit.admin, topic, {name: value})
         (await impact_of_settings(visit.admin, ConfigResource.topic(topic), {name: value})).check()
         check_retention({name: value})
-        only(await visit.admin.alter_configs({ConfigResource.topic(topic): {name: value}}))
+        await visit.admin.alter_configs({ConfigResource.topic(topic): {name: value}})
         return await _changed(visit, back, f"Saved {name}.")
 
     description = sentence(Scope.TOPIC, name)
@@ -224,7 +224,9 @@ async def empty(visit: Visit) -> Response:
 
     async def submit() -> Response:
         _check_confirmed(visit, topic.name)
-        results = await visit.admin.delete_records(dict.fromkeys(partitions_of([topic]), HIGH_WATERMARK))
+        results = await visit.admin.delete_records(
+            dict.fromkeys(partitions_of([topic]), HIGH_WATERMARK), return_errors=True
+        )
         failed = {partition: result for partition, result in results.items() if isinstance(result, KafkaError)}
         if len(failed) == len(results):
             raise next(iter(failed.values()))

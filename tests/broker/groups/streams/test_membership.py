@@ -231,11 +231,14 @@ def test_a_rebalance_and_a_deletion_survive_restarts(tmp_path):
             assert await describe(broker) == before
             await settle(a, b)
             assert b.active == names(before.members[1].target_assignment.active_tasks) == {"0_1"}
-            assert type((await admin.groups.delete(["g"]))["g"]) is NonEmptyGroup
-            assert type((await admin.groups.delete_offsets("g", [FIRST]))[FIRST]) is GroupSubscribedToTopic
+            assert type((await admin.groups.delete(["g"], return_errors=True))["g"]) is NonEmptyGroup
+            assert (
+                type((await admin.groups.delete_offsets("g", [FIRST], return_errors=True))[FIRST])
+                is GroupSubscribedToTopic
+            )
             for member in a, b:
                 await member.beat(member_epoch=-1)
-            assert await admin.groups.delete(["g"]) == {"g": None}
+            assert await admin.groups.delete(["g"], return_errors=True) == {"g": None}
         async with open_broker(settings) as broker, Admin(broker.address) as admin:
             assert await admin.groups.list_groups() == []
 

@@ -121,17 +121,17 @@ class TemporarySettings:
             await self._delete_group()
 
     async def _delete_group(self) -> None:
-        error = (await self._admin.groups.delete([self._group]))[self._group]
+        error = (await self._admin.groups.delete([self._group], return_errors=True))[self._group]
         if self._own and error is not None and not isinstance(error, GroupIdNotFound):
             say(f"group {self._group!r} is no longer needed, but could not be deleted")
 
     async def _alter(self, changes: Mapping[str, str | None]) -> None:
-        only(await self._admin.alter_configs({self._resource: changes}))
+        await self._admin.alter_configs({self._resource: changes})
 
     async def _save(self, own: Mapping[str, str]) -> None:
         saved = OffsetAndMetadata(NO_OFFSET, metadata=json.dumps(own))
         try:
-            only(await self._admin.groups.commit(self._group, {self._partition: saved}))
+            await self._admin.groups.commit(self._group, {self._partition: saved})
         except GroupAuthorizationFailed:
             raise Refused(
                 f"saving the topic's own compaction settings needs the Read permission on group {self._group!r}"
