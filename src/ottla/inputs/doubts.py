@@ -11,7 +11,7 @@ A doubt is about what the user typed. Code that copies stored data does so withi
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar, copy_context
 from typing import Any, Final
@@ -78,6 +78,17 @@ def doubt(problem: str, kind: str | None = None, *, option: str = "") -> None:
     `option` is a remedy that applies only on the command line, such as "select with --partition".
     """
     Doubts().report(problem, kind, option=option)
+
+
+def one_value_each(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
+    """Return typed settings by name. Raises `Refusal` if one of them is given two different values."""
+    settings: dict[str, str] = {}
+    for name, value in pairs:
+        if settings.setdefault(name, value) != value:
+            raise Refusal(
+                f"{name} is given twice, with different values; keep one, or write a list as one value, with commas"
+            )
+    return settings
 
 
 def is_strict() -> bool:

@@ -38,7 +38,7 @@ _DIGITS_OF_DATE: Final = re.compile(
         time=r"([0-2]\d([0-5]\d){1,2})?",
     )
 )
-"""Such as 2026, 20261226 and 26122026, which fall within the plausible ranges. Refusing more would break scripts."""
+"""Such as 2026, 20261226 and 26122026, which fall within the plausible ranges."""
 _CENTURY_SECONDS: Final = range(946_684_800, 4_102_444_800)
 """The years 2000 to 2099."""
 _ISO_TIME: Final = re.compile(
@@ -107,21 +107,18 @@ def parse_time(text: str, now_ms: int) -> int:
         time_ms = int(text)
     else:
         time_ms = _iso_time_ms(text)
-    if abs(time_ms) > 10**10 and not is_plausible(time_ms):
+    is_bound = text[4:10] in ("-01-01", "-12-31")  # as in 3000-01-01, which means never
+    if abs(time_ms) > 10**10 and not is_plausible(time_ms) and not is_bound:
         doubt(f"{text!r} is in the year {text[:4].lstrip('0')}; is that a typing error?")
     return ExactTime(max(time_ms, 0))  # negative ones have special meanings in ListOffsets
 
 
 def _iso_time_ms(text: str) -> int:
-    if (instant := as_instant(text)) is not None and not _ONLY_ZONE_NAME.search(text):
-        return instant[0] * 1000 + round(instant[1] * 1000)
-    try:  # Python reads further spellings, such as week dates, which a filter cannot tell from other text
-        moment = datetime.fromisoformat(text)
-    except ValueError:
-        raise InvalidTime(
-            f"{text!r} is not a time; use a form like 2026-05-04T12:00, 1777896000000 (ms) or -2h"
-        ) from None
-    return round(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp() * 1000)
+    instant = as_instant(text)
+    if instant is None or _ONLY_ZONE_NAME.search(text):
+        raise InvalidTime(f"{text!r} is not a time; use a form like 2026-05-04T12:00, 1777896000000 (ms) or -2h")
+    seconds, fraction = instant
+    return seconds * 1000 + round(fraction * 1000)
 
 
 def as_instant(text: str) -> Instant | None:

@@ -42,6 +42,7 @@ from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.controller import only
 from ottla.client.admin.rules import check_acls, parse_principal
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled
+from ottla.inputs.doubts import doubt
 from ottla.protocol.apis import ApiKey
 from ottla.security.acl_checks import acl_problems, host_problem, name_problem, principal_problem
 
@@ -228,6 +229,10 @@ def delete(filters: Sequence[AclFilter], deletes_all: bool, dry_run: bool, as_js
         found = await _find(filters, bootstrap)
         if not found:
             raise Refused("no ACL matches; see `ottla acls list`")
+        for one in filters:
+            of_resource = AclFilter(resource=one.resource, name=one.name, pattern=one.pattern)
+            if not any(map(of_resource.matches, found)):
+                doubt(f"no ACL matches for the {_word(one.resource)} {one.name!r}; see `ottla acls list`")
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             if dry_run:
                 await require_api(admin, ApiKey.DELETE_ACLS)

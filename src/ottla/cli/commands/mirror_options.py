@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, cast
 
 import click
 
-from ottla.cli.common.client_config import warn_ignored
+from ottla.cli.common.client_config import check_ignored
 from ottla.cli.common.options import F, parse_settings, with_options
 from ottla.cli.common.output import describe_os_error, warn
 from ottla.client.config.profiles import read_profile
@@ -45,7 +45,7 @@ def _read_source(address: str | None, profile: str | None, files: Sequence[str],
         for warning in (text for source in sources for text in syntax_warnings(source)):
             warn(warning)
         properties = ClientProperties(*sources, {} if address is None else {"bootstrap.servers": address})
-        warn_ignored(properties)
+        check_ignored(properties)
         return SourceOptions(properties.bootstrap, properties.cluster_settings(_DEFAULTS))
     except OSError as error:
         raise click.UsageError(f"cannot read {describe_os_error(error)}") from None

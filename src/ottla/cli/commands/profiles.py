@@ -7,7 +7,7 @@ from typing import Final
 
 import click
 
-from ottla.cli.common.client_config import warn_ignored
+from ottla.cli.common.client_config import check_ignored
 from ottla.cli.common.options import examples, json_option, parse_settings, strict_option
 from ottla.cli.common.output import DONE, Refused, print_json, print_table, report_changes, run_blocking, warn
 from ottla.client.config.profiles import profile_names, profile_path, read_profile, write_profile
@@ -53,7 +53,7 @@ def set_(name: str, settings: tuple[str, ...], file: str | None, unset: tuple[st
         for key in unset:
             if merged.pop(canonical_name(key), None) is None:
                 raise Refused(f"profile {name!r} has no property {key!r}")
-        warn_ignored(ClientProperties(merged), changes)
+        check_ignored(ClientProperties(merged))
         write_profile(name, merged)
         return report_changes({name: None}, f"saved in {profile_path(name)}", as_json=as_json)
 

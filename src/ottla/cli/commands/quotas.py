@@ -11,7 +11,7 @@ from typing import Any, Final
 import click
 
 from ottla.cli.common.options import bootstrap_option, cluster_settings, examples, json_option, parse_settings
-from ottla.cli.common.output import DONE, print_json, print_table, report_changes, run
+from ottla.cli.common.output import DONE, print_json, print_table, report_changes, run, say
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.users import DEFAULT_ENTITY, QuotaEntity
 from ottla.config.quota_settings import IP_QUOTAS, USER_AND_CLIENT_QUOTAS
@@ -126,7 +126,7 @@ def _alter(entity: QuotaEntity, changes: Mapping[str, float | None], as_json: bo
             if None in changes.values():
                 with suppress(KafkaError):  # a change does not require the permission to read quotas
                     if unset := changes.keys() - (await admin.users.quotas(entity)).get(entity, {}).keys():
-                        doubt(f"{_label(entity)} has no {min(unset)} to unset; see `ottla quotas list`")
+                        say(f"{_label(entity)} has no {min(unset)} to unset; see `ottla quotas list`")
             results = await admin.users.alter_quotas({entity: changes}, return_errors=True)
         return report_changes({_label(one): error for one, error in results.items()}, "changed", as_json=as_json)
 

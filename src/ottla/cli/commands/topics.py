@@ -35,7 +35,7 @@ from ottla.cli.common.output import (
     say,
     warn,
 )
-from ottla.cli.common.safety import check_names, force_option, unless_forced
+from ottla.cli.common.safety import force_option, number_among, unless_forced
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin, CreatedTopic, NewTopic
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.health import ClusterHealth
@@ -54,6 +54,7 @@ from ottla.client.network.metadata import TopicInfo
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.client.requests.positions import Anchor, Use
 from ottla.errors import KafkaError, TopicAlreadyExists, UnsupportedVersion
+from ottla.inputs.doubts import doubt
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition, format_uuid
 
 
@@ -113,7 +114,8 @@ def create(
         for name in names:
             check_new_topic(name, settings)
     if not force:
-        check_names(names, "for a number of partitions, use --partitions")
+        if partitions is None and (number := number_among(names)):
+            doubt(f"{number} is taken as the name of another topic; for a number of partitions, use --partitions")
         check_retention(settings)
     wanted = [
         NewTopic(name, partitions or BROKER_DEFAULT, replication_factor or BROKER_DEFAULT, settings) for name in names
@@ -423,11 +425,12 @@ def delete(names: tuple[str, ...], force: bool, as_json: bool, bootstrap: str) -
     with unless_forced(force):
         for name in names:
             check_not_internal(name, "deleting")
-    if not force:
-        check_names(names, "to empty one partition, use `ottla topics trim`")
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
+            number = None if force else number_among(names)
+            if number and not isinstance((await admin.describe_topics([number]))[number], TopicInfo):
+                doubt(f"{number} is taken as another topic's name; to empty one partition, use `ottla topics trim`")
             results = await admin.delete_topics(names, return_errors=True)
         return report_changes(results, "deleted", as_json=as_json)
 

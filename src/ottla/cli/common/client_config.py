@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Final
 
@@ -17,8 +17,9 @@ from click.core import ParameterSource
 
 from ottla.cli.common.log_format import StandardErrorLog
 from ottla.cli.common.output import describe_os_error, warn
+from ottla.client.config.misspellings import meant_property
 from ottla.client.config.profiles import read_profile
-from ottla.client.config.properties import ClientProperties, canonical_name, similar_property
+from ottla.client.config.properties import ClientProperties, canonical_name
 from ottla.client.network.metadata import parse_bootstrap
 from ottla.config.properties import read_properties, syntax_warnings
 from ottla.config.values import ConfigError
@@ -50,7 +51,7 @@ def load_properties(profile: str | None, files: Sequence[str], overrides: Mappin
     click.get_current_context().meta[_SOURCES] = sources
     sources.insert(0, _temporary_login(client_properties()))
     properties = client_properties()
-    warn_ignored(properties, overrides)
+    check_ignored(properties)
     return properties
 
 
@@ -99,18 +100,22 @@ def is_given(parameter: str) -> bool:
     return click.get_current_context().get_parameter_source(parameter) is ParameterSource.COMMANDLINE
 
 
-def warn_ignored(properties: ClientProperties, typed: Container[str] = ()) -> None:
-    """Warn about each unused property. Raises `Refusal` for a misspelled one that was `typed`.
+def check_ignored(properties: ClientProperties) -> None:
+    """Warn about each unused property, and raise `Refusal` for a misspelled one.
 
-    With a misspelled `bootstrap.servers`, a command would change the wrong cluster. A file may be shared with clients
-    that know more properties, so there only a misspelled `security.protocol` is an error (`ConfigError`).
+    With a misspelled `bootstrap.servers`, a command would change the wrong cluster.
     """
     for name in properties.ignored:
-        meant = similar_property(name)
-        if meant == "security.protocol":  # ignoring it would connect in plaintext
-            raise ConfigError(f"unknown client property {name!r}; did you mean security.protocol?")
-        if meant and name in typed:
+        if meant := meant_property(name):
             raise Refusal(f"unknown client property {name!r}; did you mean {meant}?")
+    warn_ignored(properties)
+
+
+def warn_ignored(properties: ClientProperties) -> None:
+    """Warn about each unused property, as Kafka's tools do. Raises `ConfigError` for a misspelled protocol."""
+    for name in properties.ignored:
+        if meant_property(name) == "security.protocol":  # ignoring it would connect in plaintext
+            raise ConfigError(f"unknown client property {name!r}; did you mean security.protocol?")
     for warning in properties.warnings:
         warn(warning)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import math
 import os
 import re
@@ -14,7 +15,7 @@ import click
 from ottla.clock import SystemClock
 from ottla.config.redaction import without_value
 from ottla.inputs import times
-from ottla.inputs.doubts import Doubt, Doubts, Refusal, doubt
+from ottla.inputs.doubts import Doubt, Doubts, Refusal, doubt, one_value_each
 
 if TYPE_CHECKING:
     from ottla.client.network.cluster_settings import ClusterSettings
@@ -155,27 +156,29 @@ def _with_client_options(command: F, *file_flags: str) -> F:
 
 
 def strict_option(command: F, kind: type[click.Option] = click.Option) -> F:
-    """Add --strict/--no-strict, which the command does not receive.
+    """Add --strict/--no-strict, and --force unless the command takes that itself. The command receives neither.
 
-    The command stops at its first doubt, unless the user confirms the input with --no-strict or the command's --force.
+    The command stops at its first doubt, unless the user confirms the input with --no-strict or --force.
     """
+    has_own_force = "force" in inspect.signature(command).parameters
+    way_on = f"{'--force or ' if has_own_force else ''}--no-strict continues anyway"
 
     @wraps(command)
     def invoke(*, strict: bool, **arguments: Any) -> Any:
         from ottla.cli.common.output import warn
 
-        is_confirmed = not strict or arguments.get("force")
-        flags = "--force or --no-strict" if "force" in arguments else "--no-strict"
-        way_on = None if is_confirmed else f"{flags} continues anyway"
+        is_forced = arguments["force"] if has_own_force else arguments.pop("force")
         try:
-            with Doubts(warn, way_on=way_on, has_options=True).applied():
+            with Doubts(warn, way_on=way_on if strict and not is_forced else None, has_options=True).applied():
                 return command(**arguments)
         except (Doubt, Refusal) as error:
             raise click.ClickException(str(error)) from None
 
     text = "Stop at a likely mistake (the default), or confirm it and continue with a warning."
-    option = click.option("--strict/--no-strict", cls=kind, default=True, envvar="OTTLA_STRICT", help=text)
-    return option(cast(F, invoke))
+    options = [click.option("--strict/--no-strict", cls=kind, default=True, envvar="OTTLA_STRICT", help=text)]
+    if not has_own_force:
+        options.append(click.option("--force", cls=kind, is_flag=True, help="Confirm a likely mistake."))
+    return with_options(cast(F, invoke), *options)
 
 
 def with_options(command: F, *options: Callable[[F], F]) -> F:
@@ -412,8 +415,8 @@ def producer_settings(*, allow_transactions: bool = False, **defaults: Any) -> P
 
 
 def parse_settings(pairs: Iterable[str]) -> dict[str, str]:
-    """Return KEY=VALUE pairs as a dict. Raises `click.BadParameter`."""
-    return dict(map(parse_setting, pairs))
+    """Return KEY=VALUE pairs as a dict. Raises `click.BadParameter`, or `Refusal` for a key with two values."""
+    return one_value_each(map(parse_setting, pairs))
 
 
 def parse_setting(pair: str) -> tuple[str, str]:

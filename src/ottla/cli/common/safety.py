@@ -9,7 +9,6 @@ from typing import Final
 import click
 
 from ottla.client.admin.rules import UnsafeChange
-from ottla.inputs.doubts import doubt
 
 force_option: Final = click.option("--force", is_flag=True, help="Apply a change that is refused as a likely mistake.")
 
@@ -24,7 +23,6 @@ def unless_forced(force: bool) -> Iterator[None]:
             raise click.UsageError(f"{error} (--force applies it anyway)") from None
 
 
-def check_names(names: Sequence[str], remedy: str) -> None:
-    """Doubt a number that follows the name of a topic, where an option was probably left out."""
-    if names[-1].isdecimal() and not names[0].isdecimal():
-        doubt(f"{names[-1]} is taken as the name of another topic; {remedy}")
+def number_among(names: Sequence[str]) -> str | None:
+    """Return a number that follows the name of a topic, where an option may have been left out."""
+    return names[-1] if names[-1].isdecimal() and not names[0].isdecimal() else None

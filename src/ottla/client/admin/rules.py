@@ -17,14 +17,11 @@ from ottla.client.admin.controller import only
 from ottla.client.admin.topic_settings import required_groups, source_in, topic_settings
 from ottla.client.network.metadata import TopicInfo
 from ottla.config.broker_config import PLAUSIBLE_LIMIT_BYTES
-from ottla.config.broker_settings import broker_setting
-from ottla.config.group_settings import GROUP_SETTINGS
 from ottla.config.required_groups import describe_misspelling, looks_misspelled, parse_groups, stored_form
-from ottla.config.setting import LIST
 from ottla.config.size_cap import CLUSTER_CAP, SINGLE_CAP
-from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS, TOPIC_SETTINGS
+from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.errors import InvalidTopicException, InvalidTxnState, KafkaError, PolicyViolation
-from ottla.inputs.doubts import Refusal, doubt
+from ottla.inputs.doubts import Refusal, doubt, one_value_each
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
 from ottla.security.acl_checks import (
     host_problem,
@@ -145,20 +142,10 @@ def collect_settings(pairs: Iterable[tuple[str, str]], unset: Collection[str] = 
 
     `unset` has the names that the same command unsets.
     """
-    settings: dict[str, str] = {}
-    for name, text in pairs:
-        value = stored_form(name, text)
-        if name in unset:
-            raise Refusal(f"{name} is both set and unset; do only one of them")
-        if settings.setdefault(name, value) != value:
-            remedy = "write a list as one value, with commas" if _takes_list(name) else "keep only one of them"
-            raise Refusal(f"{name} is given twice, with different values; {remedy}")
+    settings = one_value_each((name, stored_form(name, text)) for name, text in pairs)
+    if both := settings.keys() & unset:
+        raise Refusal(f"{min(both)} is both set and unset; do only one of them")
     return settings
-
-
-def _takes_list(name: str) -> bool:
-    setting = TOPIC_SETTINGS.get(name) or GROUP_SETTINGS.get(name) or broker_setting(name)
-    return setting is not None and setting.type is LIST
 
 
 async def check_group_names(admin: Admin, topic: str, settings: Mapping[str, str | None]) -> None:
@@ -175,7 +162,7 @@ async def check_group_names(admin: Admin, topic: str, settings: Mapping[str, str
             known.update(await required_groups(admin, topic))
             known.update(group.group_id for group in await admin.groups.list_groups())
     if unknown := [name for name in names if name not in known]:
-        doubt(describe_misspelling(unknown[0]), option="if that name is meant, add --force")
+        doubt(describe_misspelling(unknown[0]))
 
 
 def check_retention(settings: Mapping[str, str | None]) -> bool:

@@ -15,7 +15,6 @@ from ottla.console.problems import Rejected
 from ottla.console.tables import paginate, search
 from ottla.console.visit import Visit
 from ottla.errors import KafkaError, SecurityDisabled
-from ottla.inputs.doubts import only_warning
 from ottla.security.acl_checks import problems_among
 
 E = TypeVar("E", bound=IntEnum)
@@ -68,8 +67,7 @@ async def create_acl(visit: Visit) -> Response:
     async def submit() -> Response:
         acl = _parse_acl(visit)._replace(principal=parse_principal(visit.text("principal")))
         await check_acls(visit.admin, [acl])
-        with only_warning():  # a mistyped grant opens nothing, and the next page shows the warning
-            await visit.admin.acls.create([acl])
+        await visit.admin.acls.create([acl])
         return visit.redirect("/acls", "Created the ACL.")
 
     fields = [

@@ -18,10 +18,9 @@ from ottla.cli.commands.host.mail import Mail
 from ottla.cli.commands.host.nightly import set_up_backup
 from ottla.cli.commands.host.repository import Repository
 from ottla.cli.commands.host.restore import restore_host
-from ottla.cli.common.options import examples, json_option
-from ottla.cli.common.output import DONE, print_json, print_table, run_blocking, warn
+from ottla.cli.common.options import examples, json_option, strict_option
+from ottla.cli.common.output import DONE, print_json, print_table, run_blocking
 from ottla.cli.common.passwords import read_password
-from ottla.inputs.doubts import Doubts
 
 _FILE: Final = click.Path(exists=True, dir_okay=False, path_type=Path)
 _RENEWED_FILE: Final = click.Path(dir_okay=False, path_type=Path)
@@ -53,22 +52,19 @@ def host() -> None:
     metavar="BYTES",
     help="The size above which the oldest records are deleted. Default: 40% of the disk's free space.",
 )
-@click.option("--strict", is_flag=True, help="Exit with 1 instead of warning if the login at NAME fails.")
 @json_option
-def init(
-    name: str, tls_cert: Path, tls_key: Path, tls_ca: Path | None, max_bytes: int | None, strict: bool, as_json: bool
-) -> None:
+@strict_option
+def init(name: str, tls_cert: Path, tls_key: Path, tls_ca: Path | None, max_bytes: int | None, as_json: bool) -> None:
     """Start a new broker with TLS, logins and ACLs, which clients reach at NAME.
 
     Its settings, its certificate and the login of the super user admin are written to /etc/ottla. The command ends
-    by logging in at NAME. To correct a mistyped NAME, repeat it, which restarts the broker.
+    by logging in at NAME. To correct a mistyped NAME, repeat it, which restarts the broker. If NAME does not lead to
+    this host yet, add --no-strict.
     """
     if not re.fullmatch(_HOST_NAME, name, re.ASCII):
         raise click.UsageError(f"expected a host name without a port, such as kafka.example.com, but got {name!r}")
     certificate = Certificate(tls_cert, tls_key, tls_ca)
-    # Unlike other commands, this is not strict at a terminal: a script may set up the host before its DNS record.
-    with Doubts(warn, way_on="only a warning without --strict" if strict else None).applied():
-        _change_host(lambda machine: set_up_broker(machine, name, certificate, max_bytes), as_json)
+    _change_host(lambda machine: set_up_broker(machine, name, certificate, max_bytes), as_json)
 
 
 @host.command("certificate", epilog=examples("ottla host certificate --tls-cert fullchain.pem --tls-key privkey.pem"))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager
@@ -85,7 +86,7 @@ async def _check_topic(client: Producer | Consumer, topic: str) -> None:
     try:
         await (client.partitions_of(topic, 0) if isinstance(client, Producer) else client.partitions_of(topic))
     except UnknownTopicOrPartition:
-        raise Refused(f"topic {topic!r} does not exist; try: ottla topics create {topic}") from None
+        raise Refused(f"topic {topic!r} does not exist; try: ottla topics create {shlex.quote(topic)}") from None
 
 
 def _values(size_bytes: int) -> Iterator[bytes]:

@@ -1,0 +1,35 @@
+"""Tells a misspelled client property from one that only Ottla does not support."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from ottla.client.config.properties import PROPERTIES, canonical_name
+
+_MIN_SIMILARITY: Final = 0.85
+_OF_OTHER_CLIENTS: Final = frozenset(
+    {
+        "message.copy.max.bytes",
+        "metadata.max.idle.ms",
+        "queue.buffering.max.messages",
+        "reconnect.backoff.jitter.ms",
+        "sasl.oauthbearer.jwks.endpoint.url",
+        "socket.connection.setup.timeout.max.ms",
+    }
+)
+"""The properties of the Java client and librdkafka that look like a misspelling of one that Ottla supports."""
+
+
+def meant_property(name: str) -> str | None:
+    """Return the property of which `name` is evidently a misspelling."""
+    if canonical_name(name) in PROPERTIES or name in _OF_OTHER_CLIENTS:
+        return None
+    from difflib import get_close_matches  # slow to import, and only needed for an unknown name
+
+    known = [*PROPERTIES, *(alias for row in PROPERTIES.values() for alias in row.aliases)]
+    if name.partition(".")[2] in known:  # meant for another client that reads the file, as in admin.client.id
+        return None
+    spelled = re.sub(r"[_-]", ".", name.lower())
+    with_swapped_letters = [one for one in known if sorted(one) == sorted(spelled)]
+    return next(iter(get_close_matches(spelled, known, n=1, cutoff=_MIN_SIMILARITY) or with_swapped_letters), None)
