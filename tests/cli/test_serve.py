@@ -12,10 +12,9 @@ import pytest
 from ottla.cli.serve.command import main, read_config, serve_parser
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "latin-1"])
-def test_a_properties_file_is_read_in_either_encoding(tmp_path: Path, encoding: str) -> None:
+def test_a_properties_file_may_have_a_latin_1_comment(tmp_path: Path) -> None:
     file = tmp_path / "server.properties"
-    file.write_bytes("broker.rack=Köln\n".encode(encoding))
+    file.write_bytes("# für Köln\n".encode("latin-1") + "broker.rack=Köln\n".encode())
     assert read_config(serve_parser().parse_args([str(file)])).rack == "Köln"
 
 

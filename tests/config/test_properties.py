@@ -45,7 +45,9 @@ def test_a_broken_escape_names_its_line() -> None:
         parse_properties("a=1\n\nb=\\u12x4\n")
 
 
-def test_bytes_are_utf_8_where_they_can_be_and_latin_1_where_not() -> None:
+def test_only_comments_may_have_another_encoding_than_utf_8() -> None:
     assert decode_properties("a=é".encode()) == {"a": "é"}
-    assert decode_properties("a=é".encode("latin-1")) == {"a": "é"}
+    assert decode_properties("#é\na=1".encode("latin-1")) == {"a": "1"}
+    with pytest.raises(ConfigError, match="line 2 is not UTF-8"):
+        decode_properties("#é\na=é".encode("latin-1"))
     assert decode_properties(b"\xef\xbb\xbfa=1") == {"a": "1"}

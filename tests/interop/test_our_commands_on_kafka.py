@@ -41,7 +41,7 @@ def changed(name: str, error: str | None = None) -> list[dict[str, str | None]]:
 def test_commands_behave_the_same_on_ottla_and_kafka(broker: Broker, topic: str) -> None:
     assert ottla(broker, "ready").returncode == 0
     assert ottla(broker, "topics", "create", topic, "-p", "1", "-r", "1").returncode == 0
-    assert ottla(broker, "produce", topic, "-k", ":", "-q", data=b"a:1\nb:2\n").returncode == 0
+    assert ottla(broker, "produce", topic, "--key-separator", ":", "-q", data=b"a:1\nb:2\n").returncode == 0
     consumed = ottla(broker, "consume", topic, "--until", "end", "-q", "--json")
     assert [json.loads(line)["value"] for line in consumed.stdout.splitlines()] == ["1", "2"]
     missing = ottla(broker, "topics", "describe", f"{topic}-missing")

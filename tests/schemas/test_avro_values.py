@@ -278,9 +278,6 @@ def test_a_value_that_does_not_fit_names_the_field(field, value, message):
         (["string", mapping("string")], {"string": "a"}, {"map": {"string": "a"}}, "could be map or string"),
         ([record("a.P"), record("b.P")], {"P": {}}, {"a.P": {}}, "could be a.P or b.P"),
         (logical("long", "local-timestamp-millis"), "2024-01-02T03:04+01:00", "2024-01-02T03:04", "has a time zone"),
-        (logical("int", "time-millis"), "1230", "12:30", "counts as 12:30:00"),
-        (MOMENT, "2026-03-04-10:15:00Z", "2026-03-04T10:15:00Z", "counts as 2026-03-04T10:15:00"),
-        (PRICE, "1_0", "10", "counts as '10'"),
         (PRICE, "\x1c5", "72.21", "counts as the bytes of a decimal"),
         (PRICE, "\x079", "18.49", "counts as the bytes of a decimal"),
     ],
@@ -297,11 +294,18 @@ def test_a_doubtful_value_is_stored_with_one_warning(caplog, field, value, plain
 
 
 @pytest.mark.parametrize(
+    ("field", "text"), [(logical("int", "time-millis"), "1230"), (MOMENT, "2026-03-04-10:15:00Z"), (PRICE, "1_0")]
+)
+def test_a_spelling_that_only_python_reads_is_refused(field, text):
+    with pytest.raises(InvalidValue, match="expected a"):
+        avro(record(a=field)).encode({"a": text}, from_json=True)
+
+
+@pytest.mark.parametrize(
     ("union", "value", "first"),
     [
         ([MOMENT, "double"], 86_400_000, "long"),
         ([MOMENT, PRICE | {"precision": 10}], 20_260_304, "long"),
-        ([logical("int", "time-millis"), PRICE | {"precision": 10}], "1230", "int"),
         ([record("A", x=MOMENT), record("B", x="long")], {"x": 86_400_000}, "A"),
     ],
 )

@@ -56,7 +56,7 @@ ENCRYPTED = serialization.BestAvailableEncryption(b"secret")
 STORES = {
     "pem": BROKER.pem.encode(),
     "reordered": f"Bag Attributes: é\n{CA.certificate}{BROKER.certificate}{BROKER.key}".encode(),
-    "windows": BROKER.pem.replace("\n", "\r\n").encode("utf-16"),
+    "windows": BROKER.pem.replace("\n", "\r\n").encode("utf-8-sig"),
     "one line": BROKER.pem.replace("\n", " ").encode(),
     "pkcs8": KEY.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, ENCRYPTED) + BROKER.certificate.encode(),
     "legacy": KEY.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, ENCRYPTED)
@@ -96,10 +96,11 @@ async def test_key_store_formats(tmp_path, kind):
         (STORES["pkcs8"], "ssl.key.password is missing or wrong"),
         (b"\xfe\xed\xfe\xed\0\0\0\2", "keytool -importkeystore -srckeystore"),
         (b"", "not a PEM or PKCS12 file"),
+        (BROKER.pem.encode("utf-16"), "UTF-16"),
         (BROKER.certificate.encode(), "no private key"),
         ((ALICE.key + BROKER.certificate).encode(), "matches the private key"),
     ],
-    ids=range(6),
+    ids=range(7),
 )
 def test_unusable_stores_are_explained(tmp_path, content, message):
     with pytest.raises(ConfigError, match=message):

@@ -38,6 +38,7 @@ SPELLINGS: Final = {
 
 OTHER_WAYS: Final = {
     ("export", "a FILE name that ends with .csv or .parquet"): ("--csv", "--parquet", "--format"),
+    ("produce", "--key TEXT for one key, or --key-separator TEXT to split lines"): ("-k",),
     ("topics alter", "ottla topics grow NAME PARTITIONS"): ("--partitions",),
     ("topics grow", "ottla topics grow NAME PARTITIONS"): ("--partitions",),
 }

@@ -27,7 +27,7 @@ def read_file(setting: str, path: str) -> bytes:
 
 
 def read_text(setting: str, path: str) -> str:
-    """Return a text file's content, decoded like a properties file. Raises `ConfigError`."""
+    """Return a text file's content, decoded by `decode_text`. Raises `ConfigError`."""
     data = read_file(setting, path)
     try:
         return decode_text(data)

@@ -9,7 +9,6 @@ Unlike in Java, a PEM block in a file needs no backslashes.
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -50,14 +49,15 @@ def read_properties(path: str | os.PathLike[str], warn: Callable[[str], None] | 
 
 
 def decode_properties(data: bytes) -> dict[str, str]:
-    """Parse a file's bytes as UTF-8 or, failing that, as Latin-1 like Java.
+    """Parse a file's bytes as UTF-8. Comments may have another encoding, such as Java's Latin-1.
 
     Raises:
-        ConfigError: The file is UTF-16, UTF-32 or binary, or a key is garbled. Java reads such keys as unknown ones,
+        ConfigError: A setting is not UTF-8, or a key is garbled. Java reads such keys as unknown ones,
             which silently drops the settings, security settings included.
     """
     lines = _join_pem_blocks(_logical_lines(decode_text(data)))
     for number, line in lines:
+        check_utf8(line, f"line {number}")
         for character in line[: _split(line)[0]] if line.strip() else "":
             if not character.isprintable() or character in _NOT_IN_KEYS:
                 raise ConfigError(f"line {number}: unexpected character {character!a} in a key; expected key=value")
@@ -102,15 +102,20 @@ def syntax_warnings(properties: Mapping[str, str]) -> Iterator[str]:
 
 
 def decode_text(data: bytes) -> str:
-    """Decode a configuration file as UTF-8 or Latin-1. Raises `ConfigError` for UTF-16, UTF-32 or binary data."""
+    """Decode a configuration file as UTF-8. Raises `ConfigError` for UTF-16, UTF-32 or binary data.
+
+    Other bytes do no harm in a comment, so they become surrogates. Pass the text outside comments to `check_utf8`.
+    """
     if b"\0" in data:
         raise ConfigError("the file contains NUL bytes, so it is UTF-16, UTF-32 or binary; save it as UTF-8")
-    # Concatenated files have a byte order mark at the start of each part.
-    data = data.removeprefix(codecs.BOM_UTF8).replace(b"\n" + codecs.BOM_UTF8, b"\n")
-    try:
-        return data.decode()
-    except UnicodeDecodeError:
-        return data.decode("latin-1")
+    text = data.decode("utf-8-sig", "surrogateescape")
+    return text.replace("\n\ufeff", "\n")  # concatenated files have a byte order mark at the start of each part
+
+
+def check_utf8(text: str, where: str) -> None:
+    """Raise `ConfigError` if this part of a result of `decode_text` was not UTF-8."""
+    if re.search("[\udc80-\udcff]", text):
+        raise ConfigError(f"{where} is not UTF-8; save the file as UTF-8")
 
 
 def format_properties(properties: Mapping[str, str]) -> str:

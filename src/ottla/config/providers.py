@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from ottla.config.files import read_text
-from ottla.config.properties import parse_properties
+from ottla.config.properties import check_utf8, parse_properties
 from ottla.config.values import ConfigError
 
 _PACKAGE: Final = "org.apache.kafka.common.config.provider."
@@ -71,11 +71,15 @@ def _provider(alias: str, properties: Mapping[str, str]) -> _Lookup:
 
 
 def _from_file(allowed_paths: str, setting: str, path: str, key: str) -> str | None:
-    return parse_properties(_read_allowed(allowed_paths, setting, path)).get(key)
+    value = parse_properties(_read_allowed(allowed_paths, setting, path)).get(key)
+    check_utf8(value or "", f"{setting}: {key} in {path}")
+    return value
 
 
 def _from_directory(allowed_paths: str, setting: str, path: str, key: str) -> str:
-    return _read_allowed(allowed_paths, setting, os.path.join(path, key))
+    value = _read_allowed(allowed_paths, setting, os.path.join(path, key))
+    check_utf8(value, f"{setting}: {key} in {path}")
+    return value
 
 
 def _read_allowed(allowed_paths: str, setting: str, path: str) -> str:

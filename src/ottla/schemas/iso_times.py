@@ -9,8 +9,6 @@ import re
 from datetime import date, datetime, time
 from typing import Final, TypeVar
 
-from ottla.schemas.json_text import is_numeral
-
 # Python also reads "1230" as a time, "12.5" as half a second past noon, and any character as the T.
 _DAY: Final = r"\d{4}-?(?:\d\d-?\d\d|W\d\d-?\d)"
 _SECONDS: Final = r"(?:[.,]\d+)?"
@@ -20,16 +18,14 @@ _ISO: Final[dict[type, re.Pattern[str]]] = {
     time: re.compile(rf"(?:T?\d\d:\d\d|T?\d\d:\d\d:\d\d{_SECONDS}|T\d+)"),
     datetime: re.compile(rf"{_DAY}(?:[Tt _]\d\d(?::?\d\d(?::?\d\d{_SECONDS})?)?{_ZONE})?"),
 }
-_BASIC_TIME: Final = re.compile(r"\d{4}|\d{6}(?:\.\d+)?")
 _DECIMALS: Final = re.compile(r"(?<=[:\d]\d\d)[.,](\d+)")  # Python stops at six of them
 
 T = TypeVar("T", bound=date | time)
 
 
-def parse_iso(kind: type[T], text: str) -> tuple[T, str, bool]:
-    """Return the value, all decimals of its second, and whether it is spelt in a usual way. Raises `ValueError`."""
-    is_usual = _ISO[kind].fullmatch(text) is not None
-    if not is_usual and is_numeral(text) and not (kind is time and _BASIC_TIME.fullmatch(text)):
+def parse_iso(kind: type[T], text: str) -> tuple[T, str]:
+    """Return the value, and all decimals of its second. Raises `ValueError`."""
+    if _ISO[kind].fullmatch(text) is None:
         raise ValueError(text)
     moment: T = kind.fromisoformat(text)  # type: ignore[assignment]
-    return moment, found[1] if (found := _DECIMALS.search(text)) else "", is_usual
+    return moment, found[1] if (found := _DECIMALS.search(text)) else ""

@@ -7,7 +7,7 @@ import math
 import re
 from collections import Counter
 from collections.abc import Callable
-from decimal import Decimal, InvalidOperation
+from decimal import Decimal
 from json.encoder import encode_basestring
 from operator import attrgetter
 from typing import Any, Final, NoReturn, Self
@@ -63,15 +63,6 @@ def exact(number: float | Decimal) -> Decimal:
 def is_numeral(text: str) -> bool:
     """Return whether text spells a number. Python's own conversions also take `1_0`, and digits of any script."""
     return _NUMERAL.fullmatch(text) is not None
-
-
-def usual_numeral(text: str) -> str | None:
-    """Return the usual spelling of a number that Python reads, such as `1_000`, or None for other text."""
-    try:
-        float(text)  # stricter than `Decimal` about underscores
-        return str(Decimal(text)) if text.isprintable() else None  # both strip some control characters
-    except (ValueError, InvalidOperation):
-        return None
 
 
 def bounded_number(text: str) -> Number:

@@ -24,8 +24,6 @@ class Kind(Flag):
     SYMBOL = auto()
     """A string that cannot be empty or padded, such as a date or the member of an enum."""
     STRUCTURE = auto()
-    TIME_OF_DAY = auto()
-    """An Avro time, which a cell may also give as the stored number."""
     MILLISECONDS = auto()
     """An Avro timestamp, which a cell may also give as the stored number."""
     MICROSECONDS = auto()
@@ -59,8 +57,7 @@ _AVRO_KINDS: Final = {
     **dict.fromkeys(("int", "long"), Kind.INTEGER),
     **dict.fromkeys(("float", "double"), Kind.NUMBER),
     **dict.fromkeys(("string", "bytes", "fixed"), Kind.TEXT),
-    **dict.fromkeys(("enum", "date", "uuid"), Kind.SYMBOL),
-    **dict.fromkeys(("time-millis", "time-micros"), Kind.SYMBOL | Kind.TIME_OF_DAY),
+    **dict.fromkeys(("enum", "date", "time-millis", "time-micros", "uuid"), Kind.SYMBOL),
     **dict.fromkeys(("timestamp-millis", "local-timestamp-millis"), Kind.SYMBOL | Kind.MILLISECONDS),
     **dict.fromkeys(("timestamp-micros", "local-timestamp-micros"), Kind.SYMBOL | Kind.MICROSECONDS),
     **dict.fromkeys(("record", "error", "array", "map"), Kind.STRUCTURE),

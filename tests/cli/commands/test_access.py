@@ -93,8 +93,9 @@ def test_mistakes_are_usage_errors(ottla):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_a_password_is_stored_without_its_line_end(ottla, running, encoding):
+    assert "not UTF-8" in ottla("users set ann", 2, stdin="password".encode("utf-16"))
     ottla("users set ann", stdin=" pässword \r\n".encode(encoding))
     stored = running.broker.image.scram_users.of("ann")[1]
     salted = hashlib.pbkdf2_hmac("sha256", " pässword ".encode(), stored.salt, stored.iterations)

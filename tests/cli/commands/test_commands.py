@@ -53,20 +53,20 @@ def test_produced_lines_are_consumed_unchanged(ottla: Ottla) -> None:
 
 def test_keys_headers_and_tombstones(ottla: Ottla) -> None:
     ottla("topics", "create", "keyed", "-p", "1")
-    ottla("produce", "keyed", "-k", ":", "-H", "h=1", "--null", "NIL", "-q", stdin=b"a:1\nb:NIL\n")
+    ottla("produce", "keyed", "--key-separator", ":", "-H", "h=1", "--null", "NIL", "-q", stdin=b"a:1\nb:NIL\n")
 
     assert ottla("consume", "keyed", "-u", "end", "-q", "-k", "-H").out == "h=1\ta\t1\nh=1\tb\tNULL\n"
     assert ottla("consume", "keyed", "-u", "end", "-q", "--format", r"%p:%o %k=%s (%S)\n").out == (
         "0:0 a=1 (1)\n0:1 b=NULL (-1)\n"
     )
-    refused = ottla("produce", "keyed", "-k", ":", stdin=b"no key\n")
+    refused = ottla("produce", "keyed", "--key-separator", ":", stdin=b"no key\n")
     assert refused.code == 1
     assert "standard input, line 1: no key separator" in refused.err
 
 
 def test_json_lines_make_a_copy(ottla: Ottla) -> None:
     ottla("topics", "create", "source", "copy", "-p", "1")
-    ottla("produce", "source", "-k", ":", "-H", "h=1", "-q", stdin=b"a:1\n\xff:\xfe\n")
+    ottla("produce", "source", "--key-separator", ":", "-H", "h=1", "-q", stdin=b"a:1\n\xff:\xfe\n")
     lines = ottla("consume", "source", "-u", "end", "-q", "--json").out
     assert ottla("produce", "copy", "--input", "json", "-q", stdin=lines.encode()) == (0, "", "")
 
@@ -116,7 +116,7 @@ def test_produce_json_reports_failures(ottla: Ottla) -> None:
     assert (code, json.loads(out)["error"], json.loads(out)["failed"]) == (1, "MESSAGE_TOO_LARGE", 1)
     assert err.count("\n") == 1
 
-    code, out, err = ottla("produce", "small", "--json", "-k", ":", stdin=b"a:1\nb\n")
+    code, out, err = ottla("produce", "small", "--json", "--key-separator", ":", stdin=b"a:1\nb\n")
     assert (code, json.loads(out)["error"]) == (1, "standard input, line 2: no key separator ':' found")
     assert err == "ottla: standard input, line 2: no key separator ':' found\n"
 
@@ -288,8 +288,8 @@ WRONG = [
     ("consume", "t", "--format", "%q"),
     ("consume", "t", "--json", "--keys"),
     ("configs", "get", "broker", "x"),
-    ("produce", "t", "-k", ""),
-    ("produce", "t", "-k", ":", "--input", "json"),
+    ("produce", "t", "--key-separator", ""),
+    ("produce", "t", "--key-separator", ":", "--input", "json"),
     ("topics", "create", "t", "--partitions", "3000000000"),
     ("topics", "create", "t", "--replication-factor", "99999"),
     ("topics", "grow", "t", "99999999999"),

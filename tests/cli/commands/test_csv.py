@@ -39,6 +39,7 @@ FORMS = {
     "CR": PLAIN.replace("\n", "\r"),
     "semicolons": SEMICOLONS,
     "tabs in UTF-16": SEMICOLONS.replace(";", "\t").replace("\n", "\r\n").encode("utf-16"),
+    "UTF-16 without a mark": PLAIN.encode("utf-16-le"),
     "big-endian UTF-16": codecs.BOM_UTF16_BE + PLAIN.encode("utf-16-be"),
     "byte order mark and quotes": "\ufeff" + PLAIN.replace("id", '"id"'),
     "sep line": "\ufeffsep=:\r\n" + SEMICOLONS.replace(";", ":"),
@@ -72,7 +73,6 @@ def test_files_as_spreadsheets_save_them_give_the_same_records(load, monkeypatch
         ("Orders\na;b\n1;2\n", "--skip-lines", 0),
         ("# Exported\n# today\na,b\n", "line 1 looks like a comment", 0),
         ("a,b\n1,2\nü,3\n".encode("cp1252"), "line 3: not valid Unicode text", 1),
-        ("a,b\n1,2\n".encode("utf-16-le"), "looks like UTF-16", 0),
         (b"PK\x03\x04\xff\n", "is a gzip or zip file; decompress it first, or save a spreadsheet as CSV", 0),
         ('a,b\n1,2\n3,"' + "x\n" * 600_000, "line 3, where a quoted cell starts: the input exceeds", 1),
     ],
@@ -121,8 +121,6 @@ def test_a_file_as_standard_input_is_checked_from_its_position(address, ottla, t
     [
         ("depth, m;mass, kg\n1,5;2,5\n", "-i csv", "the header also has ';'", "--separator ;"),
         ("a,b,c|d\n1,2,3\n", "-i csv", "the header also has '|'", "--separator ,"),
-        ("\ufeffname\nZoë\n", "-i csv --encoding cp1252", "mark of UTF-8", "--encoding UTF8"),
-        ("\ufeffZoë\n", "--encoding latin1", "mark of UTF-8", "--encoding utf-8-sig"),
     ],
 )
 def test_a_file_that_may_be_misread_gets_one_warning_and_is_still_sent(load, tmp_path, text, words, warning, remedy):
@@ -130,6 +128,11 @@ def test_a_file_that_may_be_misread_gets_one_warning_and_is_still_sent(load, tmp
     result, records = load("", str(file), "--strict", *words.split())
     assert (result.code, result.err.count(warning), len(records)) == (0, 1, 1)
     assert load("", str(file), "--strict", *words.split(), *remedy.split())[0] == (0, "", "")
+
+
+def test_an_encoding_that_contradicts_the_byte_order_mark_is_refused(load):
+    result, records = load("\ufeffZoë\n", "--encoding", "latin1", "--no-strict")
+    assert (result.code, "mark of UTF-8" in result.err, records) == (1, True, [])
 
 
 ARRAY = [{"id": 1}, {"id": 2}]
@@ -167,7 +170,7 @@ def test_a_json_object_on_several_lines_is_a_likely_mistake(load, monkeypatch, t
     monkeypatch.setattr(json_objects, "NEXT_LINE_SECONDS", 60)
     result, records = load(text, "--strict")
     assert (result.code, records, "--input whole" in result.err) == (1, [], True)
-    result, records = load(text)
+    result, records = load(text, "--no-strict")
     assert (result.code, len(records), result.err.count("--input whole")) == (0, len(text.splitlines()), 1)
 
 

@@ -18,7 +18,7 @@ def topic(ottla, request):
     ottla("topics", "create", name)
     changes = [{"schema": None, "payload": {"id": number, "op": op}} for number, op in enumerate("cdcdcc")]
     lines = "".join(f"k{number}|{json.dumps(change)}\n" for number, change in enumerate(changes))
-    assert ottla("produce", name, "-k", "|", stdin=lines.encode()).code == 0
+    assert ottla("produce", name, "--key-separator", "|", stdin=lines.encode()).code == 0
     return name
 
 

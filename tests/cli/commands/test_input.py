@@ -34,10 +34,10 @@ def stored(ottla, topic, field="value"):
 @pytest.mark.parametrize(
     ("data", "flags"),
     [
-        (BOM + "ann:é\r\n\r\n".encode() + BOM + b"bob:b\n \n", "-k :"),
-        ("ann:é\r\nbob:b".encode("utf-16"), "-k : --encoding utf-16"),
-        ("ann:é\nbob:b".encode("cp1252"), "-k : --encoding cp1252"),
-        ("ann:é\0;bob:b\0;".encode(), r"-k : -D \0\x3b"),
+        (BOM + "ann:é\r\n\r\n".encode() + BOM + b"bob:b\n \n", "--key-separator :"),
+        ("ann:é\r\nbob:b".encode("utf-16"), "--key-separator : --encoding utf-16"),
+        ("ann:é\nbob:b".encode("cp1252"), "--key-separator : --encoding cp1252"),
+        ("ann:é\0;bob:b\0;".encode(), r"--key-separator : -D \0\x3b"),
         (BOM + '{"key":"ann","value":"é"}\n\n{"key":"bob","value":"b"}\n\n'.encode(), "-i json"),
     ],
 )
@@ -67,10 +67,10 @@ def test_binary_input_is_untouched(ottla, topic):
 @pytest.mark.parametrize(
     ("bad", "flags"),
     [
-        (b"no separator", "-k :"),
-        (b"k:\xff", "-k : --encoding utf-8"),
-        (b"k:" + b"x" * 3000, "-k :"),
-        (b"k:" + b"x" * 1990, "-k :"),
+        (b"no separator", "--key-separator :"),
+        (b"k:\xff", "--key-separator : --encoding utf-8"),
+        (b"k:" + b"x" * 3000, "--key-separator :"),
+        (b"k:" + b"x" * 1990, "--key-separator :"),
         (b'{"key":"k","value_base64":1234}', "-i json"),
         (b'{"key":"k","value":"a","value":"b"}', "-i json"),
         (b'{"key":"k","value":"a","headers":[{"name":null}]}', "-i json"),

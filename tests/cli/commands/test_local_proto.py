@@ -48,7 +48,10 @@ def stored(broker, topic):
 
 
 def test_records_without_a_prefix_are_written_read_filtered_and_copied(ottla, ottla_broker):
-    assert ottla(f"produce t -k | --null - {BOTH}", f'{{"n":1}}|{VALUE}\n{{"n":2}}|{{}}\n{{"n":3}}|-\n').code == 0
+    assert (
+        ottla(f"produce t --key-separator | --null - {BOTH}", f'{{"n":1}}|{VALUE}\n{{"n":2}}|{{}}\n{{"n":3}}|-\n').code
+        == 0
+    )
     assert stored(ottla_broker, "t") == [(b"\x08\1", STORED), (b"\x08\2", b""), (b"\x08\3", None)]
     assert ottla(f"consume t -u end -k --where to.city=Ulm {BOTH}").out == f'{{"n":1}}\t{VALUE}\n'
     lines = ottla(f"consume t -u end --json {BOTH}").out

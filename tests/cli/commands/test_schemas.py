@@ -8,6 +8,7 @@ from uuid import UUID
 import pytest
 
 from ottla.cli.common import schema_registry
+from ottla.cli.common.output import Refused
 from ottla.cli.common.schema_registry import read_schema
 from ottla.client import sync
 from ottla.client.registry import RegistryClient, RegistryDeserializer
@@ -120,11 +121,13 @@ def test_a_permanent_deletion_needs_force(ottla):
 
 
 @pytest.mark.parametrize("name", ["order.avsc", "order.json", "order.proto"])
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_schema_file_from_windows_is_the_same_schema(tmp_path, name, encoding):
+def test_a_schema_file_from_windows_is_the_same_schema(tmp_path, name):
     (tmp_path / name).write_text(FILES[name])
-    (tmp_path / "schema.txt").write_text(FILES[name], encoding, newline="\r\n")
+    (tmp_path / "schema.txt").write_text(FILES[name], "utf-8-sig", newline="\r\n")
     assert read_schema(str(tmp_path / "schema.txt")) == read_schema(str(tmp_path / name))
+    (tmp_path / name).write_text(FILES[name], "utf-16")
+    with pytest.raises(Refused, match="save the schema as UTF-8"):
+        read_schema(str(tmp_path / name))
 
 
 def test_the_registry_comes_from_the_flag_then_properties_then_the_environment(ottla, ottla_broker, monkeypatch):
@@ -327,7 +330,10 @@ def test_the_decimal_mark_does_not_apply_to_a_key_from_a_json_number(ottla, tmp_
 
 
 def test_decoded_json_copies_to_the_same_bytes(ottla, ottla_broker):
-    ottla("produce t -k : --null - --key-schema text.avsc --schema text.avsc", 'ann:"\\"quoted\\""\n12:{}\nbob:-')
+    ottla(
+        "produce t --key-separator : --null - --key-schema text.avsc --schema text.avsc",
+        'ann:"\\"quoted\\""\n12:{}\nbob:-',
+    )
     guid = UUID(json.loads(ottla("schemas show t-value --json").out)["guid"])
     ottla_broker.produce("t", b"\x02x", headers=[("__value_schema_id", b"\x01" + guid.bytes)])
     copied = ottla(

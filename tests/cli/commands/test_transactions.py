@@ -23,7 +23,7 @@ def address():
     ("topic", "flag"), [("a", "--transactional"), ("b", "--transactional-id=b"), ("c", "-Xtransactional.id=c")]
 )
 def test_produce_writes_all_of_its_input_or_nothing(ottla, address, topic, flag):
-    failed = ottla("produce", topic, flag, "-k", ":", "--json", stdin=b"k:v\n" * 10_000 + b"bad\n")
+    failed = ottla("produce", topic, flag, "--key-separator", ":", "--json", stdin=b"k:v\n" * 10_000 + b"bad\n")
     assert (failed.code, json.loads(failed.out)["records"]) == (1, 0)
     assert "line 10001" in failed.err
     assert "aborted" in failed.err

@@ -209,13 +209,9 @@ def test_a_timestamp_has_the_spellings_of_avros(shop, caplog, text, standard):
 
 
 @pytest.mark.parametrize("field", ["item_count", "total"])
-def test_a_number_in_pythons_spelling_is_stored_with_one_warning(caplog, field):
-    shop = schema(TEXT)
-    assert {shop.encode({field: text}, from_json=True) for text in ("1_000", "10_00", "1000")} == {
-        shop.encode({field: 1000})
-    }
-    (warning,) = caplog.messages
-    assert f"{field}: '1_000' counts as '1000'" in warning
+def test_a_number_in_pythons_spelling_is_refused(shop, field):
+    with pytest.raises(InvalidValue, match="got '1_000'"):
+        shop.encode({field: "1_000"}, from_json=True)
 
 
 def test_json_is_not_changed_silently(shop):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import codecs
+import json
 import re
 from collections.abc import AsyncIterator, Callable
 from typing import BinaryIO, Final
@@ -12,7 +13,7 @@ from ottla.cli.common.options import BINARY
 from ottla.cli.common.output import Refused
 from ottla.cli.common.pipes import blocking_descriptor, call_on_thread, wait_ready
 from ottla.errors import MessageTooLarge
-from ottla.inputs.doubts import doubt, only_warning
+from ottla.inputs.doubts import doubt
 from ottla.system.system import IS_WINDOWS
 
 CHUNK_BYTES: Final = 256 * 1024
@@ -20,10 +21,6 @@ CHUNK_BYTES: Final = 256 * 1024
 _MARKED_UTF16: Final = re.compile(rb"(?:\xff\xfe|\xfe\xff|\0\0\xfe\xff)..", re.DOTALL)
 _UNMARKED_UTF16: Final = re.compile(rb"\0?(?:[ -~]\0){3}|\0?(?:[\r -~]\0)+\Z|(?:\0[ -~]){2}\Z")
 _BY_MARK: Final = "by byte order mark"
-_MARKS: Final = (
-    ((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-32"),
-    ((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE), "utf-16"),
-)
 _END_OF_FILE: Final = b"\x1a"  # written by `copy` on Windows
 _COMPRESSED: Final = (b"\x1f\x8b\x08", b"PK\x03\x04")
 
@@ -166,20 +163,17 @@ async def _decoded_chunks(stream: BinaryIO, source: str, encoding: str | None) -
     """Yield the input, converted to UTF-8 if it has an encoding. Raises `UnicodeError` after the valid prefix."""
     chunk = await _read_chunk(stream)
     if encoding == _BY_MARK:
-        while 0 < len(chunk) < len(codecs.BOM_UTF32) and not chunk.isascii() and (more := await _read_chunk(stream)):
+        while 0 < len(chunk) < len(codecs.BOM_UTF32) and (more := await _read_chunk(stream)):
             chunk += more
-        encoding = next((name for marks, name in _MARKS if chunk.startswith(marks)), None)
+        encoding = json.detect_encoding(chunk)  # it knows the marks of UTF-8, UTF-16 and UTF-32
+        encoding = None if encoding.startswith("utf-8") else encoding
     if encoding is None or encoding == BINARY:
         while chunk:
             yield chunk
             chunk = await _read_chunk(stream)
         return
     if chunk.startswith(codecs.BOM_UTF8) and not codecs.lookup(encoding).name.startswith("utf-8"):
-        with only_warning():
-            doubt(
-                f"{source} starts with the byte order mark of UTF-8, so reading it as {encoding} garbles its text; "
-                "send it without --encoding (this run continues, so repeat it with a new topic)"
-            )
+        raise Refused(f"{source} starts with the byte order mark of UTF-8, so it is not {encoding}; omit --encoding")
     decoder = codecs.getincrementaldecoder(encoding)()
     while chunk:
         state = decoder.getstate()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import re
 import sys
 from collections.abc import AsyncIterator, Iterable
@@ -99,11 +98,11 @@ def read_schema(path: str, kind: str | None = None, references: Iterable[Referen
     """Read a schema file, or standard input for `-`. Without `kind`, the name or content decides. Raises `Refused`."""
     source = "standard input" if path == "-" else path
     with nullcontext(sys.stdin.buffer) if path == "-" else open(path, "rb") as file:
-        data = file.read(2 * MAX_SCHEMA_BYTES + 1)  # UTF-16 takes twice the space
-    if len(data) > 2 * MAX_SCHEMA_BYTES:
+        data = file.read(MAX_SCHEMA_BYTES + 1)
+    if len(data) > MAX_SCHEMA_BYTES:
         raise Refused(f"{source} exceeds the limit of {MAX_SCHEMA_BYTES:,} bytes for a schema")
     try:
-        text = data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
+        text = data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise Refused(f"{source}, line {line}: not UTF-8; save the schema as UTF-8") from None

@@ -19,6 +19,7 @@ from ottla._version import __version__
 from ottla.client.network.renewal import current_context, renewable_context
 from ottla.client.security.tokens import TokenCache, expiry_of
 from ottla.config.files import read_text
+from ottla.config.properties import check_utf8
 from ottla.config.values import ConfigError
 
 TOKEN_URL: Final = "sasl.oauthbearer.token.endpoint.url"
@@ -107,7 +108,9 @@ class _ClientCredentials:
 
 
 def _file_token(path: str) -> str:
-    return read_text(TOKEN_URL, path).strip()
+    token = read_text(TOKEN_URL, path).strip()
+    check_utf8(token, f"{TOKEN_URL}: {path}")
+    return token
 
 
 def _unsigned_claims(properties: Mapping[str, str], options: Mapping[str, str]) -> tuple[dict[str, object], int]:

@@ -18,7 +18,7 @@ from avro.io import BinaryDecoder
 from ottla.inputs.doubts import Doubt
 from ottla.inputs.times import IMPLAUSIBLE, ExactTime, is_plausible, is_plausible_field
 from ottla.schemas.iso_times import parse_iso
-from ottla.schemas.json_text import exact, is_numeral, shown, usual_numeral
+from ottla.schemas.json_text import exact, is_numeral, shown
 from ottla.schemas.mismatch import Mismatch
 
 
@@ -129,12 +129,9 @@ class _Moments:
 
     def _parsed(self, text: str) -> date | time:
         try:
-            moment, decimals, is_usual = parse_iso(self._kind, text)
+            moment, decimals = parse_iso(self._kind, text)
         except ValueError:
             raise Mismatch(f"expected a {self._name} in ISO 8601 format, got {shown(text)}") from None
-        if not is_usual:
-            problem = f"{shown(text)} counts as {moment.isoformat()}; write it in that form"
-            raise Doubt(problem, "unusual spellings of times", self.stored(moment))
         if self._is_local and isinstance(moment, datetime) and moment.utcoffset():
             problem = f"{shown(text)} has a time zone, which a {self._name} cannot keep; leave it out"
             raise Doubt(problem, "dropped time zones", self.stored(moment))
@@ -180,10 +177,7 @@ class _Decimals:
         if isinstance(value, bool) or not isinstance(value, Decimal | int | float | str):
             return value
         if isinstance(value, str) and not is_numeral(value):
-            if (usual := usual_numeral(value)) is None:
-                return self._stored_bytes(value)
-            problem = f"{shown(value)} counts as {shown(usual)}; write it in that form"
-            raise Doubt(problem, "unusual numbers", self.stored(usual))
+            return self._stored_bytes(value)
         try:
             number = Decimal(value) if isinstance(value, str) else exact(value)
             if not number.is_finite():

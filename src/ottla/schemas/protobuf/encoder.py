@@ -15,7 +15,6 @@ from google.protobuf import json_format, message_factory
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
-from ottla.inputs.doubts import Doubts
 from ottla.schemas.iso_times import parse_iso
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue
@@ -255,7 +254,6 @@ def _wrapper(scalar: _Converter, plain: _Converter) -> _Converter:
 
 def _well_known(descriptor: Descriptor, plain: _Converter) -> _Converter:
     kind, file, pool = message_factory.GetMessageClass(descriptor), descriptor.file.name, descriptor.file.pool
-    doubts = Doubts()
 
     def convert(value: Any, depth: int) -> Any:
         if file == TIMESTAMP and isinstance(value, datetime):
@@ -270,25 +268,23 @@ def _well_known(descriptor: Descriptor, plain: _Converter) -> _Converter:
                 json_format.ParseDict(value, message, descriptor_pool=pool)
         except (*CONVERSION_ERRORS, AttributeError, KeyError) as error:
             if file == TIMESTAMP and isinstance(value, str):
-                return _parse_timestamp(value, doubts)
+                return _parse_timestamp(value)
             raise unexpected(f"a {descriptor.full_name} ({str(error)[:200]})", value) from None
         return message
 
     return convert
 
 
-def _parse_timestamp(text: str, doubts: Doubts) -> dict[str, int]:
+def _parse_timestamp(text: str) -> dict[str, int]:
     """Accept the spellings of Avro's timestamps that Protobuf's JSON mapping lacks."""
     try:
-        moment, decimals, is_usual = parse_iso(datetime, text)
-        if moment.utcoffset() is None or (is_usual and len(decimals) > 9):
+        moment, decimals = parse_iso(datetime, text)
+        if moment.utcoffset() is None or len(decimals) > 9:
             raise ValueError(text)
         moment = moment.astimezone(UTC)
     except (ValueError, OverflowError):
         raise unexpected("a google.protobuf.Timestamp with a time zone, such as 2026-03-04T10:15:00Z", text) from None
-    if not is_usual:
-        doubts.report(f"{text!r} counts as {moment.isoformat()}; write it in that form", "unusual spellings of times")
-    return _timestamp(moment) | ({"nanos": int(decimals.ljust(9, "0"))} if is_usual and decimals else {})
+    return _timestamp(moment) | ({"nanos": int(decimals.ljust(9, "0"))} if decimals else {})
 
 
 def _timestamp(moment: datetime) -> dict[str, int]:

@@ -15,9 +15,8 @@ from typing import Any, Final
 
 from google.protobuf.descriptor import EnumDescriptor, FieldDescriptor
 
-from ottla.inputs.doubts import Doubts
 from ottla.schemas.floats import FLOAT, json_float, shortest_float
-from ottla.schemas.json_text import exact, is_numeral, shown, usual_numeral
+from ottla.schemas.json_text import exact, is_numeral, shown
 from ottla.schemas.mismatch import Mismatch
 
 _INTEGER_RANGES: Final = {
@@ -59,20 +58,12 @@ def read_scalar(field: FieldDescriptor, value: Any, as_json: bool) -> Any:
 def scalar_converter(field: FieldDescriptor, from_json: bool) -> Callable[[Any, int], Any]:
     """Return a function from a value, and its depth, to what a message should hold. It raises `Mismatch`."""
     check = _checker(field, from_json)
-    takes_numerals = from_json and field.cpp_type != FieldDescriptor.CPPTYPE_STRING
-    doubts = Doubts()
 
     def convert(value: Any, depth: int) -> Any:
         try:
             return check(value)
         except ValueError as expected:
-            usual = usual_numeral(value) if takes_numerals and isinstance(value, str) else None
-            if usual is None or is_numeral(value):
-                raise unexpected(expected, value) from None
-        number = convert(usual, depth)
-        problem = f"{field.full_name}: {shown(value)} counts as {shown(usual)}; write it in that form"
-        doubts.report(problem, "unusual numbers")
-        return number
+            raise unexpected(expected, value) from None
 
     return convert
 

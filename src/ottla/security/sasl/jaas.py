@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from ottla.config.java_classes import SECURITY_PACKAGE
+from ottla.config.properties import check_utf8
 from ottla.config.values import UNRESOLVED_PLACEHOLDER, ConfigError
 
 LOGIN_MODULES: Final = {
@@ -103,6 +104,7 @@ class _JaasParser:
             if match is None:
                 raise self._error("a word or a complete quoted string", position)
             if not match["skip"]:
+                check_utf8(match[0], f"{setting}: the text at position {position}")
                 value = _unquote(match[0]) if match["quoted"] else match[0]
                 self._tokens.append((match["mark"] or _TEXT, value, position))
             position = match.end()

@@ -130,7 +130,7 @@ def _check_type(setting: str, store_type: str | None) -> None:
 
 
 def _as_pem(data: bytes) -> str | None:
-    text = data.replace(b"\0", b"").decode("latin-1")  # PEM is ASCII, so this also decodes UTF-16
+    text = data.decode("ascii", "replace")  # only the comments around the blocks can be other text
     return text if "-----BEGIN " in text else None
 
 
@@ -167,7 +167,7 @@ def _read_pkcs12(setting: str, path: str, data: bytes, password: str | None) -> 
         return pkcs12.load_pkcs12(data, password.encode() if password else None)
     except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
         raise ConfigError(
-            f"{setting}: {path} is not a PEM or PKCS12 file, "
+            f"{setting}: {path} is not a PEM or PKCS12 file (PEM must not be saved as UTF-16), "
             f"or {setting.replace('location', 'password')} is missing or wrong"
         ) from None
 

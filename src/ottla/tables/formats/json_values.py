@@ -283,7 +283,7 @@ def _timestamp(digits: int, has_zone: bool, value: int | str) -> int:
     """Return the count of the column's unit since 1970, which a number is taken to be."""
     if isinstance(value, int):
         return value
-    moment, decimals, _ = parse_iso(datetime, value)
+    moment, decimals = parse_iso(datetime, value)
     fraction = (decimals or f"{moment.microsecond:06}").rstrip("0")
     if len(fraction) > digits or (moment.tzinfo is not None) != has_zone:
         raise ValueError

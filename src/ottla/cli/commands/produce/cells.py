@@ -102,11 +102,6 @@ def convert(text: str, shape: Shape, numbers: Numbers) -> Any:
         return _BOOLEANS[bare.lower()]
     if kinds & _TIMESTAMPS and is_numeral(bare):
         return _stored_timestamp(bare, kinds)
-    if kinds & _TIMESTAMPS and (grouped := _number(bare, Kind.INTEGER, numbers)) is not None:
-        return _stored_timestamp(str(grouped), kinds)
-    if Kind.TIME_OF_DAY in kinds and (whole := _INTEGER.fullmatch(bare)):
-        problem = f"{shown(bare)} counts as the field's units since midnight; write a time as 12:30:00"
-        raise Doubt(problem, value=int(whole[1]))
     if Kind.SYMBOL in kinds:
         return bare
     raise ValueError(f"expected {' or '.join(_NAMES[kind] for kind in kinds)}, got {shown(text)}")

@@ -58,7 +58,6 @@ LONG_CHECK_BYTES: Final = 1024 * 1024
 @click.argument("topic")
 @click.argument("files", nargs=-1, metavar="[FILE]...", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
 @click.option("--key-separator", metavar="TEXT", help="Split each line into key and value at TEXT.")
-@click.option("-k", "short_separator", metavar="TEXT", help="Prefer --key-separator; what kcat calls -k is --key here.")
 @click.option("--key", metavar="TEXT", help="One key for all records.")
 @click.option(
     "--key-field",
@@ -102,7 +101,6 @@ def produce(
     topic: str,
     files: tuple[str, ...],
     key_separator: str | None,
-    short_separator: str | None,
     key: str | None,
     key_fields: tuple[str, ...],
     headers: tuple[str, ...],
@@ -136,10 +134,6 @@ def produce(
     with the schema that it names. A row of Parquet becomes a JSON object that keeps its types, and a file of
     `ottla export` also restores keys, headers, timestamps and tombstones.
     """
-    key_separator = short_separator if key_separator is None else key_separator
-    if short_separator and any(map(str.isalnum, _unescaped(short_separator).decode(errors="replace"))):
-        problem = f"-k splits each line at {short_separator!r}; use --key for a key, or --key-separator to confirm"
-        doubt(problem, "key separator")
     if key is not None and re.fullmatch(rb"[\t :;,|=]?", _unescaped(key)):
         doubt(f"--key gives every record the key {key!r}; to split lines, use --key-separator")
     if key_separator == "":
