@@ -113,7 +113,7 @@ def test_a_backup_is_taken_in_the_container_and_restored_into_a_new_volume(podma
 
 def test_the_image_has_the_chosen_build_and_its_extras_but_no_leftovers(podman):
     assert f"{BUILD} build" in podman.shell("podman run ottla ottla --version")
-    podman.shell("podman run ottla python -c 'import asyncpg, lz4, obstore, re2'")
+    podman.shell("podman run ottla python -c 'import asyncpg, obstore, re2'")
     layers = json.loads(podman.shell("podman image inspect ottla"))[0]["GraphDriver"]["Data"]
     directories = [layers["UpperDir"], *layers["LowerDir"].split(":")[:-1]]
     assert not podman.shell(f"find {' '.join(directories)} -name '*.whl' -o -name '*_Packages*'")

@@ -14,8 +14,9 @@ import zstandard
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from ottla.errors import InvalidRecord
 from ottla.records.compression import Codec, deflate, inflate
-from ottla.records.lz4_frame import _decompress_with_cramjam
+from ottla.records.lz4_frame import _inflate_block
 from tests.support.process import started
 
 HAS_LZ4 = sys.version_info < (3, 15)
@@ -80,13 +81,13 @@ def test_short_lz4_blocks_are_never_read_as_size_prefixed():
 
 
 @needs_lz4
-def test_lz4_blocks_are_read_alike_without_the_lz4_package():
+def test_lz4_blocks_are_read_as_the_reference_library_reads_them():
     """Whole, truncated, corrupt and oversized blocks."""
 
     def read(decompress, block):
         try:
             return decompress(memoryview(block), 1 << 16)
-        except (lz4.block.LZ4BlockError, cramjam.DecompressionError):
+        except (lz4.block.LZ4BlockError, InvalidRecord):
             return None
 
     samples = [SIZE_PREFIX_LOOKALIKE[1 << 16 :], bytes(1 << 16), bytes((1 << 16) + 1)]
@@ -95,9 +96,9 @@ def test_lz4_blocks_are_read_alike_without_the_lz4_package():
         changed = bytearray(block)
         changed[seed % len(block)] ^= 1 << seed % 8
         for variant in (block, block[: 1 + seed % len(block)], changed, lz4.block.compress(data)):
-            assert read(_decompress_with_cramjam, variant) == read(lz4.block.decompress, variant), seed
+            assert read(_inflate_block, variant) == read(lz4.block.decompress, variant), seed
     large = memoryview(lz4.block.compress(bytes(300_000), store_size=False))
-    assert _decompress_with_cramjam(large, 4 << 20) == bytes(300_000)
+    assert _inflate_block(large, 4 << 20) == bytes(300_000)
 
 
 @pytest.fixture(scope="module")

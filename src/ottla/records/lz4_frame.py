@@ -10,7 +10,6 @@ Decompressing block by block bounds memory: no block exceeds 4 MiB.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
 from typing import Final
 
 import cramjam
@@ -120,35 +119,13 @@ def _read_int(data: memoryview, position: int) -> int:
 
 
 def _inflate_block(block: memoryview, max_block_bytes: int) -> bytes:
-    try:
-        return _decompress(block, max_block_bytes)
-    except _CORRUPT_BLOCK as error:
-        raise InvalidRecord(f"LZ4 block is corrupt or exceeds {max_block_bytes} bytes decompressed") from error
-
-
-def _decompress_with_cramjam(block: memoryview, max_block_bytes: int) -> bytes:
-    """cramjam tries a block with and without a size prefix, and returns wrong bytes if the wrong reading succeeds.
-
-    So the block gets a prefix. No maximum block size is a valid start of a block: it refers to earlier output. The
-    smaller sizes are tried first, because cramjam clears that much memory.
-    """
+    # cramjam tries a block with and without a size prefix, and returns wrong bytes if the wrong reading succeeds.
+    # So the block gets a prefix. No maximum block size is a valid start of a block: it refers to earlier output.
     size_bytes = _BLOCK_BYTES
     while True:
         try:
             return bytes(cramjam.lz4.decompress_block(b"".join((_INT.pack(size_bytes), block))))
-        except cramjam.DecompressionError:
+        except cramjam.DecompressionError as error:
             if size_bytes >= max_block_bytes:
-                raise
-            size_bytes *= 4
-
-
-def _load_decompressor() -> tuple[Callable[[memoryview, int], bytes], type[Exception]]:
-    """Return the function and its exception. The lz4 package saves two copies, but lacks wheels for some platforms."""
-    try:
-        from lz4.block import LZ4BlockError, decompress
-    except ImportError:
-        return _decompress_with_cramjam, cramjam.DecompressionError
-    return decompress, LZ4BlockError
-
-
-_decompress, _CORRUPT_BLOCK = _load_decompressor()
+                raise InvalidRecord(f"LZ4 block is corrupt or exceeds {max_block_bytes} bytes decompressed") from error
+            size_bytes *= 4  # the smaller sizes come first, because cramjam clears that much memory
