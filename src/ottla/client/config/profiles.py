@@ -38,17 +38,14 @@ def write_profile(name: str, properties: Mapping[str, str]) -> None:
 
     Relative file names are stored as absolute ones, so that the profile works in every directory.
     """
-    from tempfile import TemporaryDirectory
+    from ottla.system.whole_files import replacing
 
     text = format_properties({key: _with_absolute_paths(key, value, properties) for key, value in properties.items()})
     decode_properties(text.encode())  # refuse what could not be read back
     path = profile_path(name).resolve()
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with TemporaryDirectory(dir=path.parent) as staging:
-        staged = Path(staging, path.name)
-        staged.touch(mode=0o600)
-        staged.write_text(text, encoding="utf-8")
-        staged.replace(path)
+    with replacing(path, is_secret=True) as file:
+        file.write(text.encode())
 
 
 def _with_absolute_paths(key: str, value: str, properties: Mapping[str, str]) -> str:

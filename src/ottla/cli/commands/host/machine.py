@@ -18,6 +18,7 @@ from ottla.config.properties import read_properties
 from ottla.storage.backup.files import LocalBackupFiles
 from ottla.storage.logdir.directory import META_PROPERTIES
 from ottla.storage.partitions.registry import directory_paths
+from ottla.system.whole_files import replacing
 
 SETTINGS: Final = "/etc/ottla/server.properties"
 ADMIN_LOGIN: Final = "/etc/ottla/admin.properties"
@@ -159,14 +160,9 @@ class Machine:
 
     def _write_atomically(self, path: Path, file: HostFile) -> None:
         self.make_directory(path.parent)
-        draft = path.with_name(f".{path.name}.new")
-        draft.unlink(missing_ok=True)
-        with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as stream:
-            stream.write(file.content)
-            stream.flush()
-            self.set_access(draft, file.mode, file.user, file.group)
-            os.fsync(stream.fileno())
-        draft.replace(path)
+        with replacing(path, is_secret=True) as draft:
+            draft.write(file.content)
+            self.set_access(Path(draft.name), file.mode, file.user, file.group)
         LocalBackupFiles().sync_directory(str(path.parent))
 
     @cached_property
