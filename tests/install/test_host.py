@@ -15,8 +15,8 @@ import pytest
 from ottla._version import __version__
 from ottla.security.tls.certificates import create_authority, issue_certificate
 from tests.install.debian import booted
-from tests.released.history import extract
-from tests.support.pages import ROOT, blocks, left_to
+from tests.released.history import LATEST, extract
+from tests.support.pages import ROOT, left_to
 from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.soak
@@ -474,196 +474,30 @@ def test_a_failed_check_of_the_mail_server_leaves_no_port_open(tmp_path, with_pa
         assert public_addresses(host) == set()
 
 
-# ---- hosts that were set up for 0.10.0
+# ---- a host of the previous release
 
 
-def test_a_host_of_0_10_0_gets_the_checks_through_the_upgrade_steps(tmp_path, with_packages):
-    """All its backups are made by that release, and the latest is of data that a restore had replaced."""
+def test_a_host_of_the_previous_release_is_upgraded_rolled_back_and_restored(tmp_path, with_packages):
     with booted(tmp_path, with_packages) as host:
-        (clone := host.root / "root/0.10.0").mkdir()
-        extract("0.10.0", clone)
+        (clone := host.root / "root/previous").mkdir()
+        extract(LATEST, clone)
         supply_what_the_reader_has(host, RESTIC_ENV, "/root")
         start_mail_server(host)
         host.write("/root/shop.password", "shop-sesame\n")
         _, *steps = left_to(clone / "docs/operations/production.md", NAME + "test_the_page_sets_up_a_secured_broker")
         for step in steps:
-            follow(host, f"cd /root/0.10.0\n{step.text}")
-        host.run("systemctl stop ottla; mv /var/lib/ottla /srv/stale; ottla host restore; systemctl start ottla")
-        produce(host, "after-the-restore")
-        host.run("systemctl start ottla-backup; systemctl stop ottla; rm -r /var/lib/ottla")
-        host.run("mv /srv/stale /var/lib/ottla; systemctl start ottla; systemctl start ottla-backup")
-
-        assert "CHANGELOG.md#a-host-of-0100" in host.run("contrib/install 2>&1")
-        assert "different copies" in host.run("ottla host snapshots --alert 2>&1")
-        host.run("systemctl stop ottla; rm -r /var/lib/ottla")
-        _, good, stale = (one["id"] for one in snapshots(host))
-        assert f"{stale}, does not continue {good}" in host.attempt("ottla host restore").stderr
-        host.run(f"ottla host restore --snapshot {good}; systemctl start ottla")
-        assert orders(host) == {"after-the-restore"}
-
-        assert count_trials(host) == 0  # the mail server refuses the greeting `localhost`
-        follow(host, *commands("../../CHANGELOG.md", "test_a_host_of_0_10_0_gets_the_checks_through_the_upgrade_steps"))
-        assert "#a-host-of-0100" not in host.run("contrib/install 2>&1")
-        check_that_a_bad_renewal_is_refused(host)
-        wait_until(lambda: count_trials(host), "the trial alert", seconds=ALERT_SECONDS)
-
-        host.run(f"contrib/install --rollback; echo >> {LIVE}/privkey.pem")
-        assert "copied unchecked" in host.run("/etc/ottla/copy-certificate 2>&1")
-        host.run(f"cmp {LIVE}/privkey.pem /etc/ottla/privkey.pem")
-        assert (version(host), orders(host)) == ("0.10.0.dev0", {"after-the-restore"})
-
-
-# ---- hosts that were set up for 0.9.0
-
-
-def test_a_production_host_of_0_9_0_is_upgraded_and_rebuilt_from_its_own_backup(tmp_path_factory, with_packages):
-    with (
-        booted(tmp_path_factory.mktemp("old"), with_packages) as old,
-        booted(tmp_path_factory.mktemp("new"), with_packages) as new,
-    ):
-        (clone := old.root / "root/0.9.0").mkdir()
-        extract("0.9.0", clone)
-        supply_what_the_reader_has(old, RESTIC_ENV)
-        _, *steps = blocks(clone / "docs/operations/production.md")
-        for step in steps:
-            old.run(step.text, "/root/0.9.0")
-        produce(old, "old")
-        old.run("systemctl start ottla-backup")
-        for path in ("srv/far-away", "usr/local/share/ca-certificates/test.crt"):
-            subprocess.run(["cp", "--archive", old.root / path, new.root / path], check=True)
-
-        old.run("contrib/install; ottla host backup")
-        assert (version(old), orders(old)) == (__version__, {"old"})
-        old.run(f"echo ottla.registry.tls=true >> {SETTINGS}")
-        assert "ignores ottla.registry.tls" in old.attempt("contrib/install --rollback").stderr
-        old.run(f"sed -i /^ottla.registry.tls/d {SETTINGS}; contrib/install --rollback")
-        assert (version(old), orders(old)) == ("0.9.0.dev0", {"old"})
-        old.power_off()
-
-        trust_and_resolve_the_names(new)
-        new.write("/root/restic.env", RESTIC_ENV)
-        for step in commands("lost-host.md", "test_a_lost_host_is_rebuilt_from_the_repository_alone"):
-            new.run(step)
-        assert orders(new) == {"old"}
-
-
-# ---- hosts that were set up for 0.8.0
-
-
-def test_a_production_host_of_0_8_0_keeps_working_and_can_lose_its_drop_in(tmp_path, with_packages):
-    def check(expected_version):
-        assert (version(host), orders(host)) == (expected_version, {"old"})
-        began = float(host.run("date +%s"))
-        host.run("systemctl start ottla-backup")
-        assert read_metric(host, "ottla_last_backup_timestamp_seconds") >= began
-
-    with booted(tmp_path, with_packages) as host:
-        (clone := host.root / "root/0.8.0").mkdir()
-        extract("0.8.0", clone)
-        supply_what_the_reader_has(host)
-        _, *steps = blocks(clone / "docs/operations/production.md")
-        for step in steps:
-            host.run(step.text, "/root/0.8.0")
+            follow(host, f"cd /root/previous\n{step.text}")
         produce(host, "old")
+        host.run("systemctl start ottla-backup")
 
-        assert "a drop-in passes --data" in host.run("contrib/install 2>&1")
-        check(__version__)
-        host.run("contrib/install --rollback")
-        check("0.8.0.dev0")
         host.run("contrib/install")
-        test = "test_a_production_host_of_0_8_0_keeps_working_and_can_lose_its_drop_in"
-        host.run(*commands("../../CHANGELOG.md", test))
-        check(__version__)
+        produce(host, "new")
+        assert (version(host), orders(host)) == (__version__, {"old", "new"})
+        check_that_a_bad_renewal_is_refused(host)
 
+        host.run("contrib/install --rollback")
+        assert (version(host).removesuffix(".dev0"), orders(host)) == (LATEST, {"old", "new"})
 
-# ---- hosts that were set up for 0.7.0
-
-
-def install_old_release(host):
-    """Follow the deployment page of 0.7.0, which has a dynamic user."""
-    clone = host.root / "root/0.7.0"
-    (installation, *_) = blocks(clone / "docs/operations/deployment.md")
-    host.run("python3 -m venv /root/build; /root/build/bin/pip wheel -q --no-deps -w build/wheels .", "/root/0.7.0")
-    has_settings = (host.root / SETTINGS.lstrip("/")).exists()
-    lines = [line for line in installation.text.splitlines() if not (has_settings and "server.properties" in line)]
-    host.run("\n".join(lines), "/root/0.7.0")
-    assert host.run("readlink /var/lib/ottla") == "private/ottla"
-
-
-def check_data_directory(host):
-    owners = host.run("stat -c '%F %U' /var/lib/ottla /var/lib/ottla/meta.properties")
-    assert owners.splitlines() == ["directory ottla", "regular file ottla"]
-
-
-@pytest.fixture
-def old_host(tmp_path, with_packages):
-    with booted(tmp_path, with_packages) as host:
-        (host.root / "root/0.7.0").mkdir()
-        extract("0.7.0", host.root / "root/0.7.0")
-        yield host
-
-
-def test_a_production_host_of_0_7_0_is_upgraded_and_rolled_back(old_host):
-    def check(expected_version, *values):
-        assert version(host) == expected_version
-        assert orders(host) == set(values)
-        assert host.run("sha256sum /etc/ottla/* /etc/systemd/system/ottla.service.d/*") == checksums
-        check_data_directory(host)
-        host.run("systemctl start ottla-backup; systemctl is-active --quiet ottla-backup.timer")
-
-    host = old_host
-    supply_what_the_reader_has(host)
-    certificate, settings, *steps = blocks(host.root / "root/0.7.0/docs/operations/production.md")
-    host.run(f"{certificate.text}\n{settings.text}")
-    install_old_release(host)
-    for step in steps:
-        host.run(step.text, "/root/0.7.0")
-    produce(host, "old")
-    checksums = host.run("sha256sum /etc/ottla/* /etc/systemd/system/ottla.service.d/*")
-
-    host.run("contrib/install")
-    produce(host, "new")
-    check(__version__, "old", "new")
-    host.run("contrib/install --rollback")
-    produce(host, "back")
-    host.reboot()
-    wait_for_broker(host)
-    check("0.7.0.dev0", "old", "new", "back")
-    host.run("contrib/install")
-    check(__version__, "old", "new", "back")
-
-
-def test_a_disk_below_the_private_directory_is_moved_by_hand(old_host):
-    host = old_host
-    host.run("""
-        mkdir -p /srv/disk /var/lib/private/ottla
-        chmod 700 /var/lib/private
-        echo /srv/disk /var/lib/private/ottla none bind,nofail 0 0 >> /etc/fstab
-        systemctl daemon-reload
-        mount /var/lib/private/ottla
-    """)
-    install_old_release(host)
-    host.run(f"{OTTLA} topics create orders; echo old | {OTTLA} produce orders")
-    assert "the data is on a disk" in host.attempt("contrib/install").stderr
-
-    host.run("cp contrib/ottla.service /etc/systemd/system; systemctl daemon-reload")  # without the script
-    assert "Assertion failed" in host.attempt("systemctl restart ottla").stderr
-    host.run("cp /root/0.7.0/contrib/ottla.service /etc/systemd/system; systemctl daemon-reload; systemctl start ottla")
-
-    host.run(*commands("../../CHANGELOG.md", "test_a_disk_below_the_private_directory_is_moved_by_hand"))
-    host.run("mountpoint /var/lib/ottla")
-    check_data_directory(host)
-    assert (version(host), orders(host, login="")) == (__version__, {"old"})
-
-
-def test_a_host_of_0_7_0_whose_broker_has_a_dynamic_user_keeps_its_data(old_host):
-    host = old_host
-    install_old_release(host)
-    host.run(f"{OTTLA} topics create orders; echo old | {OTTLA} produce orders")
-    host.run("getent passwd ottla && ! grep ottla /etc/passwd")
-
-    host.run("contrib/install")
-    host.reboot()
-    wait_for_broker(host)
-    assert (version(host), orders(host, login="")) == (__version__, {"old"})
-    check_data_directory(host)
+        host.run("contrib/install; systemctl stop ottla; rm -r /var/lib/ottla")
+        host.run("ottla host restore; systemctl start ottla")
+        assert (version(host), orders(host)) == (__version__, {"old"})

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import re
 import shlex
 import subprocess
@@ -13,7 +12,6 @@ from typing import Final
 import pytest
 
 from ottla.cli.serve.command import serve_parser
-from tests.released.history import COMMITS, MissingHistory, extract
 from tests.support.pages import ROOT, blocks
 
 CONTRIB: Final = ROOT / "contrib"
@@ -59,19 +57,6 @@ def test_the_unit_has_a_real_data_directory_and_waits_for_its_disk() -> None:
     """With a dynamic user the directory is a link: `cp -a` copies no data, and no disk can be mounted there."""
     assert "DynamicUser" not in unit()["Service"]
     assert "/var/lib/ottla" in unit()["Unit"]["RequiresMountsFor"].split()
-
-
-@pytest.mark.slow
-def test_the_script_knows_the_units_that_were_copied_by_hand(tmp_path) -> None:
-    """It would refuse to replace any other."""
-    script = (CONTRIB / "install").read_text(encoding="utf-8")
-    for version in list(COMMITS)[-7:]:  # 0.1.0 to 0.7.0
-        try:
-            extract(version, tmp_path, "contrib")
-        except MissingHistory as error:
-            pytest.skip(str(error))
-        for file in tmp_path.glob("contrib/ottla*"):
-            assert hashlib.sha256(file.read_bytes()).hexdigest() in script, (version, file.name)
 
 
 def test_the_nightly_job_finds_the_data_as_the_service_does() -> None:

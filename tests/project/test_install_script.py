@@ -3,7 +3,6 @@
 tests/install/test_host.py has the builds and a real systemd.
 """
 
-import os
 import re
 import subprocess
 import sys
@@ -37,10 +36,8 @@ systemctl() {
 }
 python3() { type -P true; }
 sha256sum() { cat >/dev/null && echo sum; }
-id() { cat uid; }
 getent() { :; }
 journalctl() { :; }
-chown() { :; }
 sync() { :; }
 """
 
@@ -55,7 +52,6 @@ class Host:
         for name in ("requirements/cluster.lock", *(f"contrib/{one.name}" for one in ROOT.glob("contrib/ottla*"))):
             self.write(f"clone/{name}", "")
         self.write("clone/contrib/monitoring/alerts.yml", "")
-        self.write("uid", str(os.getuid()))
 
     def moved(self, text):
         return re.sub(r"(?<![\w/.])/(?=(?:opt|etc|var|run|usr)/)", f"{self.root}/", text)
@@ -72,9 +68,9 @@ class Host:
         command = ["bash", "clone/contrib/install", *options]
         return subprocess.run(command, cwd=self.root, capture_output=True, text=True, timeout=60, check=False)
 
-    def install(self, version, flag="--state-dir", can_start=True):
+    def install(self, version, can_start=True):
         release, wheel = f"opt/ottla-releases/{version}-sum", f"ottla-{version}-py3-none-any.whl"
-        command = self.moved(f"ExecStart=/opt/ottla/bin/ottla serve {flag} /var/lib/ottla\n")
+        command = self.moved("ExecStart=/opt/ottla/bin/ottla serve --state-dir /var/lib/ottla\n")
         self.write(f"{release}/contrib/ottla.service", command)
         self.write(f"{release}/contrib/ottla-mirror.service", version)
         self.write("clone/src/ottla/_version.py", f'__version__ = "{version}"')
@@ -274,44 +270,21 @@ def test_an_upgrade_replaces_the_mirrors_unit_and_restarts_it(host):
 
 
 @pytest.mark.slow
-def test_an_operators_own_mirror_unit_is_left_alone(host):
-    host.write("etc/systemd/system/ottla-mirror.service", "mine")
+@pytest.mark.parametrize("version", ["0.8.0.dev0", "0.11.0.dev0", None], ids=str)
+def test_a_host_of_an_early_release_is_left_as_it_is(host, version):
+    if version:
+        host.install(version)
+    else:  # up to 0.7.0, /opt/ottla was itself the virtual environment
+        host.write("opt/ottla/bin/ottla", "")
+        host.write("running", "")
+    refused = host.run()
+    assert (refused.returncode, (host.root / "running").exists()) == (1, True)
+    assert "through 0.14.0 first" in refused.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", ["0.12.0.dev0", "0.14.0.dev0", "0.20.0"])
+def test_a_host_of_a_recent_release_is_upgraded(host, version):
+    host.install(version)
     host.install("1")
-    assert host.run("--uninstall").returncode == 0
-    assert (host.root / "etc/systemd/system/ottla-mirror.service").read_text() == "mine"
-
-
-def upgrade_from_a_unit_that_names_the_data(host, setting):
-    host.install("1", flag="--data")
-    host.install("2")
-    host.write("etc/ottla/server.properties", host.moved(f"{setting}\n"))
-    for directory in ("ottla", "second"):
-        host.write(f"var/lib/{directory}/meta.properties", "")
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("setting", ["log.dirs=/var/lib/ottla, /var/lib/second", " log.dir = /var/lib/second\r"])
-def test_a_rollback_does_not_hide_a_log_directory(host, setting):
-    """The broker would not start, or would start as an empty cluster, whose backups then replace the real ones."""
-    upgrade_from_a_unit_that_names_the_data(host, setting)
-    refused = host.run("--rollback")
-    assert (refused.returncode, host.version(), (host.root / "running").exists()) == (1, "2", True)
-    assert "var/lib/second" in refused.stderr
-
-    drop_in = "ExecStart=\nExecStart=/opt/ottla/bin/ottla serve \\\n --data /var/lib/ottla,/var/lib/second\n"
-    host.write("etc/systemd/system/ottla.service.d/data.conf", host.moved(drop_in))
-    assert host.roll_back() == "1"
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("setting", ["", "log.dirs=/var/lib/ottla/", "log.dirs=/var/lib/never-used"])
-def test_a_rollback_accepts_settings_that_hide_no_data(host, setting):
-    upgrade_from_a_unit_that_names_the_data(host, setting)
-    assert host.roll_back() == "1"
-
-
-@pytest.mark.slow
-def test_a_rollback_ignores_the_directory_of_a_former_kafka(host):
-    upgrade_from_a_unit_that_names_the_data(host, "log.dirs=/var/lib/second")
-    host.write("uid", str(os.getuid() + 1))
-    assert host.roll_back() == "1"
+    assert host.roll_back() == version

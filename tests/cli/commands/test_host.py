@@ -11,7 +11,7 @@ import tarfile
 from datetime import UTC, datetime
 from pathlib import Path
 from socketserver import StreamRequestHandler, TCPServer
-from subprocess import CompletedProcess, run
+from subprocess import CompletedProcess
 from threading import Thread
 
 import pytest
@@ -22,7 +22,7 @@ from ottla.broker.security.credentials import create_initial_users
 from ottla.cli.commands.host import command
 from ottla.cli.commands.host.alerts import RULES
 from ottla.cli.commands.host.history import Origin, find_candidates
-from ottla.cli.commands.host.machine import ADMIN_LOGIN, CHAIN, KEY, PROGRAM, SERVICE_UNIT, SETTINGS, Machine
+from ottla.cli.commands.host.machine import ADMIN_LOGIN, CHAIN, KEY, SERVICE_UNIT, SETTINGS, Machine
 from ottla.cli.commands.host.renewal_script import RENEWAL_SCRIPT
 from ottla.cli.commands.host.repository import Snapshot
 from ottla.cli.commands.host.rollback import find_dynamic_settings
@@ -218,14 +218,9 @@ def test_a_broker_at_its_default_size_cap_can_be_restored_on_a_disk_of_the_same_
     assert 2 * largest_backup < usage.free
 
 
-def test_a_new_broker_blocks_at_its_size_cap_and_one_of_an_earlier_release_stays_as_it_is(host):
+def test_a_new_broker_blocks_at_its_size_cap(host):
     host(INIT)
     assert read_properties(host.path(SETTINGS))["ottla.size.cap.policy"] == "block"
-    earlier = re.sub(r" The policy makes .*\n.*", "", host.path(SETTINGS).read_text())
-    earlier = earlier.replace("ottla.size.cap.policy=block\n", "")
-    host.put(SETTINGS, earlier)
-    assert host(INIT).code == 0
-    assert host.path(SETTINGS).read_text() == earlier
 
 
 @pytest.mark.parametrize("steps", range(2, 17, 2))
@@ -366,15 +361,6 @@ def test_a_renewal_is_checked_with_the_trust_store_of_the_administrator(host, na
     assert host(RENEW).code == 0
 
 
-def test_after_a_rollback_the_script_says_that_it_copies_unchecked(host):
-    host(INIT)
-    stand_ins = 'old() { echo no such command >&2; return 2; }; install() { echo "$6"; }\n'
-    script = stand_ins + host.read(RENEWAL_SCRIPT).replace(PROGRAM, "old")
-    done = run(["sh", "-ec", script], capture_output=True, text=True, check=True, timeout=60)
-    assert done.stdout.split() == [KEY, CHAIN]
-    assert re.fullmatch("ottla: warning: .* copied unchecked\n", done.stderr)
-
-
 def test_a_renewal_does_not_depend_on_alertmanager(host, monkeypatch):
     host(INIT)
     host.put(RULES, "")
@@ -404,23 +390,28 @@ def test_a_rollback_does_not_assume_that_missing_metadata_has_no_settings(host):
     assert find_dynamic_settings([str(host.path(SETTINGS)), "--state-dir", str(host.path("/var/lib/ottla"))]) is None
 
 
-SCRIPT_OF_0_10_0 = """\
+SCRIPT_OF_0_14_0 = """\
 #!/bin/sh -e
 # Gives the broker its renewed certificate, which it loads without a restart.
-install -m 640 -g ottla '/root/ann'"'"'s keys/privkey.pem' /etc/ottla/privkey.pem
-install -m 640 -g ottla /root/fullchain.pem /etc/ottla/fullchain.pem
+if /opt/ottla/bin/ottla host certificate --help >/dev/null 2>&1; then
+  exec /opt/ottla/bin/ottla host certificate --tls-cert '/root/ann'"'"'s/chain.pem' --tls-key /root/key.pem
+fi
+# After a rollback to a release without that command:
+echo "ottla: warning: the installed release cannot check the certificate, so it is copied unchecked" >&2
+install -m 640 -g ottla /root/key.pem /etc/ottla/privkey.pem
 """
 
 
-@pytest.mark.parametrize("addition", ["", "systemctl reload nginx\n", "install -m 640 -g ottla /a /etc/ottla/ca.pem\n"])
-def test_a_renewal_replaces_the_script_of_0_10_0_unless_it_was_edited(host, addition):
+@pytest.mark.parametrize("stored", [None, SCRIPT_OF_0_14_0], ids=["current", "0.14.0"])
+@pytest.mark.parametrize("is_edited", [False, True])
+def test_a_renewal_from_other_files_replaces_the_script_unless_it_was_edited(host, stored, is_edited):
     host(INIT)
-    host.put(RENEWAL_SCRIPT, SCRIPT_OF_0_10_0 + addition)
+    script = stored or host.read(RENEWAL_SCRIPT)
+    host.put(RENEWAL_SCRIPT, script.replace("exec ", "systemctl reload nginx\nexec ") if is_edited else script)
     pair = issue_renewal()
     done = host(RENEW)
     assert (done.code, host.read(CHAIN), host.read(KEY)) == (0, pair.certificate, pair.key)
-    assert (f"host certificate --tls-cert {Path.cwd()}/new.pem" in host.read(RENEWAL_SCRIPT)) == (not addition)
-    assert ("does not check renewals" in done.err) == bool(addition)
+    assert (f"host certificate --tls-cert {Path.cwd()}/new.pem" in host.read(RENEWAL_SCRIPT)) == (not is_edited)
 
 
 def test_a_restore_names_a_certificate_that_would_fail_the_start(host):

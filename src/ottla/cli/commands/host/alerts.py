@@ -118,9 +118,7 @@ def _files(machine: Machine, mail: Mail, own_name: str) -> Iterator[HostFile]:
         yield HostFile(RULES, machine.path(SHIPPED_RULES).read_bytes(), 0o644)
     yield HostFile(_PROMETHEUS_FILE, _format_prometheus(machine).encode(), 0o644)
     text = _format_alertmanager(mail, own_name)
-    # Release 0.10.0 wrote the same file without the greeting.
-    is_unedited = _GREETING.sub("", machine.read(_ALERTMANAGER_FILE)) == _GREETING.sub("", text)
-    yield HostFile(_ALERTMANAGER_FILE, text.encode(), 0o640, "prometheus", may_replace=is_unedited)
+    yield HostFile(_ALERTMANAGER_FILE, text.encode(), 0o640, "prometheus")
 
 
 def _format_prometheus(machine: Machine) -> str:

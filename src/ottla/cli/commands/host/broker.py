@@ -21,7 +21,7 @@ from ottla.cli.commands.host.machine import (
 )
 from ottla.cli.common.output import Refused, say
 from ottla.config.properties import format_properties
-from ottla.config.size_cap import POLICY_SETTING, SINGLE_CAP
+from ottla.config.size_cap import SINGLE_CAP
 from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.security.tls.stores import TRUSTSTORE_LOCATION
 from ottla.system.addresses import format_address
@@ -36,7 +36,10 @@ _SETTINGS: Final = """\
 # After a change, run: systemctl restart ottla
 log.dirs={data}
 log.retention.hours=168
-{size_cap}
+# Above this size, the oldest records are deleted, whether or not they were consumed. The policy makes an exception for
+# records that a required group has not finished, and for topics with retention.ms=-1: their producers wait instead.
+ottla.log.max.total.bytes={max_bytes}
+ottla.size.cap.policy=block
 auto.create.topics.enable=false
 
 listeners=SASL_SSL://{bound}
@@ -60,15 +63,6 @@ ottla.console.allow.hosts={host}
 ottla.registry.tls=true
 ottla.registry.allow.hosts={host}
 """
-_BLOCKING_CAP: Final = """\
-# Above this size, the oldest records are deleted, whether or not they were consumed. The policy makes an exception for
-# records that a required group has not finished, and for topics with retention.ms=-1: their producers wait instead.
-ottla.log.max.total.bytes={max_bytes}
-ottla.size.cap.policy=block"""
-_DELETING_CAP: Final = """\
-# Above this size, the oldest records are deleted, whether or not they were consumed.
-ottla.log.max.total.bytes={max_bytes}"""
-"""What releases up to 0.11.0 wrote. Running the command again on such a host must find the same file."""
 
 
 class _Choices(NamedTuple):
@@ -77,7 +71,6 @@ class _Choices(NamedTuple):
     name: str
     password: str
     max_bytes: int
-    blocks: bool
 
 
 def set_up_broker(machine: Machine, name: str, certificate: Certificate, max_bytes: int | None) -> None:
@@ -90,7 +83,7 @@ def set_up_broker(machine: Machine, name: str, certificate: Certificate, max_byt
         )
     trust = {} if certificate.authority is None else {TRUSTSTORE_LOCATION: str(certificate.authority)}
     certificate.check(name, trust, how_to_trust="--tls-ca")
-    choices = _Choices(name, _choose_password(machine), max_bytes or _choose_size_cap(machine), _blocks(machine))
+    choices = _Choices(name, _choose_password(machine), max_bytes or _choose_size_cap(machine))
     files = _files(machine, choices, certificate)
     if has_data:  # the usual advice, to move the files away, would lead to the refusal above
         machine.check_conflicts(files, _HOW_TO_CHANGE)
@@ -99,8 +92,7 @@ def set_up_broker(machine: Machine, name: str, certificate: Certificate, max_byt
     machine.run("systemctl", "enable", "--quiet", "ottla")
     machine.run("systemctl", "start", "ottla")
     say(f"the broker deletes records after 7 days, or sooner above {choices.max_bytes / 1e9:,.1f} GB, even unread ones")
-    if choices.blocks:
-        say(f"to keep a group's records until it has finished them, name it in the topic's {REQUIRED_GROUPS}")
+    say(f"to keep a group's records until it has finished them, name it in the topic's {REQUIRED_GROUPS}")
     confirm_login(machine, name, _PORT)
     say(f"connect as admin: ottla topics list --config {ADMIN_LOGIN}")
 
@@ -124,7 +116,7 @@ def _format_settings(machine: Machine, choices: _Choices) -> str:
     host, any_host = (f"[{choices.name}]", "[::]") if ":" in choices.name else (choices.name, "0.0.0.0")
     return _SETTINGS.format(
         data=machine.path(STATE_DIRECTORY),
-        size_cap=(_BLOCKING_CAP if choices.blocks else _DELETING_CAP).format(max_bytes=choices.max_bytes),
+        max_bytes=choices.max_bytes,
         bound=f"{any_host}:{_PORT}",
         advertised=f"{host}:{_PORT}",
         key=machine.path(KEY),
@@ -162,12 +154,6 @@ def _choose_size_cap(machine: Machine) -> int:
         return int(earlier)
     directory = machine.path(STATE_DIRECTORY)
     return shutil.disk_usage(directory if directory.exists() else directory.parent).free * 40 // 100
-
-
-def _blocks(machine: Machine) -> bool:
-    """A new installation gets the policy `block`. An existing one keeps its policy, on which its producers may rely."""
-    earlier = machine.read_properties(SETTINGS)
-    return SINGLE_CAP not in earlier or POLICY_SETTING in earlier
 
 
 def _read_earlier(machine: Machine, file: str, setting: str, pattern: str) -> str | None:

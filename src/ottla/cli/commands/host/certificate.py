@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from ottla.cli.commands.host.alerts import end_alert, raise_alert
 from ottla.cli.commands.host.machine import ADMIN_LOGIN, CHAIN, KEY, SERVICE_USER, SETTINGS, HostFile, Machine
-from ottla.cli.commands.host.renewal_script import RENEWAL_SCRIPT, renewal_script, warn_if_unchecked
+from ottla.cli.commands.host.renewal_script import RENEWAL_SCRIPT, renewal_script
 from ottla.cli.common.output import Refused, say, warn
 from ottla.client.config.properties import merge_properties
 from ottla.config.broker_config import BrokerConfig
@@ -87,7 +87,6 @@ def _replace_copies(machine: Machine, chain: Path, key: Path) -> None:
     renewed.check(name, _find_trust(machine))
     scripts = [file for file in renewed.scripts(machine) if not machine.conflicts(file)]
     machine.write([*renewed.copies(may_replace=True), *scripts])
-    warn_if_unchecked(machine)
     say(f"the broker has a valid certificate for {name}, and needs no restart")
 
 
@@ -98,8 +97,6 @@ def review_certificate(machine: Machine) -> None:
             Certificate(machine.path(CHAIN), machine.path(KEY)).check(name, _find_trust(machine))
     except (Refused, ConfigError) as error:
         warn(f"{error}. Before the start, run: ottla host certificate --tls-cert FILE --tls-key FILE")
-    else:
-        warn_if_unchecked(machine)
 
 
 def _find_served_name(machine: Machine) -> str | None:

@@ -13,7 +13,6 @@ from collections.abc import Iterator, Sequence
 
 from ottla.broker.metadata.restore_mark import NO_BROKER
 from ottla.broker.metadata.state import MetadataState
-from ottla.cli.commands.host.machine import SETTINGS, STATE_DIRECTORY
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_storage_config
 from ottla.config.resource_type import ResourceType
@@ -61,8 +60,7 @@ def _describe_settings(metadata: MetadataState) -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    # The script of 0.12.0 and earlier passes no arguments.
-    found = find_dynamic_settings(sys.argv[1:] or [SETTINGS, "--state-dir", STATE_DIRECTORY])
+    found = find_dynamic_settings(sys.argv[1:])
     if found is None:
         sys.exit("found no readable metadata in the log directories")
     for line in found:
