@@ -8,7 +8,7 @@ from dataclasses import replace
 import asyncpg
 import pytest
 
-from ottla.cluster.database import connector, stalled_sessions
+from ottla.cluster.database import stalled_sessions
 from ottla.cluster.database.sessions import Database
 from ottla.cluster.database.url import parse_database_url
 from ottla.cluster.errors import ClusterError, DatabaseError
@@ -284,17 +284,12 @@ def test_only_ottlas_stalled_sessions_are_ended(database_url):
     run(database_url, scenario)
 
 
-@pytest.mark.parametrize("is_stated", [True, False], ids=["this release", "0.6.0"])
-def test_a_session_that_cannot_send_its_result_is_ended_once_its_process_has_given_up(
-    postgres, database_url, is_stated
-):
+def test_a_session_that_cannot_send_its_result_is_ended_once_its_process_has_given_up(postgres, database_url):
     """The proxy hides the loss from the server's kernel, as a pooler does."""
 
     async def download(session, timeout, responses):
         async with session.use(timeout) as connection:
-            if not is_stated and timeout == 60:
-                await connection.execute("select pg_advisory_unlock_shared($1, 60)", connector.LIMIT_MARK)
-            elif timeout == 60:  # its process has been paused for the rest
+            if timeout == 60:  # its process has been paused for the rest
                 await session._state_limit(connection, 0)
             await responses.wait()
             proxy.responses.clear()

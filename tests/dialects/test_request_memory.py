@@ -155,8 +155,8 @@ def test_slow_senders_complete_as_many_requests_as_the_memory_holds(count, reque
     assert network.memory.evictions == 0
 
 
-def test_the_limit_of_0_3_0_admits_as_many_large_requests_as_it_did():
-    network = Network(268435456)  # the remedy in the changelog
+def test_a_higher_limit_admits_more_large_requests():
+    network = Network(256 * MIB)
     senders = network.add(30, 8 * MIB, 8 * MIB)
     network.run(1.1)
     assert all(network.completed[sender] for sender in senders)

@@ -18,26 +18,10 @@ from tests.support.polling import wait_until
 from tests.support.process import launched, started
 
 PERSONAL = b"ann@example.com"
-RECIPE_OF_0_9_0 = r"""
-topic=customers key='"key":"customer-7"'
-records() { ottla consume "$topic" --until end --quiet --json | grep -F ",$key,"; }
-records
-ottla configs set topic "$topic" max.compaction.lag.ms=1000
-for partition in $(records | grep -o '"partition":[0-9]*' | sort -u); do
-    printf '{%s,%s,"value":null}\n' "$partition" "$key"
-done > tombstones.jsonl
-ottla produce "$topic" tombstones.jsonl --input json --keep-partition --quiet
-sleep 2
-ottla produce "$topic" tombstones.jsonl --input json --keep-partition --quiet
-while records | grep -v '"value":null,"headers"' > /dev/null; do sleep 2; done
-ottla configs unset topic "$topic" max.compaction.lag.ms
-records
-"""
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("recipe", [None, RECIPE_OF_0_9_0], ids=["command", "released recipe"])
-def test_the_procedure_erases_a_key_wherever_it_was_written(tmp_path, recipe):
+def test_the_procedure_erases_a_key_wherever_it_was_written(tmp_path):
     test = "tests/interop/test_erasure.py::test_the_procedure_erases_a_key_wherever_it_was_written"
     (erase,) = (block.text for block in left_to(ROOT / "docs/security/erasure.md", test))
     data = tmp_path / "ottla-data"
@@ -64,7 +48,7 @@ def test_the_procedure_erases_a_key_wherever_it_was_written(tmp_path, recipe):
         assert producer.flush(30) == 0
         del producer
 
-        run(recipe or erase)
+        run(erase)
         assert len(set(run("ottla consume customers --until end --quiet --keys --filter bob"))) == 3
         wait_until(lambda: not list(data.glob("*/*.deleted")), "the replaced segments are deleted")
         assert files_with_the_value(data, "**/*") <= {data / "ottla-journal"}

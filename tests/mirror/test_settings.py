@@ -4,10 +4,10 @@ import asyncio
 from contextlib import aclosing
 from unittest.mock import AsyncMock
 
-from ottla.client import Admin, sync
+from ottla.client import sync
 from ottla.client.admin.configs import ConfigResource, ConfigSource
 from ottla.config.topic_settings import REQUIRED_GROUPS
-from ottla.errors import InvalidConfig, PolicyViolation
+from ottla.errors import PolicyViolation
 from ottla.mirror.settings import copy_settings, failures_of
 from ottla.mirror.side import Side
 from ottla.testing import EmbeddedBroker
@@ -104,24 +104,6 @@ def test_required_groups_that_were_set_for_a_migration_from_kafka_stay(orders):
     require(orders.target, "billing")
     assert copy_once(orders, act_as_kafka) == []
     assert settings(orders.target)[REQUIRED_GROUPS] == "billing"
-
-
-def test_a_target_without_required_groups_gets_all_else_but_is_not_promoted(orders, monkeypatch):
-    require(orders.source, "billing")
-    set_retention(orders.source, "86400000")
-    alter_configs = Admin.alter_configs
-
-    async def refuse_required_groups(admin, changes):
-        if REQUIRED_GROUPS in changes.get(TOPIC, ()):
-            return {TOPIC: InvalidConfig(f"Unknown topic config name: {REQUIRED_GROUPS}")}
-        return await alter_configs(admin, changes)
-
-    monkeypatch.setattr(Admin, "alter_configs", refuse_required_groups)
-    for result in (orders.run(), orders.try_to_promote()):
-        assert result.code == 1
-        assert "would delete unread records of orders" in result.err
-    assert orders.is_identical()
-    assert settings(orders.target)["retention.ms"] == "86400000"
 
 
 def test_a_promoted_standby_keeps_records_until_their_required_group_has_read_them(orders):

@@ -45,10 +45,7 @@ class MirrorMark(NamedTuple):
 
     def format(self) -> str:
         """Return the setting's value."""
-        fields = {"version": VERSION, **self._asdict()}
-        if not self.is_first_pass:
-            del fields["is_first_pass"]
-        return json.dumps(fields, separators=(",", ":"))
+        return json.dumps({"version": VERSION, **self._asdict()}, separators=(",", ":"))
 
     @classmethod
     def parse(cls, text: str) -> MirrorMark:

@@ -8,7 +8,7 @@ from ottla.client.admin.admin import NewTopic
 from ottla.client.network.metadata import TopicInfo
 from ottla.config.mirror_mark import MirrorMark
 from ottla.config.topic_settings import MIRROR
-from ottla.errors import InvalidConfig, InvalidReplicationFactor, KafkaError, TopicAlreadyExists
+from ottla.errors import InvalidReplicationFactor, KafkaError, TopicAlreadyExists
 from ottla.mirror.model import wall_ms
 from ottla.mirror.side import Side
 from ottla.model import format_uuid
@@ -19,12 +19,9 @@ async def create_mirror(
 ) -> str | None:
     """Return why the target refuses the mirror, if it does. Raises a `KafkaError` that is worth a retry."""
     mark = MirrorMark(source.cluster_id, format_uuid(original.topic_id), source.address, complete_ms=wall_ms())
-    for is_first_pass in (True, False):  # an older broker does not know that field
-        configs = {**(settings or {}), MIRROR: mark._replace(is_first_pass=is_first_pass).format()}
-        new = NewTopic(original.name, len(original.partitions), configs=configs)
-        result = (await target.admin.create_topics([new], validate_only=is_dry, return_errors=True))[original.name]
-        if not isinstance(result, InvalidConfig):
-            break
+    configs = {**(settings or {}), MIRROR: mark._replace(is_first_pass=True).format()}
+    new = NewTopic(original.name, len(original.partitions), configs=configs)
+    result = (await target.admin.create_topics([new], validate_only=is_dry))[original.name]
     if not isinstance(result, KafkaError) or isinstance(result, TopicAlreadyExists):
         return None
     if result.retriable:

@@ -10,7 +10,7 @@ from ottla.client.admin.topic_settings import required_in
 from ottla.client.requests.chunks import chunks
 from ottla.config import erasure_mark
 from ottla.config.topic_settings import EAGER_COMPACTION, KAFKA_TOPIC_SETTINGS, MIRROR, REQUIRED_GROUPS
-from ottla.errors import InvalidConfig, KafkaError
+from ottla.errors import KafkaError
 from ottla.mirror.model import Messages, some
 from ottla.mirror.side import TOPICS_PER_REQUEST, Side
 
@@ -70,7 +70,7 @@ async def copy_settings(source: Side, target: Side, topics: Sequence[str]) -> di
     results: dict[str, list[str] | KafkaError] = {}
     for chunk in chunks(topics, TOPICS_PER_REQUEST):
         originals, copies = await source.topic_settings(chunk), await target.topic_settings(chunk)
-        changes, required = {}, {}
+        changes = {}
         for name in chunk:
             original, copy = originals[name], copies[name]
             if isinstance(original, KafkaError):
@@ -81,45 +81,29 @@ async def copy_settings(source: Side, target: Side, topics: Sequence[str]) -> di
                 if source.is_backup_of(target):  # it is served without the properties file, so its defaults are wrong
                     original = {key: entry for key, entry in original.items() if entry.source is ConfigSource.TOPIC}
                 results[name] = left_out(original)
-                if MIRROR in copy and (changed := _changes(original, copy)):  # else it was promoted meanwhile
+                if MIRROR not in copy:  # it was promoted meanwhile
+                    continue
+                changed = _changes(original, copy)
+                if (required := required_in(original)) != required_in(copy) and (
+                    required or await _can_remove_required_groups(source, target)
+                ):
+                    changed[REQUIRED_GROUPS] = ",".join(required) or None
+                if changed:
                     changes[ConfigResource.topic(name)] = changed
-                if MIRROR in copy and required_in(original) != required_in(copy):
-                    required[name] = required_in(original)
-        errors = await target.admin.alter_configs(changes, return_errors=True)
-        results |= {one.name: error for one, error in errors.items() if error}
-        for name, error in (await _require_groups(source, target, required)).items():
-            if not isinstance(error, InvalidConfig):
-                results[name] = error
-            elif isinstance(omitted := results[name], list):  # the records of an older standby must still be copied
-                omitted.append(REQUIRED_GROUPS)
+        results |= {one.name: error for one, error in (await target.admin.alter_configs(changes)).items() if error}
     return results
 
 
-async def _require_groups(source: Side, target: Side, groups: Mapping[str, list[str]]) -> dict[str, KafkaError]:
-    """Set the required groups of mirrors, and return the errors.
-
-    This is a request of its own, because a target that does not know the setting would refuse the others with it.
-    """
-    has_removals = not all(groups.values())
-    if has_removals and (source.is_backup_of(target) or await source.next_producer_id() is None):
-        # Neither a backup nor Kafka can have removed the setting, so an operator has set it for the promotion.
-        groups = {name: ids for name, ids in groups.items() if ids}
-    changes = {ConfigResource.topic(name): {REQUIRED_GROUPS: ",".join(ids) or None} for name, ids in groups.items()}
-    errors = await target.admin.alter_configs(changes, return_errors=True) if changes else {}
-    return {resource.name: error for resource, error in errors.items() if error is not None}
+async def _can_remove_required_groups(source: Side, target: Side) -> bool:
+    """Neither a backup nor Kafka can have removed the setting, so an operator has set it for the promotion."""
+    return not source.is_backup_of(target) and await source.next_producer_id() is not None
 
 
 def failures_of(results: Mapping[str, list[str] | KafkaError]) -> list[str]:
-    """Describe the errors in the result of `copy_settings`, and the required groups that were left out."""
-    failures = [
+    """Describe the errors in the result of `copy_settings`."""
+    return [
         f"the settings of {name} were not copied: {one}" for name, one in results.items() if isinstance(one, KafkaError)
     ]
-    if names := [name for name, one in results.items() if isinstance(one, list) and REQUIRED_GROUPS in one]:
-        failures.append(
-            f"the target does not know {REQUIRED_GROUPS}, so after a promotion its retention would delete unread "
-            f"records of {some(names)}; upgrade it"
-        )
-    return failures
 
 
 def report_left_out(results: Mapping[str, list[str] | KafkaError], messages: Messages) -> None:
@@ -128,6 +112,5 @@ def report_left_out(results: Mapping[str, list[str] | KafkaError], messages: Mes
     for name, settings in results.items():
         for setting in () if isinstance(settings, KafkaError) else settings:
             topics.setdefault(setting, []).append(name)
-    topics.pop(REQUIRED_GROUPS, None)  # `failures_of` reports it
     for setting, names in topics.items():
         messages.inform(f"{setting} does not apply to Ottla and is not copied: {some(names)}")

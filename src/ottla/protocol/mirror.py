@@ -53,7 +53,7 @@ class ChangedTopic(Struct):
 class MirrorRequest(Message, versions="0", flexible="0+"):
     """Partitions to copy or describe, and changes to the metadata. All `topics` change together or none does.
 
-    `skips_schema_ids` makes the registry leave a gap in its ids. Releases up to 0.9.0 ignore it.
+    `skips_schema_ids` makes the registry leave a gap in its ids.
     """
 
     partitions: list[CopiedPartition] = array(CopiedPartition)

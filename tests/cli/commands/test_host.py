@@ -462,7 +462,6 @@ def test_the_mail_server_is_checked_with_the_greeting_of_alertmanager(host, smtp
     text = host.read(ALERTMANAGER)
     assert yaml.safe_load(text)["global"]["smtp_hello"] == "vm1.example.com"
 
-    host.put(ALERTMANAGER, text.replace('  smtp_hello: "vm1.example.com"\n', ""))  # as 0.10.0 wrote it
     assert (host(line).code, host.read(ALERTMANAGER)) == (0, text)
     assert len(set(host.ran("alertname=Trial"))) == 2
 

@@ -99,9 +99,8 @@ async def test_a_broker_joins_again_if_its_successor_has_died(nodes, write_recov
     assert not old.control.failure.done()
 
 
-@pytest.mark.parametrize("is_earlier_release", [False, True])
 @clustered
-async def test_a_dead_brokers_report_does_not_count_after_the_databases_clock_is_set_back(nodes, is_earlier_release):
+async def test_a_dead_brokers_report_does_not_count_after_the_databases_clock_is_set_back(nodes):
     async def can_a_peer_of_the_first_lead(services):
         async with services.database.session().use() as connection:
             return await can_another_lead(connection, 1)
@@ -109,8 +108,6 @@ async def test_a_dead_brokers_report_does_not_count_after_the_databases_clock_is
     _, dead = await nodes.start_all(2)
     await nodes.crash(dead)
     await nodes.expire(dead)
-    if is_earlier_release:
-        await nodes.sql("update ottla.report set content = (content::jsonb - 'valid_seconds' - 'version')::text")
     await nodes.sql("update ottla.report set expires_at = now() + interval '10 minutes'")
 
     assert not await nodes.tool(can_a_peer_of_the_first_lead)

@@ -1,6 +1,5 @@
 """Workers that use `process` are replaced one by one on Apache Kafka, while a busy key holds each commit back."""
 
-import os
 import signal
 import subprocess
 import sys
@@ -14,7 +13,6 @@ import pytest
 from ottla.client import GroupSettings, sync
 from ottla.client.consumer.consumer import core_of
 from tests.interop.brokers import KafkaBroker
-from tests.released.history import extract
 from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.soak
@@ -56,13 +54,13 @@ class Deployment(ExitStack):
                     producer.enqueue(self.topic, "x", key="busy" if number < busy else str(number), partition=partition)
         self.written += records
 
-    def start(self, kind, source=None):
+    def start(self, kind):
         """Start a worker, and wait until it has finished a record."""
         log = self.folder / f"{next(self._numbers)}.log"
-        environment = os.environ | ({"PYTHONPATH": str(source)} if source else {})
+
         command = [sys.executable, WORKER, self.address, self.topic, self.protocol, kind]
         with log.open("w") as output:
-            worker = self.enter_context(subprocess.Popen(command, stdout=output, env=environment))
+            worker = self.enter_context(subprocess.Popen(command, stdout=output))
         self.callback(worker.kill)
         self.running.append(worker)
 
@@ -105,13 +103,11 @@ def test_replacing_three_workers_repeats_no_record(kafka, topic, protocol, tmp_p
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
-def test_an_earlier_release_and_another_client_share_the_group(kafka, topic, protocol, tmp_path):
-    extract("0.6.0", tmp_path, "src")
+def test_another_client_shares_the_group(kafka, topic, protocol, tmp_path):
     with Deployment(kafka.address, topic, protocol, tmp_path) as deployment:
         deployment.write(1000, busy=160)
         deployment.start("asyncio")
         wait_until(lambda: any(one.metadata for one in deployment.admin.groups.committed(topic).values()))
-        deployment.start("asyncio", source=tmp_path / "src")
         deployment.start("confluent")
         for kind in ("blocking", "asyncio", "blocking"):
             deployment.start(kind)

@@ -80,7 +80,7 @@ class Losses:
             self._unknown_quiet_until = self._clock.monotonic() + UNKNOWN_PAUSE_SECONDS
             _log.warning(
                 "cannot tell whether a group has missed records of %s due to %s, because a coordinator or leader is "
-                "unavailable or runs an earlier release; other topics may be affected too",
+                "unavailable; other topics may be affected too",
                 topic,
                 cause,
             )

@@ -134,8 +134,7 @@ async def _find_lower_cap(admin: Admin, resource: ConfigResource, changes: Mappi
     old_bytes, new_bytes = _deleting_cap(entries, resource, {}), _deleting_cap(entries, resource, changes)
     if new_bytes >= old_bytes:
         return None
-    spares_half = POLICY_SETTING in entries  # a broker up to 0.11.0 spares nothing
-    return _Cap(new_bytes, new_bytes // 2 if spares_half else 0)
+    return _Cap(new_bytes, new_bytes // 2)
 
 
 def _deleting_cap(

@@ -18,7 +18,7 @@ stores records with old timestamps at the listed offsets.
 
 The proof needs topic ids and leader epochs, so there is no list with brokers before Kafka 2.8, or for records in a
 format from before Kafka 0.11. A broker allows 4,096 bytes of metadata by default, and the default `max_pending_records`
-keeps the list below that size. Ottla 0.6.0 ignores the list.
+keeps the list below that size.
 
 A plain loop ignores the list, and need not remove it. If a group goes from `process` to such a loop and back, the loop
 may repeat one record of a key while `process` still skips a later one. Committing the group's offsets again through

@@ -327,7 +327,7 @@ class Monitor:
         problems = [one for one in self._health.problems() if (one.kind, one.subject) != _NO_REPORT]
         causes = [one.message for one in problems if (one.kind, one.subject) == _PROBLEMS[Check.DATABASE_PROBE]]
         outages = [message for message in self._health.outages() if message not in causes]
-        # `ottla cluster health` finds shared addresses by itself, also those of brokers of earlier releases.
+        # `ottla cluster health` finds shared addresses by itself.
         reported_separately = (ProblemKind.CLOCK, ProblemKind.ADDRESS, *_ADVISORY_KINDS)
         warnings = [one.message for one in problems if not one.is_outage and one.kind not in reported_separately]
         return causes + outages + warnings[:MAX_LISTED]

@@ -205,7 +205,7 @@ class ClusterPeers(LocalPeers):
                         found.add(group.group_id, by_key[topic.topic_id, row.partition_index], row.committed_offset)
             return found
 
-        # A broker of release 0.10.0 closes the connection. So a failure is neither retried nor reported as a hang.
+        # A failure is neither retried nor reported as a hang, because the caller copes with an incomplete result.
         request = offset_fetch.OffsetFetchRequest(groups=[offset_fetch.OffsetFetchRequestGroup(topics=topics)])
         self._network.send(
             node_id, request, lambda it: reply(Positions(is_complete=False) if it is None else result(it))

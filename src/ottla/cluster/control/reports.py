@@ -24,14 +24,12 @@ class Report(NamedTuple):
     replication_factors: dict[str, int]
     store_address: str
     cap_bytes: int | None
-    clock_warning: str | None = None
+    clock_warning: str | None
     """Separate from `problems`, which make `ottla cluster health` fail."""
-    warnings: list[str] | None = None
-    """The other warnings that do not make it fail. None in the report of a release up to 0.10.0."""
-    cap_policy: str | None = None
-    """None in the report of a release up to 0.11.0, whose cap protects no records."""
-    version: str | None = None
-    """None in the report of a release up to 0.12.0."""
+    warnings: list[str]
+    """The other warnings that do not make it fail."""
+    cap_policy: str
+    version: str
 
 
 async def publish_report(connection: Connection, node_id: int, report: Report, valid_seconds: float) -> float:

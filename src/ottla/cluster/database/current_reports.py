@@ -11,8 +11,7 @@ from __future__ import annotations
 from typing import Final
 
 # This searches the text, because PostgreSQL refuses JSON in which a problem quotes a NUL character.
-_VALID_SECONDS: Final = """coalesce(substring(content from '^."valid_seconds": ([0-9]+)')::integer, 30)"""
-"""Releases up to 0.12.0 do not state it. Their reports last for 10 s, or longer while the database is slow."""
+_VALID_SECONDS: Final = """substring(content from '^."valid_seconds": ([0-9]+)')::integer"""
 
 IS_CURRENT: Final = f"(expires_at > now() and expires_at <= clock_timestamp() + {_VALID_SECONDS} * interval '1 s')"
 CURRENT_EXPIRIES: Final = f"select node_id, expires_at from report where {IS_CURRENT}"

@@ -37,8 +37,8 @@ _END: Final = f"""select set_config('client_min_messages', 'error', true), pid, 
     and state_change < now() - $1::float * interval '1 second'
     and (select bool_or(locktype = 'advisory' and (classid::bigint << 32 | objid::bigint) = {SESSION_MARK})
             and (bool_or(mode = 'ExclusiveLock' and locktype <> 'virtualxid')
-                 or state_change < now() - interval '1 second' * coalesce(
-                    max(objid::bigint) filter (where locktype = 'advisory' and classid = {LIMIT_MARK}), $2::float))
+                 or state_change < now() - interval '1 second' *
+                    max(objid::bigint) filter (where locktype = 'advisory' and classid = {LIMIT_MARK}))
          from pg_locks where pid = session.pid and granted)"""
 _IS_LOCK_AWAITED: Final = """select true from pg_stat_activity
     where datname = current_database() and wait_event_type = 'Lock'"""
@@ -47,12 +47,9 @@ _log = logging.getLogger(__name__)
 
 
 async def end_stalled_sessions(connection: Connection, limits: Limits) -> None:
-    """Roll back the transactions that have waited for their process too long. Other programs' are left alone.
-
-    Releases up to 0.6.0 state no limit, so their sessions get that of a long query.
-    """
+    """Roll back the transactions that have waited for their process too long. Other programs' are left alone."""
     try:
-        for _, process_id, _ in await connection.fetch(_END, limits.stall_seconds, limits.long_query_seconds):
+        for _, process_id, _ in await connection.fetch(_END, limits.stall_seconds):
             _log.warning("ended database session %d, which waited for a paused or unreachable process", process_id)
     except asyncpg.InsufficientPrivilegeError as error:
         _log.debug("cannot end stalled sessions: %s", error)

@@ -43,7 +43,7 @@ OLD_LEASE_VERSIONS: Final = 1500
 class BrokerHealth(NamedTuple):
     """`state` is `live`, `stopping`, `unresponsive` or `offline`.
 
-    `version` is None if the broker does not report, or runs a release up to 0.12.0.
+    `version` is None if the broker does not report.
     """
 
     node_id: int
@@ -108,7 +108,7 @@ async def read_health(services: Services) -> ClusterHealth:
     if not live and (missing_standby := await find_missing_standby(services.database, session)):
         problems.insert(0, missing_standby)
     for node_id, report in reports.items():
-        warnings += [f"broker {node_id}: {one}" for one in (report.clock_warning, *(report.warnings or ())) if one]
+        warnings += [f"broker {node_id}: {one}" for one in (report.clock_warning, *report.warnings) if one]
     caps = [report.cap_bytes for report in reports.values() if report.cap_bytes is not None]
     if len({report.cap_bytes for report in reports.values()}) > 1:
         warnings.append(f"the brokers differ in {CLUSTER_CAP}, so they do not keep to it; give all the same value")

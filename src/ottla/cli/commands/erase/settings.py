@@ -98,10 +98,7 @@ class TemporarySettings:
     async def apply_to_mirror(self) -> None:
         """Have a mirror compacted at once. Repeat it, because the copier removes the setting."""
         if EAGER_COMPACTION not in await self.read():
-            try:
-                await self._alter({EAGER_COMPACTION: "true"})
-            except InvalidConfig as error:
-                raise Refused(f"erasing on a standby needs a broker later than 0.9.0: {error}") from None
+            await self._alter({EAGER_COMPACTION: "true"})
 
     async def restore(self, *, is_mirror: bool) -> None:
         """Undo this run's changes or an earlier run's. A value that an operator has changed since then is kept."""

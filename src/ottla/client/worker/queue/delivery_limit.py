@@ -1,7 +1,7 @@
 """Reads a share group's delivery limit, by which a worker knows that a job is in its last delivery.
 
-Apache Kafka, and Ottla up to 0.11.0, tell the limit only to a user with DESCRIBE_CONFIGS on the group. Later releases
-of Ottla tell it to every user who may read the group.
+Apache Kafka tells the limit only to a user with DESCRIBE_CONFIGS on the group. Ottla tells it to every user who may
+read the group.
 """
 
 from __future__ import annotations
