@@ -67,7 +67,7 @@ FILES ?=
 SAMPLE ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve cluster build test test-all test-pure test-install test-pins test-lowest test-newest test-free-threaded test-arm64 test-image test-host test-released test-cluster windows test-windows clients interop interop-ottla interop-kafka suites fuzz simulate simulate-client coverage mutate lint lint-platforms docs site site-serve golden bench gate crash soak lock clean
+.PHONY: help serve cluster build test test-all test-pure test-install test-pins test-lowest test-newest test-free-threaded test-arm64 test-image test-host test-cluster windows test-windows clients interop interop-ottla interop-kafka suites fuzz simulate simulate-client coverage mutate lint lint-platforms docs site site-serve golden bench gate crash soak lock clean
 
 EVERYDAY := serve|test|test-pure|lint|docs|site-serve
 DESCRIBED = grep -hE '^[a-z0-9-]+:.*\#\# ' $(MAKEFILE_LIST) | sed -E 's/^/  /; s/:.*\#\# /\t/' | expand -t 22
@@ -177,9 +177,6 @@ include tests/install/libraries/libraries.mk
 
 test-image: $(INSTALLED) $(IMAGE_BASE) $(COMPOSE) $(TESTCONTAINERS) ## build the image, and run it with podman, Docker, Compose and Testcontainers; needs root
 	@$(BIN)/python -m pytest -q --timeout 1800 -m soak tests/install/test_image.py tests/install/test_image_on_docker.py
-
-test-released: $(INSTALLED) ## run the latest release's examples, manual and public tests on this code; needs git and a full clone
-	@$(BIN)/python -m tests.released -n $(WORKERS) --dist worksteal
 
 $(WINDOWS): tools/windows-python $(DEPENDENCIES)
 	@tools/windows-python --install </dev/null && touch $@

@@ -34,7 +34,6 @@ COMMANDS: Final = {
     "registry": "registry",
     "encoding": "encoding",
     "models": "models",
-    "model-checks": "model_checks",
     "required-groups": "required_groups",
     "testing": "testing --tests 200",
     "image": "image",

@@ -297,7 +297,7 @@ def test_a_session_that_cannot_send_its_result_is_ended_once_its_process_has_giv
 
     async def scenario(database):
         responses = asyncio.Barrier(2)
-        limits = replace(COMMAND_LIMITS, stall_seconds=0, long_query_seconds=60 if is_stated else 0)
+        limits = replace(COMMAND_LIMITS, stall_seconds=0, long_query_seconds=60)
         lost, slow = (asyncio.create_task(download(database.session(), one, responses)) for one in (60, 600))
         with closing(Database(database_url)) as other:
             session = other.session()

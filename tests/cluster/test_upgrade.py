@@ -1,4 +1,4 @@
-"""A released cluster's data opens intact, and the previous release's brokers can be replaced one at a time under load."""
+"""Each release's cluster data opens intact, and the previous release's brokers can be replaced under load."""
 
 import asyncio
 import subprocess
