@@ -28,7 +28,7 @@ class Report(NamedTuple):
     """Separate from `problems`, which make `ottla cluster health` fail."""
     warnings: list[str]
     """The other warnings that do not make it fail."""
-    cap_policy: str
+    cap_policy: str | None
     version: str
 
 
