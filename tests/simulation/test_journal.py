@@ -69,7 +69,7 @@ def sync_all_but_the_journal(file, sync=DiskFile.sync):
     "removal",
     [
         pytest.param((DiskFile, "sync", sync_all_but_the_journal), id="sync"),
-        pytest.param((_Replay, "_restore", lambda *_: None), id="replay"),
+        pytest.param((_Replay, "_restore", lambda *_, **__: None), id="replay"),
     ],
 )
 def test_the_simulation_fails_without(removal, monkeypatch):

@@ -5,6 +5,7 @@ from itertools import product
 import pytest
 
 from ottla.storage.log.crash import CrashDamage, LastRun, Remains, Shutdown, TailFacts, TailVerdict, judge_tail
+from tests.support.decision_tables import look_up
 
 BOOLEANS = (False, True)
 ALL_FACTS = [TailFacts(*values) for values in product(CrashDamage, Remains, *[BOOLEANS] * 4)]
@@ -36,18 +37,6 @@ DAMAGE = """
     KILL|POWER_CUT|POWER_CUT_THEN_KILL  False        True              *              ANY
     UNKNOWN                             False        *                 *              ANY
 """
-
-
-def look_up(table, facts):
-    """Return the result of the only row that matches."""
-    (*fields, _), *rows = (line.split() for line in table.strip().splitlines())
-    values = [str(getattr(facts, field)).rpartition(".")[2] for field in fields]
-    (result,) = [
-        result
-        for *cells, result in rows
-        if all(cell == "*" or value in cell.split("|") for cell, value in zip(cells, values, strict=True))
-    ]
-    return result
 
 
 def test_every_combination_of_facts_has_its_verdict():

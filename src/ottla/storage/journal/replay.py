@@ -1,7 +1,8 @@
 """Restores the bytes that a power cut took from segments, before their logs are recovered.
 
-Replay is idempotent, and the journal is removed only after the segments are synced, so it can be interrupted anywhere.
-Entries that cannot be applied are kept in an `.unapplied` file. docs/design/journal.md has the rules.
+For each entry, the replay gathers the facts, and `verdict.py` decides whether to restore, drop or keep it. The replay
+then syncs the segments. Only then does it remove the journal, or move what was kept to an `.unapplied` file. Restoring
+an entry twice does no harm, so a replay can be interrupted anywhere.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from ottla.storage.journal.extents import (
 )
 from ottla.storage.journal.file import NO_EPOCH, UNAPPLIED_SUFFIX, partition_paths, read_quorum_epoch, sync_deleted
 from ottla.storage.journal.layout import FILE_NAME, Frame, Header, UnreadableJournal, half_of, read_frames, read_header
+from ottla.storage.journal.verdict import Age, EntryFacts, EntryVerdict, Found, Topic, judge_entry
 from ottla.storage.logdir.checkpoint_files import read_topic_id
 from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, DirectoryError, LocalLogDirectory
 from ottla.storage.partitions.future_log import segment_bases
@@ -51,7 +53,7 @@ class Replayed:
 
 
 class _Target(NamedTuple):
-    """A segment that exists in `directory`, a partition directory of `log_directory`."""
+    """The place of a segment in `directory`, a partition directory of `log_directory`."""
 
     segment: JournaledSegment
     log_directory: LocalLogDirectory
@@ -60,6 +62,10 @@ class _Target(NamedTuple):
     @property
     def path(self) -> str:
         return self.segment.path_in(self.directory)
+
+    @property
+    def is_served(self) -> bool:
+        return self.directory == self.log_directory.partition_path(self.segment.partition)
 
 
 def replay_journal(
@@ -118,123 +124,141 @@ class _Replay:
         self._has_topic = has_topic
         self._path = path
         self._header = header
-        self._is_waiting = header.quorum_epoch == WAITING
-        self._is_late = self._is_waiting or path.endswith(UNAPPLIED_SUFFIX)
-        """True for a file that was set aside. A broker may have run, and changed the logs, since it was written."""
         self._quorum_epoch = read_quorum_epoch(filesystem, directories)
+        self._age = self._find_age()
         self._result = Replayed()
         self._problems: list[str] = []
         """The reasons to keep the whole file."""
-        self._missing: list[JournaledSegment] = []
+        self._waiting: list[JournaledSegment] = []
+        self._opened: list[_Target] = []
+        """The segments that must be synced before the journal goes."""
         self._deleted_paths: list[str] = []
         self._reopened: set[LocalLogDirectory] = set()
 
     def run(self, frames: Sequence[Frame], file_bytes: int) -> Replayed:
         self._problems += _find_gaps(frames, file_bytes)
-        if self._is_waiting and not frames:  # it was written atomically, so its only frame cannot be torn
+        if self._age is Age.WAITING and not frames:  # it was written atomically, so its only frame cannot be torn
             self._problems.append("its entries are corrupt")
-        targets = list(self._find_targets(merge_entries(frames)))
-        if self._is_late or not self._is_stale():
-            for target in targets:
-                self._restore(target)
-        elif self._missing or not all(map(self._is_intact, targets)):
-            self._problems.append("another broker has used the directory since, and its segments differ")
-        self._sync(targets)
+        for segment in merge_entries(frames):
+            self._replay_segment(segment)
+        self._sync(self._opened)
         if self._result.restored_bytes:
             _log.warning("%s: replayed %d bytes that segments lack", self._path, self._result.restored_bytes)
-        if self._problems or self._missing:
+        if self._problems or self._waiting:
             self._set_aside()
         else:
             self._filesystem.remove(self._path)
         self._filesystem.sync_directory(self._directory.path)
         return self._result
 
-    def _is_stale(self) -> bool:
-        """True if another broker has used the directory since the journal was written, and so has ignored it.
+    def _replay_segment(self, segment: JournaledSegment) -> None:
+        places = [
+            _Target(segment, directory, path)
+            for directory in self._directories  # an operator may have moved the partition
+            for path in partition_paths(directory, segment.partition, segment.topic_id)
+        ]
+        owned = (one for one in places if read_topic_id(self._filesystem, one.directory) == segment.topic_id)
+        target = next(owned, None)
+        if target is not None and self._filesystem.exists(target.path):
+            self._replay_extents(target)
+            return
+        facts = self._examine_absence(segment, target)
+        verdict = judge_entry(facts)
+        if verdict is EntryVerdict.DROP:  # a power cut could undo the deletion, so the renamed file is synced
+            self._deleted_paths += [place.path + DELETED_SUFFIX for place in places]
+        else:
+            self._keep(segment, facts, verdict, _describe_missing(segment))
 
-        Every startup raises the quorum epoch. An epoch below the journal's only means that the metadata was restored.
-        """
-        if self._filesystem.exists(f"{self._directory.path}/{CLEAN_SHUTDOWN}"):
-            return True
-        return self._quorum_epoch > self._header.quorum_epoch
-
-    # ---- finding the segments
-
-    def _find_targets(self, segments: Sequence[JournaledSegment]) -> Iterator[_Target]:
-        for segment in segments:
-            places = [
-                _Target(segment, directory, path)
-                for directory in self._directories  # an operator may have moved the partition
-                for path in partition_paths(directory, segment.partition, segment.topic_id)
-            ]
-            owned = (one for one in places if read_topic_id(self._filesystem, one.directory) == segment.topic_id)
-            target = next(owned, None)
-            if target is not None and self._filesystem.exists(target.path):
-                yield target
-            elif (target is not None and self._was_removed(target)) or self._is_topic_deleted(segment.topic_id):
-                self._deleted_paths += [place.path + DELETED_SUFFIX for place in places]
-            else:
-                self._missing.append(segment)
-
-    def _was_removed(self, target: _Target) -> bool:
-        """True if a missing segment was deleted by the broker, so that its entries can be dropped.
-
-        A power cut cannot have removed it, because a segment gets entries only after its name is durable.
-        """
-        if self._is_late:  # this may be another log, which has restarted empty
-            return False
-        if not _is_served(target) or self._filesystem.exists(target.path + DELETED_SUFFIX):
-            return True
-        bases, segment = segment_bases(self._filesystem, target.directory), target.segment
-        return bool(bases) and bases[-1] >= segment.extents[-1].end_offset
-
-    def _is_topic_deleted(self, topic_id: TopicId) -> bool:
-        if self._is_late:  # nothing shows whether the metadata was cut or restored meanwhile
-            return False
-        if self._has_topic is None or self._has_topic(topic_id):
-            return False
-        markers = (f"{one.partition_path(METADATA_PARTITION)}/{CUT_MARKER}" for one in self._directories)
-        if NO_EPOCH < self._quorum_epoch < self._header.quorum_epoch or any(map(self._filesystem.exists, markers)):
-            self._problems.append("the metadata was cut or is an older copy, so a missing topic may not be deleted")
-            return False
-        return True
-
-    # ---- writing
-
-    def _is_intact(self, target: _Target) -> bool:
+    def _replay_extents(self, target: _Target) -> None:
+        self._opened.append(target)
         with closing(self._filesystem.open(target.path)) as file:
-            return all(file.pread(len(one.data), one.position) == one.data for one in target.segment.extents)
-
-    def _restore(self, target: _Target) -> None:
-        segment = target.segment
-        with closing(self._filesystem.open(target.path)) as file:
-            for extent in segment.extents:
-                found = file.pread(len(extent.data), extent.position)
-                is_intact = found == extent.data
-                if not is_intact and not self._fits(target, file, extent, found):
-                    if self._is_waiting:
-                        self._missing.append(segment)
-                    elif _is_served(target) or not self._is_topic_deleted(segment.topic_id):
-                        self._problems.append(f"{target.path} does not continue at byte {extent.position}")
+            for extent in target.segment.extents:  # in order, because each fills the file up to the next one
+                facts = self._examine(target, file, extent)
+                verdict = judge_entry(facts)
+                if verdict is EntryVerdict.RESTORE:
+                    self._restore(target, file, extent, is_intact=facts.found is Found.INTACT)
+                    continue
+                if verdict is not EntryVerdict.DROP:
+                    cause = f"{target.path} does not continue at byte {extent.position}"
+                    self._keep(target.segment, facts, verdict, cause)
+                if facts.found is not Found.INTACT:  # the later extents would follow a gap
                     return
-                if self._is_waiting or (self._is_late and not is_intact):
-                    self._prepare_recovery(target)
-                if is_intact:
-                    write_again(file, extent.position, extent.position + len(found))
-                else:
-                    file.pwrite(bytes(extent.data), extent.position)
-                    self._result.restored_bytes += len(extent.data)
-                if _is_served(target):
-                    self._result.end_offsets[segment.partition] = extent.end_offset
 
-    def _fits(self, target: _Target, file: File, extent: Extent, found: bytes) -> bool:
+    # ---- gathering the facts
+
+    def _find_age(self) -> Age:
+        if self._header.quorum_epoch == WAITING:
+            return Age.WAITING
+        if self._path.endswith(UNAPPLIED_SUFFIX):
+            return Age.SET_ASIDE
+        # Every broker raises the quorum epoch at its start. A lower epoch only means that the metadata was restored.
+        has_another_run = self._quorum_epoch > self._header.quorum_epoch
+        if has_another_run or self._filesystem.exists(f"{self._directory.path}/{CLEAN_SHUTDOWN}"):
+            return Age.STALE
+        return Age.FRESH
+
+    def _examine(self, target: _Target, file: File, extent: Extent) -> EntryFacts:
+        """Return the facts about an extent whose segment exists. Facts that are costly are read only if they matter."""
         filesystem, base_offset = self._filesystem, target.segment.base_offset
-        if extent.position > file.size() or is_replaced(filesystem, target.directory, base_offset, extent, found):
-            return False
-        if not self._is_late:
+        stored = file.pread(len(extent.data), extent.position)
+        if stored == extent.data:
+            return EntryFacts(self._age, Found.INTACT)
+        if extent.position > file.size() or is_replaced(filesystem, target.directory, base_offset, extent, stored):
+            return EntryFacts(self._age, Found.OCCUPIED, self._look_up(target.segment.topic_id), target.is_served)
+        if not self._age.is_late:
+            return EntryFacts(self._age, Found.DAMAGED)
+        return EntryFacts(
+            self._age,
+            Found.DAMAGED,
+            is_last_segment=segment_bases(filesystem, target.directory)[-1] == base_offset,
+            continues_log=continues(file, base_offset, extent),
+        )
+
+    def _examine_absence(self, segment: JournaledSegment, target: _Target | None) -> EntryFacts:
+        """Return the facts about a segment without a file. `target` is its place, if its partition has a directory."""
+        if target is not None and self._seems_removed(target):
+            return EntryFacts(self._age, Found.REMOVED)
+        return EntryFacts(self._age, Found.MISSING, self._look_up(segment.topic_id))
+
+    def _seems_removed(self, target: _Target) -> bool:
+        # A power cut cannot have removed the file, because a segment gets entries only after its name is durable.
+        if not target.is_served or self._filesystem.exists(target.path + DELETED_SUFFIX):
             return True
-        may_be_compacted = not self._is_waiting and segment_bases(filesystem, target.directory)[-1] != base_offset
-        return not may_be_compacted and continues(file, base_offset, extent)
+        bases = segment_bases(self._filesystem, target.directory)
+        return bool(bases) and bases[-1] >= target.segment.extents[-1].end_offset
+
+    def _look_up(self, topic_id: TopicId) -> Topic:
+        if self._age.is_late or self._has_topic is None or self._has_topic(topic_id):
+            return Topic.MAY_EXIST
+        markers = (f"{one.partition_path(METADATA_PARTITION)}/{CUT_MARKER}" for one in self._directories)
+        is_older_copy = NO_EPOCH < self._quorum_epoch < self._header.quorum_epoch
+        return Topic.FORGOTTEN if is_older_copy or any(map(self._filesystem.exists, markers)) else Topic.DELETED
+
+    # ---- carrying out the verdicts
+
+    def _keep(self, segment: JournaledSegment, facts: EntryFacts, verdict: EntryVerdict, cause: str) -> None:
+        assert verdict in (EntryVerdict.WAIT, EntryVerdict.KEEP), f"{verdict} for {facts}"
+        if verdict is EntryVerdict.WAIT:
+            self._waiting.append(segment)
+            return
+        if facts.topic is Topic.FORGOTTEN:
+            self._problems.append("the metadata was cut or is an older copy, so a missing topic may not be deleted")
+        if facts.age is Age.STALE:
+            self._problems.append("another broker has used the directory since, and its segments differ")
+        self._problems.append(cause)
+
+    def _restore(self, target: _Target, file: File, extent: Extent, *, is_intact: bool) -> None:
+        assert self._age is not Age.STALE, "this would overwrite the records of another broker"
+        assert extent.position <= file.size(), "this would leave a hole"
+        if self._age is Age.WAITING or (self._age is Age.SET_ASIDE and not is_intact):
+            self._prepare_recovery(target)
+        if is_intact:  # perhaps only in the page cache, after a failed fsync
+            write_again(file, extent.position, extent.position + len(extent.data))
+        else:
+            file.pwrite(bytes(extent.data), extent.position)
+            self._result.restored_bytes += len(extent.data)
+        if target.is_served:
+            self._result.end_offsets[target.segment.partition] = extent.end_offset
 
     def _prepare_recovery(self, target: _Target) -> None:
         """Force a recovery of the log. The brokers that ran meanwhile wrote checkpoints that lack these records."""
@@ -261,27 +285,27 @@ class _Replay:
     def _set_aside(self) -> None:
         journal = f"{self._directory.path}/{FILE_NAME}"
         kept = f"{journal}.{self._header.journal_id.hex()}{UNAPPLIED_SUFFIX}" if self._path == journal else self._path
-        if not self._problems and (self._is_waiting or not self._is_late) and self._store_missing(kept):
+        if not self._problems and self._store_waiting(kept):
             remedy = "stop the broker and mount or restore those partitions, and the next startup applies it"
         else:
             remedy = "`ottla storage repair` applies what fits"
             if kept != self._path:
                 self._filesystem.rename(self._path, kept)
-        missing = [f"segment {one.base_offset} of {one.partition} is missing" for one in self._missing]
-        causes = "; ".join([*dict.fromkeys(self._problems), *missing][:_MAX_LISTED])
+        causes = "; ".join([*dict.fromkeys(self._problems), *map(_describe_missing, self._waiting)][:_MAX_LISTED])
         self._result.problem = (
             f"cannot be fully replayed, so records may be missing ({causes}); recovery keeps it as {kept}: {remedy}. "
             "Delete it to accept the loss"
         )
 
-    def _store_missing(self, kept: str) -> bool:
+    def _store_waiting(self, kept: str) -> bool:
         """Replace the journal with a file at `kept` that has only the entries of missing segments.
 
         The other entries have been applied, and must not be applied again after their segments were compacted. Returns
         False if the file cannot be written.
         """
+        assert self._age in (Age.FRESH, Age.WAITING), "entries that a broker may have outdated would be applied unasked"
         try:
-            self._filesystem.replace(kept, encode_journal(self._header.journal_id, WAITING, self._missing))
+            self._filesystem.replace(kept, encode_journal(self._header.journal_id, WAITING, self._waiting))
         except OSError as error:  # a full disk must not prevent startup
             _log.warning("cannot write %s: %s", kept, error)
             return False
@@ -290,8 +314,8 @@ class _Replay:
         return True
 
 
-def _is_served(target: _Target) -> bool:
-    return target.directory == target.log_directory.partition_path(target.segment.partition)
+def _describe_missing(segment: JournaledSegment) -> str:
+    return f"segment {segment.base_offset} of {segment.partition} is missing"
 
 
 def _find_gaps(frames: Sequence[Frame], file_bytes: int) -> Iterator[str]:
