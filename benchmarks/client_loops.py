@@ -111,7 +111,7 @@ def blocking_produce(address: str, topic: str, watch: Stopwatch) -> None:
 
 
 def blocking_consume(address: str, topic: str, watch: Stopwatch) -> None:
-    with sync.Consumer(address, group=uuid4().hex, auto_offset_reset="earliest") as consumer:
+    with sync.Consumer(address, group=uuid4().hex, enable_auto_commit=True, auto_offset_reset="earliest") as consumer:
         consumer.subscribe(topic)
         for record in watch.over(consumer):
             _ = record.value
@@ -124,7 +124,9 @@ async def asyncio_produce(address: str, topic: str, watch: Stopwatch) -> None:
 
 
 async def asyncio_consume(address: str, topic: str, watch: Stopwatch) -> None:
-    async with client.Consumer(address, group=uuid4().hex, auto_offset_reset="earliest") as consumer:
+    async with client.Consumer(
+        address, group=uuid4().hex, enable_auto_commit=True, auto_offset_reset="earliest"
+    ) as consumer:
         await consumer.subscribe(topic)
         numbers = watch.over(range(1, COUNT + 1))
         async for record in consumer:

@@ -72,7 +72,10 @@ async def _aiokafka(address: str, topic: str) -> None:
 
 async def _asyncio(address: str, topic: str) -> None:
     producer = client.Producer(address, settings=client.ProducerSettings(linger_ms=0))
-    async with producer, client.Consumer(address, group=topic, auto_offset_reset="earliest") as consumer:
+    async with (
+        producer,
+        client.Consumer(address, group=topic, enable_auto_commit=True, auto_offset_reset="earliest") as consumer,
+    ):
         await consumer.subscribe(topic)
         for key in _timed_keys():
             await producer.send_and_wait(topic, VALUE, key=key)
@@ -81,7 +84,10 @@ async def _asyncio(address: str, topic: str) -> None:
 
 def _blocking(address: str, topic: str) -> None:
     producer = sync.Producer(address, settings=client.ProducerSettings(linger_ms=0))
-    with producer, sync.Consumer(address, group=topic, auto_offset_reset="earliest") as consumer:
+    with (
+        producer,
+        sync.Consumer(address, group=topic, enable_auto_commit=True, auto_offset_reset="earliest") as consumer,
+    ):
         consumer.subscribe(topic)
         for key in _timed_keys():
             producer.send(topic, VALUE, key=key)

@@ -27,7 +27,7 @@ async def two_partitions(records: int) -> AsyncIterator[tuple[Admin, Producer, C
         running_broker() as running,
         Admin(running.address) as admin,
         Producer(running.address) as producer,
-        Consumer(running.address, group=GROUP) as consumer,
+        Consumer(running.address, group=GROUP, enable_auto_commit=True) as consumer,
     ):
         await admin.create_topic("t", partitions=2)
         for number in range(records):

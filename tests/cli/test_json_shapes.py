@@ -130,15 +130,15 @@ def places(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]
         with sync.Producer(address) as producer:
             producer.send("orders", b"tea", key=b"ann", headers=[("h", b"\xff"), ("n", None)])
             producer.send("orders", None, key=b"\xff")
-        with sync.Consumer(address, group="left", auto_offset_reset="earliest") as reader:
+        with sync.Consumer(address, group="left", enable_auto_commit=True, auto_offset_reset="earliest") as reader:
             reader.subscribe("orders")
             reader.next_batch(10_000)
             reader.commit()
         with (
-            sync.Consumer(address, group="classic", auto_offset_reset="earliest") as classic,
+            sync.Consumer(address, group="classic", enable_auto_commit=True, auto_offset_reset="earliest") as classic,
             sync.Consumer(
                 address,
-                group=GroupSettings(group_id="consumer", group_protocol="consumer"),
+                group=GroupSettings(group_id="consumer", group_protocol="consumer", enable_auto_commit=True),
                 auto_offset_reset="earliest",
             ) as consumer,
         ):

@@ -252,7 +252,9 @@ def test_by_duration_resets_to_the_first_recent_record() -> None:
             for days, value in ((9, b"old"), (2, b"young"), (1, b"younger")):
                 await producer.send_and_wait("t", value, partition=0, timestamp_ms=now_ms - days * 86_400_000)
         for group in (None, "aged"):
-            async with Consumer(address, group=group, auto_offset_reset="by_duration:P3D") as consumer:
+            async with Consumer(
+                address, group=group, enable_auto_commit=True, auto_offset_reset="by_duration:P3D"
+            ) as consumer:
                 await (consumer.assign([T0]) if group is None else consumer.subscribe("t"))
                 assert await values(consumer, 2) == [b"young", b"younger"]
                 consumer.seek(T0, 100)

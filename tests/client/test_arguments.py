@@ -30,7 +30,9 @@ from ottla.errors import UnknownTopicOrPartition
 def test_a_consumer_accepts_lists(ottla_broker):
     ottla_broker.produce("orders", b"coffee")
     partition = TopicPartition("orders", 0)
-    with sync.Consumer(ottla_broker.address, group="g", auto_offset_reset="earliest") as consumer:
+    with sync.Consumer(
+        ottla_broker.address, group="g", enable_auto_commit=True, auto_offset_reset="earliest"
+    ) as consumer:
         consumer.subscribe(["orders"])
         assert consumer.next_record(30_000).value == b"coffee"
         consumer.commit()
@@ -76,7 +78,9 @@ def test_loosely_typed_settings_keep_working():
 def test_tuples_and_types_of_other_libraries_are_converted(ottla_broker):
     ottla_broker.produce("orders", b"coffee")
     foreign = namedtuple("OffsetAndMetadata", "offset metadata leader_epoch")
-    with sync.Consumer(ottla_broker.address, group="g", auto_offset_reset="earliest") as consumer:
+    with sync.Consumer(
+        ottla_broker.address, group="g", enable_auto_commit=True, auto_offset_reset="earliest"
+    ) as consumer:
         consumer.assign([("orders", 0)])
         assert consumer.next_record(math.inf).value == b"coffee"
         assert consumer.next_record(-0.5) is None

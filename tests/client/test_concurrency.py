@@ -33,7 +33,7 @@ def cluster():
 
 @pytest.fixture(params=["classic", "consumer"])
 def member(request):
-    group = GroupSettings(group_id="g", group_protocol=request.param)
+    group = GroupSettings(group_id="g", group_protocol=request.param, enable_auto_commit=True)
     return Consumer(BOOTSTRAP, group=group, auto_offset_reset="earliest")
 
 

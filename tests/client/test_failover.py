@@ -108,7 +108,7 @@ def test_a_member_leaves_a_frozen_coordinator_after_one_session_timeout():
     cluster.coordinator = 2
 
     async def work():
-        group = GroupSettings(group_id="g", session_timeout_ms=10_000)
+        group = GroupSettings(group_id="g", session_timeout_ms=10_000, enable_auto_commit=True)
         async with Consumer(BOOTSTRAP, group=group, cluster=settings()) as consumer:
             await consumer.subscribe(TOPIC)
             await consumer.next_record(5000)
@@ -133,7 +133,7 @@ def test_a_join_does_not_wait_for_a_frozen_coordinator_that_the_cluster_has_fenc
         return response
 
     async def work():
-        group = GroupSettings(group_id="g")
+        group = GroupSettings(group_id="g", enable_auto_commit=True)
         async with Consumer(BOOTSTRAP, group=group, auto_offset_reset="earliest", cluster=settings()) as consumer:
             cluster.reply(ApiKey.JOIN_GROUP, fence)
             await consumer.subscribe(TOPIC)
@@ -197,7 +197,7 @@ def test_a_group_is_not_settled_while_an_offline_partition_has_no_owner(monkeypa
     cluster.logs[1].move(leader=-1)
 
     async def work():
-        async with Consumer(BOOTSTRAP, group="g", cluster=settings()) as consumer:
+        async with Consumer(BOOTSTRAP, group="g", enable_auto_commit=True, cluster=settings()) as consumer:
             await consumer.subscribe(TOPIC)
             await consumer.next_record(1000)
             await core_of(consumer).group.revoke([T1])

@@ -49,7 +49,9 @@ def test_a_consumer(ottla_broker, logins, kind):
         consumer = sync.ShareConsumer(ottla_broker.address, group="g", cluster=logins.settings)
     else:
         group = (
-            None if kind == "assigned" else GroupSettings(group_id="g", group_protocol=kind, heartbeat_interval_ms=50)
+            None
+            if kind == "assigned"
+            else GroupSettings(group_id="g", group_protocol=kind, heartbeat_interval_ms=50, enable_auto_commit=True)
         )
         consumer = sync.Consumer(ottla_broker.address, group=group, cluster=logins.settings)
 

@@ -48,7 +48,9 @@ async def round_trip(names, *, subscribes):
                 await producer.partitions_of(name)
             for name in names:
                 await producer.enqueue(name, name)
-        async with Consumer(running.address, group="g", auto_offset_reset="earliest") as consumer:
+        async with Consumer(
+            running.address, group="g", enable_auto_commit=True, auto_offset_reset="earliest"
+        ) as consumer:
             await (consumer.subscribe if subscribes else consumer.assign_topics)(*names)
             found = {}
             for _ in names:

@@ -58,7 +58,9 @@ def test_a_committed_offset_is_not_taken_for_missing_while_the_coordinator_lacks
     cluster.reply(ApiKey.OFFSET_FETCH, refuse_offset(UnknownTopicId))
 
     async def work():
-        async with Consumer(BOOTSTRAP, group="g", auto_offset_reset="latest", cluster=settings()) as consumer:
+        async with Consumer(
+            BOOTSTRAP, group="g", enable_auto_commit=True, auto_offset_reset="latest", cluster=settings()
+        ) as consumer:
             await consumer.subscribe(TOPIC)
             assert await values(consumer, 1) == [b"b"]
 
@@ -69,7 +71,7 @@ def test_a_committed_offset_is_not_taken_for_missing_while_the_coordinator_lacks
 @pytest.mark.parametrize("deletion", [lack_topic, name_other_topic])
 def test_a_commit_to_an_unknown_topic_is_retried_only_while_that_topic_exists(cluster, error, deletion):
     async def work():
-        async with Consumer(BOOTSTRAP, group="g", cluster=settings()) as consumer:
+        async with Consumer(BOOTSTRAP, group="g", enable_auto_commit=True, cluster=settings()) as consumer:
             cluster.reply(ApiKey.OFFSET_COMMIT, refuse_offset(error))
             await consumer.commit({T0: 1})
             cluster.reply(ApiKey.OFFSET_COMMIT, refuse_offset(error))
@@ -83,7 +85,7 @@ def test_a_commit_to_an_unknown_topic_is_retried_only_while_that_topic_exists(cl
 
 def test_a_member_reads_on_after_stale_metadata_has_named_an_earlier_topic(cluster):
     async def work():
-        group = GroupSettings(group_id="g", group_protocol="consumer")
+        group = GroupSettings(group_id="g", group_protocol="consumer", enable_auto_commit=True)
         async with Consumer(BOOTSTRAP, group=group, auto_offset_reset="earliest", cluster=settings()) as consumer:
             await consumer.subscribe(TOPIC)
             await values(consumer, 2)

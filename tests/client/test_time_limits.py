@@ -297,7 +297,7 @@ def test_the_blocking_clients_have_the_same_limits(tmp_path):
         stack.callback(writer.abandon)
         writer.begin_transaction()
         writer.send("t", b"x")
-        reader = stack.enter_context(sync.Consumer(broker.address, group="g", cluster=cluster))
+        reader = stack.enter_context(sync.Consumer(broker.address, group="g", enable_auto_commit=True, cluster=cluster))
         operator = stack.enter_context(sync.Admin(broker.address, cluster=cluster))
         for client in (writer, reader, operator):
             client._target._cluster.limits.api_timeout_ms = 100  # not earlier, since a busy machine may delay the start

@@ -89,7 +89,9 @@ def test_a_producer_retries_until_the_block_ends(tmp_path, client):
         assert not sending.done(), sending.result()
         set_cap(10_000_000)
         sending.result()
-        with sync.Consumer(broker.address, group="billing", isolation_level="read_committed") as consumer:
+        with sync.Consumer(
+            broker.address, group="billing", enable_auto_commit=True, isolation_level="read_committed"
+        ) as consumer:
             consumer.subscribe("orders")
             records = []
             consumer.process(records.append, until_end=True)

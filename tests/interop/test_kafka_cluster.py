@@ -95,7 +95,7 @@ def test_nothing_is_lost_when_the_leader_and_coordinator_is_killed(cluster, addr
     values = [b"%d" % number for number in range(20)]
 
     def member(protocol):
-        group = GroupSettings(group_id=protocol, group_protocol=protocol)
+        group = GroupSettings(group_id=protocol, group_protocol=protocol, enable_auto_commit=True)
         return Consumer(
             address, group=group, auto_offset_reset="earliest", isolation_level=IsolationLevel.READ_COMMITTED
         )

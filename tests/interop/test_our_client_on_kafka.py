@@ -172,7 +172,9 @@ def test_a_commit_keeps_the_leader_epoch_and_is_checked_against_the_log(broker: 
         async with Producer(broker.address) as producer:
             await producer.enqueue(topic, b"a")
             await producer.enqueue(topic, b"b")
-        async with Consumer(broker.address, group=topic, auto_offset_reset="earliest") as consumer:
+        async with Consumer(
+            broker.address, group=topic, enable_auto_commit=True, auto_offset_reset="earliest"
+        ) as consumer:
             await consumer.assign([partition])
             assert await consumer.next_record(60_000) is not None
             await consumer.commit()

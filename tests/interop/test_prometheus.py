@@ -38,7 +38,9 @@ def generate_traffic(address, properties, data):
     with Producer(address, cluster=cluster) as producer:
         for _ in range(2):
             producer.send("orders", b"value", timestamp_ms=int(time.time() - 3600) * 1000)
-    with Consumer(address, cluster=cluster, group="late", auto_offset_reset="earliest") as consumer:
+    with Consumer(
+        address, cluster=cluster, group="late", enable_auto_commit=True, auto_offset_reset="earliest"
+    ) as consumer:
         consumer.subscribe("orders")
         consumer.next_record()
     segment = data / "broken-0" / f"{0:020}.log"

@@ -49,7 +49,9 @@ def read_with_ottla(address, kind, count):
     if kind == "share":
         consumer = sync.ShareConsumer(address, group="billing")
     else:
-        consumer = sync.Consumer(address, group=GroupSettings(group_id="billing", group_protocol=kind))
+        consumer = sync.Consumer(
+            address, group=GroupSettings(group_id="billing", group_protocol=kind, enable_auto_commit=True)
+        )
     with consumer:
         consumer.subscribe("orders")
         consumer.process(records.append, until_end=True)

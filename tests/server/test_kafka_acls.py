@@ -32,7 +32,7 @@ def test_alice_has_the_password_and_the_permissions_that_kafka_stored(tmp_path):
     with broker_in_thread(settings) as running:
         with pytest.raises(KafkaError, match="invalid credentials"):
             sync.Admin(running.address, cluster=as_alice("alice-secret"))  # her earlier password
-        with sync.Consumer(running.address, cluster=as_alice("second-secret")) as consumer:
+        with sync.Consumer(running.address, auto_offset_reset="latest", cluster=as_alice("second-secret")) as consumer:
             consumer.assign([TopicPartition("t-one", 0)])
             assert not consumer.next_batch(200)
             consumer.assign([TopicPartition("t-grow", 0)])

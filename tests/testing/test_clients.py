@@ -161,7 +161,7 @@ def with_ottla(broker, request):
     config = broker.client_config("ottla")
     with (
         sync.Producer(**config) as producer,
-        sync.Consumer(group="g", auto_offset_reset="earliest", **config) as consumer,
+        sync.Consumer(group="g", enable_auto_commit=True, auto_offset_reset="earliest", **config) as consumer,
     ):
         producer.send("t", b"x")
         consumer.subscribe("t")

@@ -174,7 +174,9 @@ def test_a_group_forms_on_a_bare_broker_without_time_passing():
     async def scenario():
         async with running_broker(clock=ManualClock()) as running, Producer(running.address) as producer:
             await producer.send_and_wait("t", b"x")
-            async with Consumer(running.address, group="g", auto_offset_reset="earliest") as consumer:
+            async with Consumer(
+                running.address, group="g", enable_auto_commit=True, auto_offset_reset="earliest"
+            ) as consumer:
                 await consumer.subscribe("t")
                 return await consumer.next_record(30_000)
 

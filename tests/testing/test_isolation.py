@@ -30,7 +30,7 @@ def exercise(broker):
     fault = broker.faults.error("Produce", "NOT_ENOUGH_REPLICAS", times=1)
     with sync.Producer(**config) as producer:
         producer.send("t", b"x")
-    with sync.Consumer(**config, group="g", auto_offset_reset="earliest") as consumer:
+    with sync.Consumer(**config, group="g", enable_auto_commit=True) as consumer:
         consumer.subscribe("t")
         assert consumer.next_record(60_000).value == b"x"
         assert consumer.next_record(10) is None

@@ -59,7 +59,7 @@ def aio(broker, group, reset):
 
 @contextmanager
 def ottla(broker, group, reset, protocol):
-    settings = GroupSettings(group_id=group, group_protocol=protocol, heartbeat_interval_ms=50)
+    settings = GroupSettings(group_id=group, group_protocol=protocol, heartbeat_interval_ms=50, enable_auto_commit=True)
     with sync.Consumer(broker.address, group=settings, auto_offset_reset=reset) as consumer:
         consumer.subscribe("t")
         yield lambda: [one.value for one in filter(None, [consumer.next_record(50)])]

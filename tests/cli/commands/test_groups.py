@@ -198,7 +198,7 @@ def test_members_are_shown_with_what_they_read(ottla: Ottla, address: str, proto
     name = f"members-{protocol}"
 
     async def shown() -> tuple[dict[str, object], dict[str, object]]:
-        settings = GroupSettings(group_id=name, group_protocol=protocol)
+        settings = GroupSettings(group_id=name, group_protocol=protocol, enable_auto_commit=True)
         async with Consumer(address, group=settings, auto_offset_reset="earliest") as consumer:
             await consumer.subscribe("shared")
             assert await consumer.next_record(10_000) is not None
@@ -228,7 +228,10 @@ def test_members_are_removed_by_their_static_name_or_all_together(ottla: Ottla, 
     name = f"removed-{protocol}"
 
     async def join() -> None:
-        settings = [GroupSettings(group_id=name, group_protocol=protocol, group_instance_id=one) for one in "abc"]
+        settings = [
+            GroupSettings(group_id=name, group_protocol=protocol, group_instance_id=one, enable_auto_commit=True)
+            for one in "abc"
+        ]
         async with contextlib.AsyncExitStack() as clients, Admin(address) as admin:
             for one in settings:
                 await (await clients.enter_async_context(Consumer(address, group=one))).subscribe("shared")
@@ -334,7 +337,7 @@ def test_a_group_that_has_committed_nothing_has_no_lag(ottla: Ottla, address: st
     """B126: nothing committed is not a lag of 0."""
     commit(address, "blank", p0=1)
     ottla("groups", "forget", "blank", "--partition", "0")
-    settings = GroupSettings(group_id="blank")
+    settings = GroupSettings(group_id="blank", enable_auto_commit=True)
 
     async def shown() -> dict[str, object]:
         async with Consumer(address, group=settings, auto_offset_reset="latest") as consumer:

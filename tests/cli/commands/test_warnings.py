@@ -85,7 +85,7 @@ def test_a_dry_run_predicts_refusals_by_topics_and_groups(ottla, ottla_broker):
     assert ottla("topics trim both --before end --dry-run").code == 0
     ottla("groups reset g --to start --topic prices --topic both")
     assert_predicted(ottla, "topics trim __consumer_offsets --before end", "internal topic")
-    with sync.Consumer(ottla_broker.address, group="g") as consumer:
+    with sync.Consumer(ottla_broker.address, group="g", enable_auto_commit=True) as consumer:
         consumer.subscribe("prices")
         assert consumer.next_batch(60_000)
         assert_predicted(ottla, "groups forget g --topic prices", "GROUP_SUBSCRIBED_TO_TOPIC")

@@ -64,7 +64,7 @@ def test_a_failure_keeps_its_exit_code_if_stderr_is_a_broken_pipe(words: tuple[s
 
 
 def test_characters_that_the_output_encoding_lacks_are_escaped(address: str) -> None:
-    with sync.Consumer(address, group="grüße") as consumer:
+    with sync.Consumer(address, group="grüße", enable_auto_commit=True) as consumer:
         consumer.commit({TopicPartition("t", 0): 0})
     assert b"gr\\xfc\\xdfe" in run("", "groups", "list", "-b", address, PYTHONIOENCODING="ascii").stdout
     assert b'"gr\\u00fc\\u00dfe"' in run("", "groups", "list", "--json", "-b", address, PYTHONIOENCODING="ascii").stdout

@@ -39,7 +39,7 @@ def partition(address):
 @pytest.fixture(params=[None, int])
 def consumer(request, address, partition, monkeypatch):
     monkeypatch.setattr(loan, "LOAN_SECONDS", 1000)
-    group = GroupSettings(group_id=uuid.uuid4().hex, auto_commit_interval_ms=1)
+    group = GroupSettings(group_id=uuid.uuid4().hex, auto_commit_interval_ms=1, enable_auto_commit=True)
     fetch = FetchSettings(auto_offset_reset="earliest", fetch_max_wait_ms=5)
     with sync.Consumer(address, group=group, settings=fetch, value_deserializer=request.param) as opened:
         opened.assign([partition])
@@ -57,11 +57,11 @@ def test_few_polls_cross_threads(consumer, monkeypatch):
 def test_closing_does_not_commit_a_lent_record_that_another_thread_still_holds(address, partition, monkeypatch):
     monkeypatch.setattr(loan, "LOAN_SECONDS", 1000)
     group = uuid.uuid4().hex
-    with ThreadPoolExecutor(1) as other, sync.Consumer(address, group=group, auto_offset_reset="earliest") as consumer:
+    with ThreadPoolExecutor(1) as other, sync.Consumer(address, group=group, enable_auto_commit=True) as consumer:
         consumer.assign([partition])
         consumer.next_record()
         held = other.submit(consumer.next_record).result()
-    with sync.Consumer(address, group=group) as successor:
+    with sync.Consumer(address, group=group, enable_auto_commit=True) as successor:
         successor.assign([partition])
         assert successor.next_record().offset == held.offset == 1
 
@@ -91,8 +91,10 @@ def test_loans_outlast_slow_thread_switches(address, partition, monkeypatch):
 
 def test_a_rebalance_ends_a_long_loan(address, partition, monkeypatch):
     monkeypatch.setattr(loan, "LOAN_SECONDS", 1000)
-    group = GroupSettings(group_id=uuid.uuid4().hex, group_protocol="classic", heartbeat_interval_ms=20)
-    with sync.Consumer(address, group=group, auto_offset_reset="earliest") as consumer:
+    group = GroupSettings(
+        group_id=uuid.uuid4().hex, group_protocol="classic", heartbeat_interval_ms=20, enable_auto_commit=True
+    )
+    with sync.Consumer(address, group=group, enable_auto_commit=True) as consumer:
         consumer.subscribe(partition.topic)
         assert consumer.next_record(60_000).offset == 0
         assert consumer._loan.rows

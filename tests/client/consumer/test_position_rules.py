@@ -75,10 +75,10 @@ def test_the_stable_lag_ends_at_the_last_stable_offset_if_there_is_one(state, hi
     assert (state.lag, state.stable_lag) == lags
 
 
-def test_a_seek_after_assign_is_not_warned_of(caplog):
+def test_a_pause_after_assign_is_not_warned_of(caplog):
     subscription = Subscription()
     subscription.assign([T0])
-    subscription.chosen_to("seek", [])
+    subscription.chosen_to_pause([])
     assert not caplog.messages
 
 

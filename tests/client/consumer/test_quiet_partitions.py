@@ -24,7 +24,7 @@ CHECK_SECONDS = 600
 
 @asynccontextmanager
 async def worker(script, call, *, assigns=False, until_end=False):
-    group = GroupSettings(group_id="g", group_protocol="consumer")
+    group = GroupSettings(group_id="g", group_protocol="consumer", enable_auto_commit=True)
     settings = FetchSettings(fetch_max_wait_ms=20_000, isolation_level="read_committed")
     async with (
         Producer(PLAIN_ADDRESS, settings=ProducerSettings(transactional_id="stage"), clock=script.loop) as producer,

@@ -36,7 +36,7 @@ def elect_unclean(cluster, kept, new):
 
 
 def group_consumer(reset="earliest"):
-    return Consumer(BOOTSTRAP, group="g", auto_offset_reset=reset, cluster=settings())
+    return Consumer(BOOTSTRAP, group="g", enable_auto_commit=True, auto_offset_reset=reset, cluster=settings())
 
 
 async def read_to_end(consumer):

@@ -242,7 +242,7 @@ def run(program, start):
     cluster.fill(0, *[b"v"] * 5)
 
     async def work():
-        consumer = Consumer(BOOTSTRAP, group="g", auto_offset_reset="earliest")
+        consumer = Consumer(BOOTSTRAP, group="g", enable_auto_commit=True, auto_offset_reset="earliest")
         await getattr(consumer, start)(TOPIC)
         await program(consumer)
         await consumer.close()
@@ -256,7 +256,7 @@ def test_close_gives_up_on_a_silent_coordinator_and_says_so(caplog):
     cluster.fill(0, *[b"v"] * 5)
 
     async def work():
-        async with Consumer(BOOTSTRAP, group="g", auto_offset_reset="earliest") as consumer:
+        async with Consumer(BOOTSTRAP, group="g", enable_auto_commit=True, auto_offset_reset="earliest") as consumer:
             await consumer.subscribe(TOPIC)
             await read(consumer)
             cluster.reply(ApiKey.OFFSET_COMMIT, *[silence] * 10)
@@ -382,7 +382,7 @@ def handler_that_deletes_its_arguments(consumer):
     ],
 )
 def test_a_blocking_program(address, topic, caplog, program, offset):
-    with sync.Consumer(address, group=topic, auto_offset_reset="earliest") as consumer:
+    with sync.Consumer(address, group=topic, enable_auto_commit=True, auto_offset_reset="earliest") as consumer:
         consumer.subscribe(topic)
         program(consumer)
         assert committed(address, topic) == offset

@@ -6,6 +6,7 @@ import pytest
 
 from ottla.client import Consumer, GroupSettings, OffsetAndMetadata, RebalanceListener, TopicPartition
 from ottla.client.consumer.consumer import core_of
+from ottla.client.errors import NotAssigned
 from ottla.client.group import offsets
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.errors import (
@@ -34,7 +35,7 @@ def cluster():
 
 
 def a_member(**group):
-    group = GroupSettings(**{"group_id": "g", "group_protocol": "classic", **group})
+    group = GroupSettings(**{"enable_auto_commit": True} | {"group_id": "g", "group_protocol": "classic", **group})
     return Consumer(BOOTSTRAP, group=group, auto_offset_reset="earliest", cluster=settings())
 
 
@@ -403,17 +404,29 @@ def test_a_member_whose_tasks_were_cancelled_stops_reading_but_commits_at_its_cl
     [
         Consumer.seek_to_beginning,
         Consumer.seek_to_end,
-        Consumer.pause,
         lambda consumer: consumer.seek_to_time(1_700_000_000_000),
         lambda consumer: consumer.seek_to_beginning(consumer.assignment),
     ],
 )
-def test_a_seek_or_pause_before_the_assignment_warns_once(cluster, caplog, call):
+def test_a_seek_before_the_assignment_raises(cluster, call):
+    async def work():
+        async with a_member() as consumer:
+            with pytest.raises(NotAssigned, match="after assign"):
+                call(consumer)
+            await consumer.subscribe(TOPIC)
+            for _ in range(2):
+                with pytest.raises(NotAssigned, match="on_assigned"):
+                    call(consumer)
+
+    cluster.run(work)
+
+
+def test_a_pause_before_the_assignment_warns_once(cluster, caplog):
     async def work():
         async with a_member() as consumer:
             await consumer.subscribe(TOPIC)
-            call(consumer)
-            call(consumer)
+            consumer.pause()
+            consumer.pause()
 
     cluster.run(work)
     (warning,) = caplog.messages

@@ -31,7 +31,12 @@ def cluster():
 
 
 def consumer_of(reset="earliest", **group):
-    return Consumer(BOOTSTRAP, group=GroupSettings(group_id="g", **group), auto_offset_reset=reset, cluster=settings())
+    return Consumer(
+        BOOTSTRAP,
+        group=GroupSettings(group_id="g", **{"enable_auto_commit": True} | group),
+        auto_offset_reset=reset,
+        cluster=settings(),
+    )
 
 
 def scripted(cluster, work, **options):

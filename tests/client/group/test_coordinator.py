@@ -127,7 +127,7 @@ def test_a_commit_carries_the_leader_epoch_of_what_was_read() -> None:
     scripted.fill(0, b"a", b"b")
 
     async def work() -> None:
-        async with Consumer(BOOTSTRAP, group="g", auto_offset_reset="earliest", cluster=settings()) as consumer:
+        async with Consumer(BOOTSTRAP, group="g", enable_auto_commit=False, cluster=settings()) as consumer:
             await consumer.assign([T0])
             await consumer.next_record(1000)
             await consumer.next_record(1000)

@@ -12,7 +12,11 @@ from tests.simulation.applications.scripted import staged
 
 
 def member(**settings):
-    return Consumer(PLAIN_ADDRESS, group=GroupSettings(group_id="g", **settings), auto_offset_reset="earliest")
+    return Consumer(
+        PLAIN_ADDRESS,
+        group=GroupSettings(group_id="g", **{"enable_auto_commit": True} | settings),
+        auto_offset_reset="earliest",
+    )
 
 
 @staged
@@ -81,7 +85,8 @@ async def test_a_share_consumer_names_a_topic_that_does_not_exist(script):
 @pytest.mark.parametrize("kind", [Consumer, ShareConsumer])
 @staged
 async def test_a_consumer_that_creates_its_topic_does_not_warn_of_it(script, kind):
-    async with kind(PLAIN_ADDRESS, group="g", cluster=ClusterSettings(allow_auto_create_topics=True)) as consumer:
+    group = GroupSettings(group_id="g", enable_auto_commit=True) if kind is Consumer else "g"
+    async with kind(PLAIN_ADDRESS, group=group, cluster=ClusterSettings(allow_auto_create_topics=True)) as consumer:
         await consumer.subscribe("new")
         assert await consumer.next_record(5_000) is None
     assert script.warnings == []

@@ -47,7 +47,7 @@ def group(protocol: str, **said: Any) -> GroupSettings:
         session_timeout_ms=700,
         heartbeat_interval_ms=50,
         max_poll_interval_ms=said.pop("max_poll_interval_ms", 5000),
-        **said,
+        **{"enable_auto_commit": True} | said,
     )
 
 
@@ -277,7 +277,7 @@ def test_commits_without_a_membership() -> None:
 
     async def work(address: str) -> None:
         await send(address, 0, 4)
-        async with Consumer(address, group="g", auto_offset_reset="earliest") as consumer:
+        async with Consumer(address, group="g", enable_auto_commit=True, auto_offset_reset="earliest") as consumer:
             await consumer.assign_topics("t")
             assert await consumer.next_record(5000) is not None
             await consumer.commit({TopicPartition("t", 0): 3})
@@ -349,7 +349,9 @@ def test_scripts_without_a_loop_read_in_groups() -> None:
         admin.create_topic("t", partitions=PARTITIONS)
         with sync.Producer(running.address) as producer:
             producer.send("t", "value", partition=0)
-        with sync.Consumer(running.address, group="g", auto_offset_reset="earliest") as consumer:
+        with sync.Consumer(
+            running.address, group="g", enable_auto_commit=True, auto_offset_reset="earliest"
+        ) as consumer:
             consumer.subscribe("t")
             record = consumer.next_record(10_000)
             assert record is not None and record.value == b"value"
@@ -379,7 +381,7 @@ def test_without_a_committed_offset_and_a_default_reading_fails() -> None:
 )
 def test_wrong_settings_are_refused(said: dict[str, Any]) -> None:
     with pytest.raises(ValueError):
-        GroupSettings(group_id="g", **said)
+        GroupSettings(group_id="g", **{"enable_auto_commit": True} | said)
 
 
 def test_a_consumer_without_a_group_cannot_subscribe() -> None:

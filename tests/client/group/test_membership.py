@@ -340,7 +340,9 @@ def test_a_static_member_that_missed_a_generation_has_lost_its_partitions(cluste
     journal = RecordingListener()
 
     async def work() -> None:
-        group = GroupSettings(group_id="g", group_instance_id="a", assignors=["cooperative-sticky"])
+        group = GroupSettings(
+            group_id="g", group_instance_id="a", assignors=["cooperative-sticky"], enable_auto_commit=True
+        )
         async with Consumer(BOOTSTRAP, group=group, auto_offset_reset="earliest", cluster=settings()) as consumer:
             await consumer.subscribe(TOPIC, listener=journal)
             await values(consumer, 2)

@@ -8,6 +8,7 @@ import pytest
 from ottla.client import Consumer, GroupSettings, RebalanceListener
 from ottla.client.admin.groups import Groups
 from ottla.client.consumer.consumer import core_of
+from ottla.client.errors import NotAssigned
 from ottla.client.group.gate import PollGate
 from ottla.errors import (
     CoordinatorLoadInProgress,
@@ -73,7 +74,7 @@ def as_member(cluster, work, listener=None, reset="earliest", **group):
     """Subscribe, run `work(consumer)` and close the consumer."""
 
     async def run():
-        options = GroupSettings(group_id="g", **group)
+        options = GroupSettings(group_id="g", **{"enable_auto_commit": True} | group)
         async with Consumer(BOOTSTRAP, group=options, auto_offset_reset=reset, cluster=settings()) as consumer:
             await consumer.subscribe(TOPIC, listener=listener)
             await work(consumer)
@@ -101,7 +102,7 @@ def test_an_assign_that_a_subscribe_overtakes_is_refused(cluster):
     as_member(cluster, work)
 
 
-def test_a_new_subscription_first_commits_revokes_and_leaves(cluster, caplog):
+def test_a_new_subscription_first_commits_revokes_and_leaves(cluster):
     events = Events()
 
     async def work(consumer):
@@ -109,8 +110,8 @@ def test_a_new_subscription_first_commits_revokes_and_leaves(cluster, caplog):
         await consumer.subscribe([TOPIC, "other"])
         assert (cluster.committed[0][0], events.seen[-1]) == (2, ("revoked", [0]))
         assert len(cluster.sent(LeaveGroupRequest)) == 1
-        consumer.seek_to_beginning()
-        assert "has no effect" in caplog.text
+        with pytest.raises(NotAssigned):
+            consumer.seek_to_beginning()
         assert await values(consumer, 1) == [b"c"]
 
     as_member(cluster, work, events)
@@ -279,7 +280,7 @@ def test_a_second_rejected_commit_does_not_end_the_next_membership(cluster, capl
 )
 def test_an_invalid_group_setting_is_named(wrong, message):
     with pytest.raises(ValueError, match=message):
-        GroupSettings(group_id="g", **wrong)
+        GroupSettings(group_id="g", **{"enable_auto_commit": True} | wrong)
 
 
 @pytest.mark.parametrize(("state", "assignment"), [("PreparingRebalance", [T0]), ("Stable", [])])
@@ -560,7 +561,13 @@ def test_a_pattern_starts_a_rebalance_only_when_another_public_topic_matches(clu
         cluster.reply(ApiKey.METADATA, *[respond] * 100)
 
     async def work():
-        async with Consumer(BOOTSTRAP, group="g", cluster=settings(metadata_max_age_ms=2000)) as consumer:
+        async with Consumer(
+            BOOTSTRAP,
+            group="g",
+            enable_auto_commit=True,
+            auto_offset_reset="latest",
+            cluster=settings(metadata_max_age_ms=2000),
+        ) as consumer:
             await consumer.subscribe(pattern=".*")
             with_topic("internal", is_internal=True)
             await consumer.next_record(5000)

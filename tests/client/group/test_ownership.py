@@ -405,7 +405,10 @@ async def test_a_rejected_commit_ends_the_membership_before_the_next_heartbeat(s
 @staged
 async def test_fetching_resumes_when_a_partition_with_a_full_buffer_is_revoked(script, full):
     await script.fill("t", 0, partitions=2)
-    group, settings = GroupSettings(group_id="g", group_protocol="consumer"), FetchSettings(max_partition_fetch_bytes=1)
+    group, settings = (
+        GroupSettings(group_id="g", group_protocol="consumer", enable_auto_commit=True),
+        FetchSettings(max_partition_fetch_bytes=1),
+    )
     async with Consumer(PLAIN_ADDRESS, group=group, settings=settings) as owner, script.consumer("consumer") as joiner:
         await owner.subscribe("t")
         assert await owner.next_record(5000) is None

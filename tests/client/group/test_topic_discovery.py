@@ -58,7 +58,7 @@ def test_a_topic_that_is_known_only_by_its_id_is_looked_up_before_the_next_heart
     cluster.reply(ApiKey.METADATA, without_topics_until_the_join)
 
     async def work():
-        group = GroupSettings(group_id="g", group_protocol="consumer")
+        group = GroupSettings(group_id="g", group_protocol="consumer", enable_auto_commit=True)
         async with Consumer(BOOTSTRAP, group=group, auto_offset_reset="earliest") as consumer:
             await consumer.subscribe(pattern="t")
             assert await consumer.next_record(HEARTBEAT_MS // 2) is not None
@@ -71,7 +71,9 @@ def test_a_classic_member_refreshes_its_metadata_before_it_takes_new_partitions(
     cluster = GroupCluster()
 
     async def work():
-        async with Consumer(BOOTSTRAP, group=GroupSettings(group_id="g", group_protocol="classic")) as consumer:
+        async with Consumer(
+            BOOTSTRAP, group=GroupSettings(group_id="g", group_protocol="classic", enable_auto_commit=True)
+        ) as consumer:
             await consumer.subscribe("t")
             await consumer.next_record(1000)
 

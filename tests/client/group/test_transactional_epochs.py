@@ -23,7 +23,7 @@ async def test_a_plain_offset_gets_the_epoch_of_its_record(script, case, leader_
     address = network.bootstrap(PLAIN_PORT)
     async with (
         Producer(address, settings=ProducerSettings(transactional_id="copier"), clock=script.loop) as producer,
-        Consumer(address, group="g", auto_offset_reset="earliest") as consumer,
+        Consumer(address, group="g", enable_auto_commit=True, auto_offset_reset="earliest") as consumer,
         producer.transaction(),
     ):
         await producer.send_and_wait(STEADY, b"1", partition=0)
@@ -35,5 +35,5 @@ async def test_a_plain_offset_gets_the_epoch_of_its_record(script, case, leader_
             group = group._replace(group_id="g")
         await producer.send_offsets_to_transaction({partition: record.offset + 1}, group)
         assert pickle.loads(pickle.dumps(group)) == group == ("g", group.member)
-    async with Consumer(address, group="g") as successor:
+    async with Consumer(address, group="g", enable_auto_commit=True) as successor:
         assert (await successor.committed(partition))[partition].leader_epoch == leader_epoch

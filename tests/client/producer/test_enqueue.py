@@ -213,7 +213,8 @@ def test_an_exception_is_not_replaced_and_the_records_are_delivered(broker, capl
 @pytest.mark.parametrize("name", ["Admin", "Consumer", "Producer", "ShareConsumer"])
 def test_a_dropped_client_is_closed(broker, name):
     def use():
-        client = getattr(sync, name)(broker.address, **({"group": "g"} if "Consumer" in name else {}))
+        options = {"Consumer": {"group": "g", "enable_auto_commit": True}, "ShareConsumer": {"group": "g"}}
+        client = getattr(sync, name)(broker.address, **options.get(name, {}))
         if name == "Producer":
             client.enqueue("t", b"kept")
         elif name != "Admin":

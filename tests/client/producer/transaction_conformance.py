@@ -140,7 +140,9 @@ class TransactionConformance:
                 producer.begin_transaction()
                 producer.send_offsets_to_transaction({partition: record.offset + 1}, consumer.group_metadata())
                 with (
-                    sync.Consumer(address, group=name, cluster=ClusterSettings(api_timeout_ms=0)) as other,
+                    sync.Consumer(
+                        address, group=name, enable_auto_commit=True, cluster=ClusterSettings(api_timeout_ms=0)
+                    ) as other,
                     pytest.raises(UnstableOffsetCommit),
                 ):
                     other.committed(partition)

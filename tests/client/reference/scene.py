@@ -124,7 +124,7 @@ class Scene(AsyncExitStack):
         settings = {"group_id": self.name, "group_protocol": self._protocol, "heartbeat_interval_ms": 20, **settings}
         return await self._open(
             "Consumer",
-            group=GroupSettings(**settings) if group else None,
+            group=GroupSettings(**{"enable_auto_commit": True} | settings) if group else None,
             settings=FetchSettings(**{"auto_offset_reset": reset, "fetch_max_wait_ms": 20, **(fetch or {})}),
             cluster=ClusterSettings(**{"retry_backoff_ms": 10, **(cluster or {})}),
             value_deserializer=decode,

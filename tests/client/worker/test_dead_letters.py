@@ -223,7 +223,7 @@ async def test_a_member_follows_a_rebalance_and_stops_while_it_waits_for_the_reg
 
     await fill(script, distinct(2), partitions=2)
     consumer, times = member(value_deserializer=Down()), []
-    async with processing(consumer, Handler(), on_error=POLICY), member() as other:
+    async with processing(consumer, Handler(), on_error=POLICY), member(enable_auto_commit=True) as other:
         while len(times) < 10:
             await asyncio.sleep(1)
         await other.subscribe("t")

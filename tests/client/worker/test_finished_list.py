@@ -174,7 +174,7 @@ async def test_a_second_call_skips_what_the_first_has_finished(script):
 async def test_a_member_that_polls_gets_every_record_and_voids_the_list_by_moving(script, polls):
     await fill(script, distinct(6))
     await leave_unfinished(member())
-    async with member() as consumer:
+    async with member(enable_auto_commit=True) as consumer:
         await consumer.assign([T0])
         assert [(await consumer.next_record()).offset for _ in range(2 * polls)] == [1, 2][: 2 * polls]
         await consumer.commit()

@@ -250,7 +250,7 @@ async def test_lag_grows_while_a_partition_is_not_fetched(script, limit, isolati
 @staged
 async def test_status_shows_that_no_broker_responds(script):
     await fill(script, distinct(1))
-    async with member() as joining, member() as assigned:
+    async with member() as joining, member(enable_auto_commit=True) as assigned:
         await assigned.assign([T0])
         await assigned.next_record()
         await script.world.machine.stop()

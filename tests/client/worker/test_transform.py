@@ -69,7 +69,7 @@ class Copier(Handler):
 
 def new_consumer(protocol="eager", **options):
     group = GroupSettings(group_id="g", **PROTOCOL_SETTINGS[protocol])
-    options = {"auto_offset_reset": "earliest", "isolation_level": "read_committed", "group": group} | options
+    options = {"group": group} | options
     return Consumer(PLAIN_ADDRESS, **options)
 
 
@@ -654,7 +654,8 @@ def test_a_producer_of_another_cluster_is_refused():
 @staged
 async def test_a_missing_setting_is_named(script, setting):
     producer = Producer(PLAIN_ADDRESS) if setting == "transactional_id" else new_producer(script)
-    async with producer, new_consumer(**{} if setting == "transactional_id" else {setting: None}) as consumer:
+    options = {"isolation_level": {"isolation_level": "read_uncommitted"}, "group": {"group": None}}
+    async with producer, new_consumer(**options.get(setting, {})) as consumer:
         with pytest.raises(ValueError, match=setting):
             await consumer.transform(Copier(), producer)
 
@@ -834,7 +835,7 @@ async def test_finished_outputs_are_kept_if_a_rebalance_gives_their_partition_ba
     handler = Copier(seconds=dict.fromkeys(range(40), 1), errors={50: BadOrder()})
     async with transforming(script, handler, concurrency=30, on_error=DeadLetters("out", bad=BadOrder)):
         for _ in range(arrivals):
-            async with new_consumer() as other:
+            async with new_consumer(enable_auto_commit=True) as other:
                 await other.subscribe("idle")
                 await other.next_record(6000)
         assert 0 < (await committed())[-1] < 40

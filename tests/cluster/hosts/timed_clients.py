@@ -60,7 +60,12 @@ async def ottla_producer(name, topic, settings):
 
 async def ottla_consumer(name, topic, settings):
     properties = ClientProperties(settings)
-    consumer = Consumer(properties.bootstrap, cluster=properties.cluster_settings(), group=properties.group_settings())
+    consumer = Consumer(
+        properties.bootstrap,
+        cluster=properties.cluster_settings(),
+        group=properties.group_settings(),
+        enable_auto_commit=True,
+    )
     async with consumer:
         await consumer.subscribe(topic)
         async for record in consumer:

@@ -107,7 +107,7 @@ def test_group_lag_members_reset_and_deletion(page, console, admin, producer, to
     group, partition = f"../{HTML}?#&%2F", TopicPartition(topic, 0)
     for _ in range(10):
         producer.send(topic, b"x", timestamp_ms=int(time.time() - 7200) * 1000)
-    with Consumer(console.address, group=group, auto_offset_reset="earliest") as consumer:
+    with Consumer(console.address, group=group, enable_auto_commit=True) as consumer:
         consumer.subscribe(topic)
         consumer.next_record()
         consumer.commit()

@@ -118,7 +118,9 @@ def test_another_client_shares_the_group(kafka, topic, protocol, tmp_path):
 def test_a_member_of_the_consumer_protocol_learns_its_session_timeout(kafka, topic):
     with sync.Admin(kafka.address) as admin:
         admin.create_topic(topic)
-    with sync.Consumer(kafka.address, group=GroupSettings(group_id=topic, group_protocol="consumer")) as consumer:
+    with sync.Consumer(
+        kafka.address, group=GroupSettings(group_id=topic, group_protocol="consumer", enable_auto_commit=True)
+    ) as consumer:
         consumer.subscribe(topic)
         consumer.process(print, until_end=True)
         wait_until(lambda: core_of(consumer._target).group.membership._session_ms == SESSION_MS, seconds=10)

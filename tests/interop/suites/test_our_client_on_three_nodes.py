@@ -162,8 +162,8 @@ def test_no_record_is_lost_skipped_or_stored_twice_while_nodes_fail(cluster, tmp
     history, output = History(), tmp_path / "consumed"
     readers = {
         "assigned": (None, "rack-3"),
-        "classic": (GroupSettings(group_id="classic"), ""),
-        "consumer": (GroupSettings(group_id="consumer", group_protocol="consumer"), "rack-2"),
+        "classic": (GroupSettings(group_id="classic", enable_auto_commit=True), ""),
+        "consumer": (GroupSettings(group_id="consumer", group_protocol="consumer", enable_auto_commit=True), "rack-2"),
     }
 
     async def start_readers(stack, tasks):
@@ -213,7 +213,9 @@ def test_process_finishes_each_key_in_order_while_members_change_and_a_node_cras
     partitions = [TopicPartition("jobs", number) for number in range(3)]
 
     def member(kind, protocol):
-        group = GroupSettings(group_id=f"jobs-{protocol}", group_protocol=protocol, auto_commit_interval_ms=500)
+        group = GroupSettings(
+            group_id=f"jobs-{protocol}", group_protocol=protocol, auto_commit_interval_ms=500, enable_auto_commit=True
+        )
         return kind(cluster.address, group=group, auto_offset_reset="earliest")
 
     async def in_tasks(consumer, done):

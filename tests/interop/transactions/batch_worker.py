@@ -58,7 +58,11 @@ def main(address, database, role, name, protocol, client):
             await work(consumer, producer, handle)
 
     group = GroupSettings(
-        group_id=role, group_protocol=protocol, session_timeout_ms=SESSION_SECONDS * 1000, heartbeat_interval_ms=500
+        group_id=role,
+        group_protocol=protocol,
+        session_timeout_ms=SESSION_SECONDS * 1000,
+        heartbeat_interval_ms=500,
+        enable_auto_commit=True,
     )
     reading = {
         "group": group,

@@ -36,7 +36,11 @@ def main(address, source, target, transactional_id, protocol, client):
             await consumer.transform(handle, producer, **options)
 
     group = GroupSettings(
-        group_id=target, group_protocol=protocol, session_timeout_ms=SESSION_SECONDS * 1000, heartbeat_interval_ms=500
+        group_id=target,
+        group_protocol=protocol,
+        session_timeout_ms=SESSION_SECONDS * 1000,
+        heartbeat_interval_ms=500,
+        enable_auto_commit=True,
     )
     reading = {
         "group": group,

@@ -32,7 +32,7 @@ class Script(Application):
         self, protocol, *, reset="earliest", address=PLAIN_ADDRESS, cluster=None, isolation_level=None, **settings
     ):
         """Return a consumer of group `g`, with default settings."""
-        group = GroupSettings(group_id="g", **PROTOCOLS[protocol], **settings)
+        group = GroupSettings(group_id="g", **PROTOCOLS[protocol], **{"enable_auto_commit": True} | settings)
         return Consumer(address, group=group, auto_offset_reset=reset, cluster=cluster, isolation_level=isolation_level)
 
 

@@ -64,6 +64,8 @@ class Commits:
     ) -> None:
         self._cluster = link.cluster
         self._settings = settings
+        self._is_manual = settings.enable_auto_commit is False
+        """Whether the program has turned auto-commit off. Without a choice, only a worker can move the positions."""
         self._subscription = subscription
         self._gate = gate
         self._member = member
@@ -124,13 +126,13 @@ class Commits:
 
     @property
     def _is_auto_commit_enabled(self) -> bool:
-        return self._settings.enable_auto_commit or self._positions.progress is not None
+        return not self._is_manual or self._positions.progress is not None
 
     def follow(self, progress: HandlerProgress | None) -> None:
         """Commit automatically what `progress` has finished, or with None return to the positions and the settings."""
         self._hold_back.reset()
         self._positions.follow(progress)
-        if not self._settings.enable_auto_commit:
+        if self._is_manual:
             if self._timer is not None:
                 self._timer.cancel()
                 self._timer = None
@@ -168,8 +170,8 @@ class Commits:
 
     def leave_to_transactions(self) -> None:
         """Stop auto-committing assigned partitions. Raises `ValueError` for a member that auto-commits."""
-        if self._sender.is_subscribed and self._settings.enable_auto_commit:
-            raise ValueError("committing offsets in a transaction requires GroupSettings(enable_auto_commit=False)")
+        if self._sender.is_subscribed and not self._is_manual:
+            raise ValueError("committing offsets in a transaction requires enable_auto_commit=False")
         self._keeps_own_offsets = True
 
     def metadata(self) -> GroupMetadataWithEpochs:

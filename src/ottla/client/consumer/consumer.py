@@ -74,6 +74,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         key_deserializer: Converts the keys of single records. Batches always hold bytes.
         value_deserializer: The same for values.
         group: A group id or `GroupSettings`. Required to subscribe or commit.
+        enable_auto_commit: Overrides the value in `group`. A loop in a group must choose: True if each record is
+            finished before the next is read, or False to call `commit`. `process` and `transform` need no choice.
         cluster: Connection and retry settings.
         clock: The time source for `by_duration` resets.
         on_retry: Called on the event loop with the error of each partition fetch that will be retried.
@@ -92,6 +94,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         key_deserializer: Deserializer[ReadKeyT] | PreparedDeserializer[ReadKeyT] | None = None,
         value_deserializer: Deserializer[ReadValueT] | PreparedDeserializer[ReadValueT] | None = None,
         group: GroupSettings | str | None = None,
+        enable_auto_commit: bool | None = None,
         cluster: ClusterSettings | None = None,
         clock: Clock | None = None,
         on_retry: Callable[[KafkaError], object] | None = None,
@@ -101,7 +104,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             _with_overrides(settings or FetchSettings(), auto_offset_reset, isolation_level),
             key_deserializer=key_deserializer,
             value_deserializer=value_deserializer,
-            group=group,
+            group=_group_settings(group, enable_auto_commit),
             cluster=cluster,
             clock=clock,
             on_retry=on_retry,
@@ -314,7 +317,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             *partitions: Partitions, or lists of them; all if there is no argument.
 
         Raises:
-            NotAssigned: A partition is not assigned.
+            NotAssigned: A partition is not assigned, or none has been assigned yet.
         """
         self._core.seek_to_time(partitions, EARLIEST_TIMESTAMP)
 
@@ -328,7 +331,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             *partitions: Partitions, or lists of them; all if there is no argument.
 
         Raises:
-            NotAssigned: A partition is not assigned.
+            NotAssigned: A partition is not assigned, or none has been assigned yet.
         """
         self._core.seek_to_time(partitions, LATEST_TIMESTAMP)
 
@@ -342,7 +345,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             *partitions: Partitions, or lists of them; all if there is no argument.
 
         Raises:
-            NotAssigned: A partition is not assigned.
+            NotAssigned: A partition is not assigned, or none has been assigned yet.
         """
         warn_of_doubtful_time([timestamp_ms])
         self._core.seek_to_time(partitions, timestamp_ms)
@@ -735,6 +738,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             NotAssigned: There is no assignment or subscription.
             ClientClosed: The consumer is closed.
+            ValueError: The consumer has a group, and the program has not chosen `enable_auto_commit`.
             KafkaError: A partition failed permanently or for `api_timeout_ms`. The consumer stays usable; after
                 `CorruptMessage`, seek past the batch.
         """
@@ -858,6 +862,13 @@ def core_of(consumer: Consumer) -> ConsumerCore:
 def running_call_of(consumer: Consumer) -> ConsumerCalls:
     """Return the object through which the blocking consumer runs and stops its handlers."""
     return consumer._running_call
+
+
+def _group_settings(group: GroupSettings | str | None, enable_auto_commit: bool | None) -> GroupSettings | None:
+    settings = GroupSettings(group_id=group) if isinstance(group, str) else group
+    if settings is None or enable_auto_commit is None:
+        return settings
+    return replace(settings, enable_auto_commit=enable_auto_commit)
 
 
 def _with_overrides(

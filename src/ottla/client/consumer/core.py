@@ -44,7 +44,7 @@ from ottla.client.consumer.fetcher import Fetcher
 from ottla.client.consumer.poller import Poller, check_position
 from ottla.client.consumer.progress import PollTracker, ProgressTracker
 from ottla.client.consumer.subscription import NO_FINISHED_LIST, PartitionState, Subscription
-from ottla.client.errors import ClientClosed
+from ottla.client.errors import ClientClosed, NotAssigned
 from ottla.client.group.membership import GroupSettings, RebalanceListener
 from ottla.client.group.offsets import OffsetAndMetadata, topic_id_of
 from ottla.client.network.cluster import Cluster
@@ -69,7 +69,7 @@ class ConsumerCore:
         *,
         key_deserializer: Deserializer[Any] | PreparedDeserializer[Any] | None,
         value_deserializer: Deserializer[Any] | PreparedDeserializer[Any] | None,
-        group: GroupSettings | str | None,
+        group: GroupSettings | None,
         cluster: ClusterSettings | None,
         clock: Clock | None,
         on_retry: Callable[[KafkaError], object] | None,
@@ -98,7 +98,7 @@ class ConsumerCore:
             self._buffer, kick=self.fetcher.on_drained, key_deserializer=plain_key, value_deserializer=plain_value
         )
 
-        self.group_settings = GroupSettings(group_id=group) if isinstance(group, str) else group
+        self.group_settings = group
         self.poller = Poller(
             self.cluster,
             self.subscription,
@@ -107,9 +107,12 @@ class ConsumerCore:
             self.collector,
             preparations,
             needs_positions=settings.auto_offset_reset == NO_RESET,
+            lacks_commit_choice=group is not None and group.enable_auto_commit is None,
         )
         self.progress: ProgressTracker = PollTracker()
         """Knows how far the application has got. A worker takes this place for as long as it runs."""
+        self._has_had_partitions = False
+        """False until a subscription brings a partition, or the application assigns. A seek would be lost before."""
 
     # ---- closing
 
@@ -204,6 +207,7 @@ class ConsumerCore:
             if start_ms is not None:  # under `auto_offset_reset="none"`, the application must seek
                 for state in added:
                     state.seek_to_time(start_ms)
+        self._has_had_partitions = True
         self.fetcher.kick_soon()
 
     async def subscribe(self, topics: Sequence[Topics], pattern: str | None, listener: RebalanceListener) -> None:
@@ -214,6 +218,7 @@ class ConsumerCore:
         self.poller.unread_unfinished(sys.exception())
         self.poller.subscriber = asyncio.current_task()
         await group.subscribe(names, pattern, listener)
+        self._has_had_partitions = bool(self.subscription.states)
 
     async def unsubscribe(self) -> None:
         """Give up all partitions, whether the group or the application has chosen them."""
@@ -223,6 +228,7 @@ class ConsumerCore:
         if self.group is not None:
             await self.group.unsubscribe()
         self._set_assignment([])
+        self._has_had_partitions = False
 
     def _reject_handler(self) -> None:
         """Raise `RuntimeError` in a handler. Giving a partition up waits for its handlers, which would never end."""
@@ -236,6 +242,7 @@ class ConsumerCore:
         removed = [state for partition, state in self.subscription.states.items() if partition not in kept]
         self.progress.drop(removed)
         added = self.subscription.assign(wanted)
+        self._has_had_partitions |= bool(added)
         for state in removed:
             self.collector.forget(state)
         self._buffer.wake()
@@ -294,7 +301,13 @@ class ConsumerCore:
     def seek_to_time(self, partitions: Sequence[Partitions], timestamp_ms: int) -> None:
         """Clear the positions of some partitions. The fetcher then looks up the offsets for the timestamp."""
         self.cluster.check_loop()
-        states = self.subscription.chosen_to("seek", partitions)
+        states = self.subscription.chosen(partitions)
+        is_in_listener = self.group is not None and self.group.is_notifying  # it may have been given no partition
+        if not states and not self._has_had_partitions and not is_in_listener:
+            raise NotAssigned(
+                "cannot seek, because no partition is assigned yet; seek after assign or assign_topics, "
+                "or after subscribe in the on_assigned method of a RebalanceListener"
+            )
         self._prepare_seek(states)
         for state in states:
             state.seek_to_time(timestamp_ms)
@@ -325,7 +338,7 @@ class ConsumerCore:
     # ---- pausing
 
     def pause(self, partitions: Sequence[Partitions]) -> None:
-        for state in self.subscription.chosen_to("pause", partitions):
+        for state in self.subscription.chosen_to_pause(partitions):
             state.is_paused = True
             self.collector.park(state)
             self.progress.pause(state)

@@ -11,7 +11,7 @@ from ottla.client.consumer.subscription import PartitionState
 from ottla.client.errors import silent_seconds_before
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.retry import Reaction, reaction_to
-from ottla.client.runtime.logs import client_logger
+from ottla.client.runtime.logs import client_logger, records_text
 from ottla.client.runtime.outage import outage_from
 from ottla.config.offset_reset import OffsetReset
 from ottla.errors import CorruptMessage, KafkaError, OffsetOutOfRange, UnknownTopicOrPartition
@@ -40,6 +40,8 @@ class FetchErrors:
         if isinstance(error, OffsetOutOfRange) and (is_from_follower or not state.is_drained):
             # A follower may merely lag, and a reset would discard the buffered records. The leader is asked again.
             state.retry_at = self._retry_at(1)
+        elif isinstance(error, OffsetOutOfRange) and reset == EARLIEST_TIMESTAMP:
+            _give_up_position(state, reset)  # `log_reset` follows, when the number of lost records is known
         elif isinstance(error, OffsetOutOfRange) and reset is not None:
             self.reset(state, reset, f"offset {state.position} is out of range")
         else:
@@ -52,9 +54,10 @@ class FetchErrors:
         targets = {EARLIEST_TIMESTAMP: "the beginning", LATEST_TIMESTAMP: "the end"}
         target = targets.get(timestamp_ms, f"timestamp {timestamp_ms}")
         _log.warning("%s: %s; continuing at %s, so records may be skipped or repeated", state.partition, reason, target)
-        position = state.position
-        state.seek_to_time(timestamp_ms)
-        state.invalid_offset = position
+        if timestamp_ms == EARLIEST_TIMESTAMP:
+            state.seek_to_time(timestamp_ms)
+        else:
+            _give_up_position(state, timestamp_ms)
 
     def restart(self, state: PartitionState, topic_id: TopicId) -> None:
         """Start at the beginning of a topic that was deleted and created again, because all its records are new."""
@@ -90,3 +93,22 @@ class FetchErrors:
 
     def _retry_at(self, failures: int) -> float:
         return asyncio.get_running_loop().time() + self._cluster.retry_delay_seconds(failures)
+
+
+def _give_up_position(state: PartitionState, timestamp_ms: int) -> None:
+    position = state.position
+    state.seek_to_time(timestamp_ms)
+    state.invalid_offset = position
+
+
+def log_reset(state: PartitionState, new_offset: int) -> None:
+    """Say what it costs to continue at the beginning, if the partition does so because its position is out of range."""
+    invalid = state.invalid_offset
+    if invalid == NO_OFFSET or state.reset_timestamp_ms != EARLIEST_TIMESTAMP:
+        return
+    if invalid < new_offset:
+        lost = records_text(new_offset - invalid)
+        outcome = f"and losing {lost}: offsets {invalid} to {new_offset - 1} were deleted before they were read"
+    else:
+        outcome = "so records may be skipped or repeated"
+    _log.warning("%s: offset %d is out of range; continuing at the beginning, %s", state.partition, invalid, outcome)

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class FetchSettings:
-    """Fetch settings. Most have the names and defaults of Kafka's consumer.
+    """Fetch settings. Most have the names of Kafka's consumer settings.
 
     Attributes:
         fetch_min_bytes: The broker waits for this much data before responding.
@@ -22,7 +22,7 @@ class FetchSettings:
         fetch_max_bytes: The size limit of a response.
         max_partition_fetch_bytes: The size limit per partition in a response.
         max_buffered_bytes: Fetching stops while unpaused partitions have this much buffered. Not a Kafka setting.
-        isolation_level: "read_committed" hides open and aborted transactions.
+        isolation_level: "read_uncommitted" also returns the records of open and aborted transactions.
         auto_offset_reset: Where to start without a valid position: "earliest", "latest", "none" (raise an error), or an
             ISO 8601 age such as "by_duration:P7D" (KIP-1106).
         check_crcs: Whether to verify batch checksums.
@@ -35,10 +35,10 @@ class FetchSettings:
     max_partition_fetch_bytes: int = 1_048_576
     max_buffered_bytes: int = 67_108_864
     if not TYPE_CHECKING:  # first, because the reference shows that one
-        isolation_level: IsolationLevel = IsolationLevel.READ_UNCOMMITTED
+        isolation_level: IsolationLevel = IsolationLevel.READ_COMMITTED
     else:
         isolation_level: ConvertedField[IsolationLevelLike, IsolationLevel] = ConvertedField()
-    auto_offset_reset: str = "latest"
+    auto_offset_reset: str = "earliest"
     check_crcs: bool = True
     client_rack: str = ""
 

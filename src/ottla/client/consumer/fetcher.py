@@ -471,7 +471,7 @@ class Fetcher:
             # No record has come since the seek, but the broker has accepted the offset in this epoch.
             state.epochs.add(offset, attempt.position.leader_epoch)
         is_committed = self._settings.isolation_level is IsolationLevel.READ_COMMITTED
-        end = state.last_stable_offset if is_committed else state.high_watermark
+        end = state.last_stable_offset if is_committed and state.last_stable_offset >= 0 else state.high_watermark
         attempt.is_idle = offset == state.high_watermark
         if is_response_empty and offset < end:
             if not state.empty_fetches:

@@ -15,7 +15,7 @@ from typing import Final
 
 from ottla.client.consumer.epochs import EpochEnd
 from ottla.client.consumer.fetch_buffer import FetchBuffer
-from ottla.client.consumer.fetch_errors import FetchErrors
+from ottla.client.consumer.fetch_errors import FetchErrors, log_reset
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.errors import LogTruncated
 from ottla.client.network.cluster import Cluster
@@ -159,6 +159,7 @@ class OffsetFetcher:
             assert requested_ms != LATEST_TIMESTAMP
             state.seek_to_time(LATEST_TIMESTAMP)
         else:
+            log_reset(state, result.offset)
             state.seek(result.offset)
             state.epochs.add(result.offset, result.leader_epoch)
             state.leader_epoch = leader_epoch

@@ -35,6 +35,11 @@ Borrowed = tuple[ConsumerRecord, Deserializers | None, Loan | None]
 
 YIELD_SECONDS: Final = 0.02
 """Polls yield this often. Else a loop that awaits nothing else would stop heartbeats until the buffer is empty."""
+NO_COMMIT_CHOICE: Final = """\
+a loop in a group must say when its records count as finished, because the group skips what is committed. Choose one:
+  consumer.process(handler)                commits each record after its handler has returned
+  Consumer(..., enable_auto_commit=True)   if the loop finishes each record before it reads the next
+  Consumer(..., enable_auto_commit=False)  if it collects records or hands them on; call commit() when they are done"""
 
 
 class Poller:
@@ -50,14 +55,19 @@ class Poller:
         preparations: Preparations | None,
         *,
         needs_positions: bool,
+        lacks_commit_choice: bool,
     ) -> None:
-        """With `needs_positions`, a poll raises for a partition that has no offset to start at."""
+        """With `needs_positions`, a poll raises for a partition that has no offset to start at.
+
+        With `lacks_commit_choice`, only a worker may poll.
+        """
         self._cluster = cluster
         self._subscription = subscription
         self._fetcher = fetcher
         self._buffer = buffer
         self._collector = collector
         self._needs_positions = needs_positions
+        self._lacks_commit_choice = lacks_commit_choice
         self._backlog: Backlog | None = None
         self.preparations = preparations
         self.group: GroupConsumer | None = None
@@ -101,6 +111,7 @@ class Poller:
             self._collector.yield_at = now + YIELD_SECONDS
             await asyncio.sleep(0)
         has_time = True
+        self._check_commit_choice()  # before the group can assign partitions, whose positions closing would commit
         while True:
             group = self.group
             if group is not None and not self.is_closed:
@@ -233,12 +244,17 @@ class Poller:
     def set_reader(self) -> None:
         """Note that the current task polls."""
         self._cluster.check_loop()
+        self._check_commit_choice()
         self._check_reader()
         self._note_reader()
 
     def _note_reader(self) -> None:
         self.loop = self._cluster.loop_guard.running_loop()
         self.reader = asyncio.current_task(self.loop)
+
+    def _check_commit_choice(self) -> None:
+        if self._lacks_commit_choice and self.sole_reader is None and not self.is_closed:
+            raise ValueError(NO_COMMIT_CHOICE)
 
     def _check_reader(self) -> None:
         if self.sole_reader is not None and self.sole_reader is not asyncio.current_task():

@@ -244,15 +244,14 @@ class Subscription:
         named = flatten_partitions(partitions)
         return [self.state(partition) for partition in named] if partitions else list(self._states.values())
 
-    def chosen_to(self, action: str, partitions: Sequence[Partitions]) -> list[PartitionState]:
-        """Like `chosen`, but warn once if the action has no effect because it precedes the assignment."""
+    def chosen_to_pause(self, partitions: Sequence[Partitions]) -> list[PartitionState]:
+        """Like `chosen`, but warn once if the pause has no effect because it precedes the assignment."""
         states = self.chosen(partitions)
         if self.awaits_assignment:
             self.awaits_assignment = False
             _log.warning(
-                "the %s has no effect, because no partition is assigned yet; "
-                "after subscribe, make that call in the on_assigned method of a RebalanceListener",
-                action,
+                "the pause has no effect, because no partition is assigned yet; "
+                "after subscribe, make that call in the on_assigned method of a RebalanceListener"
             )
         return states
 

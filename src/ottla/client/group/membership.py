@@ -68,7 +68,8 @@ class GroupSettings:
             only if all listed assignors are. Classic only.
         group_remote_assignor: "uniform", "range" or None for the broker's default. Consumer protocol only.
         max_poll_interval_ms: The member leaves after this long without a poll.
-        enable_auto_commit: Commit positions periodically, before a revocation and on close.
+        enable_auto_commit: Whether a loop's positions are committed periodically, before a revocation and on close.
+            With None, only `process` and `transform` may read, and they need no such setting.
         auto_commit_interval_ms: The time between automatic commits.
 
     Raises:
@@ -83,7 +84,7 @@ class GroupSettings:
     assignors: Sequence[str] = ("range", "cooperative-sticky")
     group_remote_assignor: str | None = None
     max_poll_interval_ms: int = 300_000
-    enable_auto_commit: bool = True
+    enable_auto_commit: bool | None = None
     auto_commit_interval_ms: int = 5_000
 
     def __post_init__(self) -> None:

@@ -84,7 +84,7 @@ class ConsumerCalls(RunningCall["PartitionSource"]):
         if self.core.settings.isolation_level is not IsolationLevel.READ_COMMITTED:
             raise ValueError(
                 'isolation_level is "read_uncommitted", so `transform` would also copy aborted records; '
-                'use Consumer(..., isolation_level="read_committed")'
+                "leave that setting out"
             )
         self.core.require_group()
         own, other = self.core.cluster.cluster_id, cluster_id_of(producer)

@@ -195,7 +195,7 @@ def consume(
             from ottla.cli.commands.consume.group import GroupReader
 
             member = properties.group_settings(
-                GroupSettings(group_id=group_id, auto_commit_interval_ms=COMMIT_INTERVAL_MS)
+                GroupSettings(group_id=group_id, enable_auto_commit=True, auto_commit_interval_ms=COMMIT_INTERVAL_MS)
             )
             assert member is not None
             if matching is not None and member.enable_auto_commit:
