@@ -79,12 +79,10 @@ ottla_env =
     LOGIN={username}:{password}
     CA={ca_file}
     REGISTRY={registry_url}
-    OVERWRITTEN
 """
     source = """
 import os
 SEEN = dict(os.environ)
-os.environ["OVERWRITTEN"] = "elsewhere"
 
 def test_it(ottla_session_broker):
     broker = ottla_session_broker
@@ -92,12 +90,56 @@ def test_it(ottla_session_broker):
     assert broker.registry_config() == {"url": SEEN["REGISTRY"], "basic.auth.user.info": SEEN["LOGIN"]}
 """
     output = run_pytest(source, ini=ini)
-    assert "1 passed" in output and "has changed OVERWRITTEN" in output, output
+    assert "1 passed" in output, output
 
 
-def test_an_overwritten_variable_is_a_usage_error_if_warnings_are_errors(run_pytest):
-    output = run_pytest("import os; os.environ['BROKERS'] = ''", "-Werror", ini="[pytest]\nottla_env = BROKERS")
-    assert "ERROR: a plugin or module has changed BROKERS" in output and "INTERNALERROR" not in output, output
+OVERWRITE = "os.environ['BROKERS'] = 'real:9092'"
+USES_BROKERS = "import os, pathlib\ndef test_it(): pathlib.Path(__file__).with_name('ran').touch()\n"
+
+
+@pytest.mark.parametrize(
+    ("conftest", "module"),
+    [
+        (OVERWRITE, ""),
+        ("del os.environ['BROKERS']", ""),
+        (f"@pytest.fixture(autouse=True)\ndef settings(): {OVERWRITE}", ""),
+        ("", f"import os; {OVERWRITE}\n"),
+        ("", f"def test_earlier(): {OVERWRITE}\n"),
+    ],
+    ids=["conftest", "deleted", "fixture", "module", "earlier test"],
+)
+def test_an_overwritten_variable_stops_the_run(run_pytest, tmp_path, conftest, module):
+    (tmp_path / "conftest.py").write_text(f"import os, pytest\n{conftest}")
+    output = run_pytest(module + USES_BROKERS, ini="[pytest]\nottla_env = BROKERS")
+    assert "the suite has changed BROKERS" in output and "INTERNALERROR" not in output, output
+    assert not (tmp_path / "ran").exists()
+
+
+def test_a_test_may_change_a_variable_for_itself(run_pytest, tmp_path):
+    conftest = """
+import pytest
+
+@pytest.fixture
+def own_broker(ottla_broker, monkeypatch):
+    monkeypatch.setenv("BROKERS", ottla_broker.address)
+"""
+    source = """
+import pytest
+
+@pytest.fixture
+def outage(monkeypatch):
+    monkeypatch.setenv("BROKERS", "")
+
+def test_body(monkeypatch, request):
+    monkeypatch.delenv("BROKERS")
+    request.getfixturevalue("tmp_path")
+
+def test_fixture(outage, tmp_path): ...
+def test_other_broker(own_broker): ...
+"""
+    (tmp_path / "conftest.py").write_text(conftest)
+    output = run_pytest(source, ini="[pytest]\nottla_env = BROKERS")
+    assert "3 passed" in output, output
 
 
 def test_a_broker_that_cannot_start_is_a_usage_error(run_pytest):

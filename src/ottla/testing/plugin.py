@@ -6,10 +6,8 @@ For the same reason it uses nothing that pytest 6 lacks, such as the stash.
 from __future__ import annotations
 
 import atexit
-import os
 import re
 import sys
-import warnings
 from collections.abc import Generator, Iterator, Mapping
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -122,6 +120,7 @@ def _export_broker(config: pytest.Config) -> None:
     if (not lines and port is None) or config in _EXPORTED:
         return
     from ottla.testing.environment import fill_templates, parse_templates
+    from ottla.testing.variable_guard import VariableGuard
 
     try:
         templates = parse_templates(lines)
@@ -139,6 +138,7 @@ def _export_broker(config: pytest.Config) -> None:
     config.add_cleanup(patch.undo)
     for name, value in variables.items():
         patch.setenv(name, value)
+    config.pluginmanager.register(VariableGuard(variables))
 
 
 def _fixed_port(config: pytest.Config) -> int | None:
@@ -188,14 +188,6 @@ def pytest_report_header(config: pytest.Config) -> list[str]:
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    if (exported := _EXPORTED.get(session.config)) is not None:
-        for name, value in exported.variables.items():
-            if os.environ.get(name) != value:
-                message = f"a plugin or module has changed {name}, which no longer has the value from ottla_env"
-                try:
-                    warnings.warn(pytest.PytestWarning(message), stacklevel=1)
-                except pytest.PytestWarning:  # under `filterwarnings = error`, pytest would report an internal error
-                    raise pytest.UsageError(message) from None
     # pyfakefs unloads the modules that were first imported under it, which would leave two copies of our classes.
     fixtures = {name for item in session.items for name in getattr(item, "fixturenames", ())}
     if fixtures.intersection(__all__) and fixtures.intersection(_PYFAKEFS_FIXTURES):
