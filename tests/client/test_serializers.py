@@ -53,3 +53,10 @@ def test_invalid_text_and_json_raise() -> None:
         deserialize_text(b"\xff")
     with pytest.raises(ValueError, match="Expecting value"):
         deserialize_json(b"no")
+
+
+@pytest.mark.parametrize("value", [[float("nan")], {"a": float("inf")}, {"counts": {1: 2, "1": 3}}])
+def test_json_refuses_what_a_reader_would_not_get(value):
+    with pytest.raises(ValueError, match=r"not JSON compliant|duplicate field"):
+        serialize_json(value)
+    assert serialize_json({1: 2, "2": 3}) == b'{"1":2,"2":3}'

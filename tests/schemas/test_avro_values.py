@@ -12,6 +12,7 @@ import fastavro
 import pytest
 
 from ottla.inputs.doubts import Doubt, Doubts
+from ottla.inputs.times import ExactTime
 from ottla.schemas.json_text import load_value
 from ottla.schemas.model import InvalidValue
 from tests.schemas.builders import array, avro, record
@@ -23,6 +24,12 @@ def logical(kind, name, **more):
 
 def mapping(values):
     return {"type": "map", "values": values}
+
+
+@pytest.fixture
+def in_confirmed_command():
+    with Doubts().applied():
+        yield
 
 
 EVENT = [record("Created", id="long"), record("Deleted", id="long")]
@@ -109,10 +116,12 @@ def test_blocks_may_declare_their_size():
 
 @pytest.mark.parametrize(
     ("document", "stored"),
-    [(MOMENT, 2**62), (logical("int", "time-millis"), -1), (logical("string", "uuid"), "none")],
+    [(MOMENT, ExactTime(2**62)), (logical("int", "time-millis"), -1), (logical("string", "uuid"), "none")],
 )
 def test_what_python_cannot_represent_stays_as_stored(document, stored):
-    assert avro(document).decode(avro(document).encode(stored)) == stored
+    payload = avro(document).encode(stored)
+    assert (decoded := avro(document).decode(payload)) == stored
+    assert avro(document).encode(decoded) == payload
 
 
 def test_a_uuid_may_be_fixed():
@@ -164,9 +173,44 @@ def test_a_branch_is_named_only_where_the_plain_value_would_not_select_it(docume
 def test_a_decoded_python_record_is_a_dict_that_keeps_its_branch():
     schema = avro(EVENT)
     assert (deleted := schema.decode(b"\2\x0e")) == {"id": 7}
-    assert (schema.encode(deleted), schema.encode({"id": 7})) == (b"\2\x0e", b"\0\x0e")
+    assert schema.encode(deleted) == schema.encode(("Deleted", {"id": 7})) == b"\2\x0e"
+    with pytest.raises(InvalidValue, match=r'could be Created or Deleted.*\("Created", '):
+        schema.encode({"id": 7})
 
 
+@pytest.mark.parametrize("from_json", [False, True])
+@pytest.mark.parametrize(
+    ("document", "wrong", "right"),
+    [
+        (MOMENT, 1_772_619_300, [0, 5, 86_400_000, 1_772_619_300_000, ExactTime(1_772_619_300), 2**63 - 1]),
+        (MOMENT, 1_772_619_300_000_000, [datetime(1970, 1, 21, tzinfo=UTC), "2026-03-04T10:15:00.000001Z"]),
+        (logical("long", "timestamp-micros"), 1_772_619_300_000, [1_772_619_300_000_000]),
+        (logical("int", "date"), 1_772_619_300, [0, 20_516]),
+    ],
+)
+def test_a_programs_time_in_another_unit_is_refused(caplog, document, wrong, right, from_json):
+    schema = avro(record(times=array(["null", document])))
+    with pytest.raises(InvalidValue, match=rf"times\[0\]: {wrong} is not in the unit"):
+        schema.encode({"times": [wrong]}, from_json=from_json)
+    assert len(schema.decode(schema.encode({"times": right}, from_json=from_json))["times"]) == len(right)
+    assert not caplog.messages
+
+
+@pytest.mark.parametrize(
+    ("document", "value", "message"),
+    [
+        ("double", 2**53 + 1, "cannot hold all digits"),
+        ("float", 2**24 + 1, "cannot hold all digits"),
+        (logical("long", "local-timestamp-millis"), datetime.fromisoformat("2026-03-04T10:15+01:00"), "time zone"),
+        (logical("long", "local-timestamp-millis"), "2026-03-04T10:15+01:00", "time zone"),
+    ],
+)
+def test_a_value_that_its_type_would_change_is_refused(document, value, message):
+    with pytest.raises(InvalidValue, match=message):
+        avro(document).encode(value)
+
+
+@pytest.mark.usefixtures("in_confirmed_command")
 def test_surplus_decimals_of_a_second_are_dropped_with_one_warning(caplog):
     times = avro([logical("int", "time-millis"), logical("long", "time-micros")])
     assert times.decode(b"\2\2", as_json=True) == {"long": "00:00:00.000001"}
@@ -179,6 +223,7 @@ def test_surplus_decimals_of_a_second_are_dropped_with_one_warning(caplog):
 
 @pytest.mark.parametrize("name", ["timestamp-millis", "timestamp-micros", "local-timestamp-millis"])
 @pytest.mark.parametrize("number", [86_400_000, 1772619300, 20260304])
+@pytest.mark.usefixtures("in_confirmed_command")
 def test_a_timestamp_in_1970_is_stored_as_given_with_one_warning(caplog, name, number):
     schema = avro([logical("long", name), "string"])
     for _ in range(2):
@@ -282,6 +327,7 @@ def test_a_value_that_does_not_fit_names_the_field(field, value, message):
         (PRICE, "\x079", "18.49", "counts as the bytes of a decimal"),
     ],
 )
+@pytest.mark.usefixtures("in_confirmed_command")
 def test_a_doubtful_value_is_stored_with_one_warning(caplog, field, value, plainly, message):
     schema = avro(record(a=field))
     expected = schema.encode({"a": plainly}, from_json=True)
@@ -309,6 +355,7 @@ def test_a_spelling_that_only_python_reads_is_refused(field, text):
         ([record("A", x=MOMENT), record("B", x="long")], {"x": 86_400_000}, "A"),
     ],
 )
+@pytest.mark.usefixtures("in_confirmed_command")
 def test_a_doubtful_branch_yields_to_a_later_one_unless_it_is_named(caplog, union, value, first):
     schema = avro(union)
     assert schema.encode(value, from_json=True)[0] == 2

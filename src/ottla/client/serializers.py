@@ -10,6 +10,7 @@ from typing import Any, Final, Generic, NoReturn
 from ottla.client.runtime.outage import Outage
 from ottla.client.runtime.type_variables import ReadT, SentT
 from ottla.records.record import Headers
+from ottla.schemas.json_text import refuse_merged_keys
 
 Serializer = Callable[[SentT], bytes | bytearray | memoryview | str | None]
 """Called with a key or value that is not None. Text that it returns is sent as UTF-8."""
@@ -20,7 +21,7 @@ CheckedSerializer = Callable[[Any], bytes | None]
 Deserializer = Callable[[bytes], ReadT]
 """Called with the bytes of a key or value that is not None."""
 
-_JSON_ENCODER: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False)
+_JSON_ENCODER: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False)
 _JSON_DECODER: Final = json.JSONDecoder()
 _JSON_SPACE: Final = " \t\n\r"
 
@@ -116,8 +117,11 @@ def serialize_json(value: object) -> bytes:
 
     Raises:
         TypeError: The value has no JSON representation.
+        ValueError: It holds NaN or infinity, or a dict with keys that JSON cannot tell apart, such as 1 and "1".
     """
-    return _JSON_ENCODER.encode(value).encode()
+    text = _JSON_ENCODER.encode(value)
+    refuse_merged_keys(text)
+    return text.encode()
 
 
 def deserialize_json(data: bytes) -> Any:

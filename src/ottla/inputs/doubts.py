@@ -91,6 +91,11 @@ def one_value_each(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
     return settings
 
 
+def is_in_command() -> bool:
+    """Return whether a command or page is running, whose user decides about doubts."""
+    return _APPLIED.get(None) is not None
+
+
 def is_strict() -> bool:
     """Return whether the running command or page stops at a doubt."""
     rule = _APPLIED.get(None)

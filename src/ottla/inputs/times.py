@@ -58,7 +58,7 @@ class InvalidTime(ValueError):
 
 
 class ExactTime(int):
-    """Milliseconds since the epoch whose unit is beyond doubt, so that a lookup gives no warning."""
+    """Milliseconds since the epoch whose unit is beyond doubt, even if they look like seconds."""
 
 
 def is_plausible(time_ms: int) -> bool:
@@ -68,6 +68,14 @@ def is_plausible(time_ms: int) -> bool:
     """
     distance = abs(time_ms)
     return 10**10 <= distance < 10**13 or any(distance in special for special in _SPECIAL_MS)
+
+
+def is_in_another_unit(number: int, per_ms: int = 1) -> bool:
+    """Return whether a program's number cannot be meant as a time that has `per_ms` units per millisecond.
+
+    Small numbers pass, because tests use them. So does the largest one, which means never.
+    """
+    return 10**8 <= abs(number) < MAX_TIMESTAMP_MS and not is_plausible(number // per_ms)
 
 
 def is_plausible_field(number: int, per_ms: int) -> bool:

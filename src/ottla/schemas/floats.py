@@ -1,4 +1,4 @@
-"""How Avro and Protobuf show floating-point numbers."""
+"""How Avro and Protobuf store and show floating-point numbers."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import struct
 from typing import Final
 
 FLOAT: Final = struct.Struct("<f")
+DOUBLE: Final = struct.Struct("<d")
 NOT_FINITE: Final = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
 
 
@@ -19,6 +20,11 @@ def shortest_float(value: float) -> float:
             if FLOAT.pack(rounded) == FLOAT.pack(value):
                 return rounded
     return value
+
+
+def loses_digits(number: int, layout: struct.Struct) -> bool:
+    """Return whether `FLOAT` or `DOUBLE` would round an integer, such as a long id."""
+    return bool(layout.unpack(layout.pack(float(number)))[0] != number)
 
 
 def json_float(value: float) -> float | str:

@@ -21,6 +21,7 @@ _ESCAPE_OR_SURROGATE: Final = re.compile(r"\\u00..|\\.|[\ud800-\udfff]")
 _NUMERAL: Final = re.compile(
     r"\s*+[+-]?((\d++\.?\d*+|\.\d++)(e[+-]?\d++)?|nan|inf|infinity)\s*+", re.ASCII | re.IGNORECASE
 )
+_CONVERTED_KEY: Final = re.compile(r'"(?:-?\d[\d.e+-]*+|true|false|null)":')
 _SHOWN_LENGTH: Final = 60
 _MAX_DIGITS: Final = 4300  # Python's own limit for integers
 
@@ -93,6 +94,12 @@ _VALUE: Final = json.JSONDecoder(parse_float=bounded_number, object_pairs_hook=_
 _VERBATIM: Final = json.JSONDecoder(
     parse_float=Number, parse_int=Number, parse_constant=Number, object_pairs_hook=_any_object
 )
+
+
+def refuse_merged_keys(text: str) -> None:
+    """Raise `ValueError` if compact JSON comes from a dict with keys such as 1 and "1", of which a reader gets one."""
+    if _CONVERTED_KEY.search(text):
+        json.loads(text, object_pairs_hook=_distinct_object)
 
 
 def load_value(text: str, *, verbatim: bool = False) -> Any:

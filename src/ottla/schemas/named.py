@@ -14,11 +14,16 @@ class BranchRecord(dict[str, Any]):
     """A decoded record that remembers its type's full name, so that it is encoded as the same branch again.
 
     Attributes:
-        is_chosen: Whether its writer chose the type among several. Otherwise any record in its place has that name.
+        options: The names of all the records that its writer could choose from, if the writer had a choice.
     """
 
     name = ""
-    is_chosen = False
+    options: Collection[str] = ()
+
+    @property
+    def is_chosen(self) -> bool:
+        """Whether its writer chose the type among several. Otherwise any record in its place has that name."""
+        return bool(self.options)
 
 
 class ModelRecord(dict[str, Any]):
@@ -29,12 +34,14 @@ class ModelRecord(dict[str, Any]):
         rivals: The names of the other models in its union.
         twins: The names of those that only a name tells it apart from.
         tags: The fields whose values tell the models of that union apart, each with the values of the other models.
+        preset: The fields whose default is not None. A reader gives them that default if a record lacks them.
     """
 
     names: tuple[str, ...] = ()
     rivals: Collection[str] = ()
     twins: Collection[str] = ()
     tags: Mapping[str, Collection[object]] = MappingProxyType({})
+    preset: Collection[str] = ()
 
     @property
     def label(self) -> str:
@@ -46,20 +53,6 @@ class ModelRecord(dict[str, Any]):
             if found := [full_name for full_name in full_names if is_named(full_name, [name])]:
                 return found
         return []
-
-    def outgrows(self, fields_of_types: Collection[Collection[str]]) -> bool:
-        """Return whether the model is in no union, and each of these types lacks one of its fields.
-
-        Such a namesake may be something else, like an earlier version. The model is then written as if it had none.
-        """
-        return not self.rivals and not any(self.keys() <= set(fields) for fields in fields_of_types)
-
-    def describe_detour(self, full_name: str) -> str:
-        """Return the warning for a model that outgrows its namesakes."""
-        return (
-            f"a {self.label} is stored as {shortened(full_name)}, because the type with its name lacks some of its "
-            "fields; if that is meant, give the model that name, as class name or title"
-        )
 
     def has_tag_of(self, full_name: str, defaults: Mapping[str, object]) -> bool:
         """Return whether a type, whose fields have these defaults, stands for the model's tag."""
@@ -92,7 +85,7 @@ def is_named(full_name: str, names: Collection[str]) -> bool:
     return full_name in names or full_name.rpartition(".")[2] in names
 
 
-def branch_record(full_name: str, fields: dict[str, Any], *, is_chosen: bool = False) -> BranchRecord:
+def branch_record(full_name: str, fields: dict[str, Any], *, options: Collection[str] = ()) -> BranchRecord:
     record = BranchRecord(fields)
-    record.name, record.is_chosen = full_name, is_chosen
+    record.name, record.options = full_name, options
     return record

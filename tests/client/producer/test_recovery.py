@@ -19,6 +19,7 @@ from ottla.errors import (
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.init_producer_id import InitProducerIdResponse
 from ottla.protocol.messages.metadata import MetadataRequest
+from ottla.times import ExactTime
 from tests.client.producer.either import producers
 from tests.client.scripted import BOOTSTRAP, TOPIC, ScriptedCluster, hang_up, refuse, silence
 from tests.client.scripted_producer import a_producer, send_each, sequences
@@ -227,15 +228,17 @@ def test_an_idle_topic_leaves_the_metadata_requests_until_it_is_used_again():
     assert sequences(cluster.logs[0]) == [(1, 0, 0), (1, 0, 1)]
 
 
-@pytest.mark.parametrize(("number", "unit"), [(1_777_896_000, "is it seconds?"), (1_777_896_000 * 10**6, "smaller")])
-def test_a_timestamp_in_another_unit_draws_one_warning(caplog, number, unit):
+@pytest.mark.parametrize(("number", "unit"), [(1_777_896_000, "seconds"), (1_777_896_000 * 10**6, "a smaller unit")])
+def test_a_timestamp_in_another_unit_is_refused_unless_it_is_exact(number, unit):
     async def work():
         async with a_producer() as producer:
-            for timestamp_ms in (2026, 1_777_896_000_000, number, number):
-                await producer.enqueue(TOPIC, b"a", timestamp_ms=timestamp_ms)
+            with pytest.raises(ValueError, match=f"looks like {unit}"):
+                await producer.send(TOPIC, b"a", timestamp_ms=number)
+            for timestamp_ms in (0, 2026, 86_400_000, 1_777_896_000_000, ExactTime(number)):
+                stored = await producer.send(TOPIC, b"a", timestamp_ms=timestamp_ms)
+                assert stored.timestamp_ms == timestamp_ms
 
     ScriptedCluster().run(work)
-    assert [unit in text for text in caplog.messages] == [True]
 
 
 # ---- both producers, on a real broker

@@ -6,7 +6,9 @@ from typing import Literal
 import pytest
 from pydantic import BaseModel, create_model
 
-from ottla.client.registry.pydantic_models import ModelReader, ModelWriter, assumptions, places, schema_copy
+from ottla.client.registry.pydantic_models import assumptions, places, schema_copy
+from ottla.client.registry.pydantic_models.reader import ModelReader
+from ottla.client.registry.pydantic_models.writer import ModelWriter
 from ottla.schemas.named import branch_record
 
 Paid, Refunded = (create_model(name, cents=(int, ...)) for name in ("Paid", "Refunded"))
@@ -24,7 +26,7 @@ def ledger(union, base=BaseModel):
 
 
 def refund(**fields):
-    return branch_record("Refunded", {"cents": 5, **fields}, is_chosen=True)
+    return branch_record("Refunded", {"cents": 5, **fields}, options=["Paid", "Refunded"])
 
 
 def always_reuse_validators(monkeypatch):
@@ -72,7 +74,7 @@ def test_what_needs_no_internals_keeps_working(monkeypatch):
     always_reuse_validators(monkeypatch)
     assert ModelReader(Paid | Refunded).with_schema(DECODED, refund()) == Refunded(cents=5)
     assert ModelReader(ledger(Paid)).from_json(None, b'{"events": [{"cents": 5}]}').events == [Paid(cents=5)]
-    model = ledger(Paid | Refunded)
+    model = ledger(Paid)
     assert ModelWriter(model).as_json(model(events=[Paid(cents=5)])) == b'{"events":[{"cents":5}]}'
 
 

@@ -1,26 +1,34 @@
-"""Instances that have lost their fields or break their schema are reported, and a correct one draws no warning."""
+"""A value that a reader would not get back is refused, and a correct one draws no warning."""
 
 import json
+import math
+from dataclasses import dataclass
 from decimal import Decimal
 from enum import IntEnum
 from functools import partial, reduce
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, TypeVar
 
 import pytest
 from jsonschema import Draft202012Validator
 from pydantic import (
+    AliasPath,
     BaseModel,
     Field,
     PlainSerializer,
     RootModel,
+    Secret,
+    SecretBytes,
+    SecretStr,
+    SerializeAsAny,
     WithJsonSchema,
     create_model,
     model_serializer,
 )
 
 from ottla.client.registry import InvalidValue, SchemaType
-from ottla.client.registry.pydantic_models import ModelReader, ModelWriter
+from ottla.client.registry.pydantic_models.reader import ModelReader
 from ottla.client.registry.pydantic_models.schema_check import SchemaCheck
+from ottla.client.registry.pydantic_models.writer import ModelWriter
 from ottla.schemas.model import Source
 from ottla.schemas.parsing import parse
 
@@ -55,11 +63,6 @@ def without(instance, *names):
     return instance
 
 
-def assert_one_warning(caplog, text):
-    assert len(caplog.messages) == 1
-    assert text in caplog.messages[0]
-
-
 ROW_FIELDS = [{"name": "id", "type": "long", "default": 0}, {"name": "name", "type": "string", "default": ""}]
 ROW_FIELDS.append({"name": "row", "type": ["null", "Row"], "default": None})
 SCHEMAS = {
@@ -88,18 +91,126 @@ class SelfWrittenRow(Row):
         without(Row(), "id", "name"),
         without(SelfWrittenRow(), "id", "name"),
         RootModel[Row](without(Row(), "id", "name")),
+        without(Row(), "id"),
+        holder(Row)(row=without(Row(), "id", "name")),
     ],
 )
-def test_a_record_that_has_lost_all_its_fields_is_refused(encoder, value):
-    with pytest.raises(InvalidValue, match=r"Row has lost all its fields.*session\.refresh"):
+def test_a_record_that_has_lost_fields_is_refused(encoder, value):
+    with pytest.raises(InvalidValue, match=r"Row has lost these fields: id.*session\.refresh"):
         encoder(type(value))(value)
 
 
-@pytest.mark.parametrize("value", [without(Row(), "id"), holder(Row)(row=without(Row(), "id", "name"))])
-def test_a_record_that_has_lost_some_fields_is_sent_with_one_warning(encoder, value, caplog):
-    encode = encoder(type(value))
-    assert encode(value) == encode(value)
-    assert_one_warning(caplog, "which it has lost: id")
+class LongRow(Row):
+    note: str = ""
+
+
+class Namesake(Row):
+    hidden: str = Field("", exclude=True)
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_a_subclass_is_refused_if_it_adds_fields(encoder, is_nested):
+    model = holder(Row | None) if is_nested else Row
+    encode = encoder(model)
+    plain, namesake, longer = (model(row=row) if is_nested else row for row in (Row(), Namesake(), LongRow()))
+    assert encode(namesake) == encode(plain)
+    with pytest.raises(InvalidValue, match="a LongRow has fields that the schema of Row lacks: note"):
+        encode(longer)
+
+
+@dataclass
+class Point:
+    x: int
+
+
+@dataclass
+class NamedPoint(Point):
+    name: str
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "place"),
+    [
+        (dict[str, list[tuple[int, Row]]], {"a": [(1, Row()), (2, LongRow())]}, r"row\.a\[1\]\[1\]"),
+        (RootModel[list[Row]], RootModel[list[Row]]([LongRow()]), r"row\[0\]"),
+        (Row | LongRow, create_model("Child", __base__=LongRow)(), "row"),
+        (Point, NamedPoint(1, "a"), "row"),
+    ],
+)
+def test_added_fields_are_found_at_any_depth(annotation, value, place):
+    model = holder(annotation)
+    with pytest.raises(InvalidValue, match=f"Holder.{place}: .* has fields that the schema"):
+        ModelWriter(model).as_json(model(row=value))
+
+
+@pytest.mark.parametrize("annotation", [SerializeAsAny[Row], Any, LongRow | Row, TypeVar("T", bound=Row)])
+def test_a_subclass_whose_fields_are_written_is_accepted(annotation):
+    model = holder(annotation)
+    for cls in (LongRow, create_model("Child", __base__=LongRow)):
+        assert b'"note":"a"' in ModelWriter(model).as_json(model(row=cls(note="a")))
+
+
+class Salary(Secret[int]):
+    def _display(self):
+        return "hidden"
+
+
+@pytest.mark.parametrize(
+    ("annotation", "secret"),
+    [
+        (SecretStr, SecretStr("abc")),
+        (list[SecretBytes | None], [None, SecretBytes(b"abc")]),
+        (dict[str, Any], {"token": SecretStr("abc")}),
+        (Salary, Salary(5)),
+    ],
+)
+def test_a_secret_is_not_stored_as_its_mask(encoder, annotation, secret):
+    model = holder(annotation)
+    with pytest.raises(InvalidValue, match="would be stored as asterisks") as raised:
+        encoder(model)(model(row=secret))
+    assert "abc" not in str(raised.value)
+
+
+def test_a_secret_that_is_revealed_or_excluded_is_accepted():
+    revealed = Annotated[SecretStr, PlainSerializer(SecretStr.get_secret_value, when_used="json")]
+    model = create_model("Login", token=(revealed, ...), pin=(SecretStr, Field(exclude=True)), note=(str, ...))
+    payload = ModelWriter(model).as_json(model(token="abc", pin="1", note="*" * 10))
+    assert json.loads(payload) == {"token": "abc", "note": "*" * 10}
+
+
+def test_a_key_that_the_model_would_drop_is_refused_unless_the_model_says_so():
+    with pytest.raises(InvalidValue, match=r"Holder\.row\[0\]: Row has no field 'nmae'"):
+        ModelWriter(holder(list[Row])).as_json({"row": [{"nmae": "a"}]})
+    assert ModelWriter(holder(int, extra="ignore")).as_json({"row": 1, "other": 2}) == b'{"row":1}'
+    nested = create_model("Nested", id=(int, Field(validation_alias=AliasPath("user", "id"))))
+    assert ModelWriter(nested).as_json({"user": {"id": 1}}) == b'{"id":1}'
+
+
+def test_nan_in_an_extra_field_is_not_stored_as_null():
+    model = holder(int, extra="allow")
+    with pytest.raises(InvalidValue, match="other: JSON has no form for NaN"):
+        ModelWriter(model).as_json(model(row=1, other=math.nan))
+
+
+def test_a_model_that_a_reader_would_take_for_a_better_fit_is_refused():
+    exact = create_model("Exact", id=(int, ...))
+    loose = create_model("Loose", id=(int | str, ...), x=(int, Field(0, exclude=True)))
+    model = holder(list[exact | loose])
+    assert ModelWriter(model).as_json(model(row=[exact(id=1), loose(id="a")]))
+    with pytest.raises(InvalidValue, match="a Loose would be read back as a Exact"):
+        ModelWriter(model).as_json(model(row=[loose(id=1)]))
+
+
+@pytest.mark.parametrize(("label", "default"), [("", None), ("optional", 5)])
+def test_none_is_refused_where_protobuf_would_give_another_value(label, default):
+    def encode(label, default):
+        schema = parse(Source(SchemaType.PROTOBUF, f'syntax = "proto3"; message Row {{ {label} int64 id = 1; }}'))
+        model = create_model("Row", id=(int | None, default))
+        return ModelWriter(model).with_schema(SchemaType.PROTOBUF, schema, None, model(id=None))
+
+    assert encode("optional", None) == b"\0"
+    with pytest.raises(InvalidValue, match=r"Row\.id: None would be read as"):
+        encode(label, default)
 
 
 class HiddenLink(Row):
@@ -141,26 +252,13 @@ def test_a_record_may_be_empty_on_purpose(caplog):
     assert not caplog.messages
 
 
-def test_the_first_record_of_each_class_is_checked_against_the_schema(caplog):
+def test_every_record_is_checked_against_the_schema():
     order = holder(list[Line])(row=[Line(count=1)])
     writer = ModelWriter(type(order))
     writer.as_json(order)
     order.row[0].count = -77
-    writer.as_json(order)
-    assert not caplog.messages
-    special = create_model("Special", __base__=type(order)).model_construct(row=order.row)
-    assert writer.as_json(special) == writer.as_json(special) == b'{"row":[{"count":-77}]}'
-    assert_one_warning(caplog, "Holder.row[0].count: Input should be greater than 0")
-    assert "77" not in caplog.messages[0]
-
-
-def test_a_later_record_with_an_inner_tag_that_its_schema_lacks_draws_one_warning(caplog):
-    difference = create_model("Difference", __base__=Sum, kind=(Literal["difference"], "difference"))
-    model = holder(Sum)
-    writer = ModelWriter(model)
-    for term in (Sum(), difference(), difference()):
-        writer.as_json(model(row=term))
-    assert_one_warning(caplog, "a Difference has the kind 'difference'")
+    with pytest.raises(InvalidValue, match=r"Holder\.row\[0\]\.count: Input should be greater than 0$"):
+        writer.as_json(order)
 
 
 @pytest.mark.parametrize("is_wrapped", [False, True])
@@ -172,23 +270,16 @@ def test_a_later_row_that_has_lost_all_its_fields_is_refused(encoder, model, is_
     encode(value)
     without(row, *model.model_fields)
     vars(row)["_sa_instance_state"] = None  # SQLAlchemy's entry survives a commit
-    with pytest.raises(InvalidValue, match="Row has lost all its fields"):
+    with pytest.raises(InvalidValue, match="Row has lost these fields"):
         encode(value)
-
-
-def test_a_later_row_that_has_lost_some_fields_draws_a_warning(encoder, caplog):
-    encode = encoder(Row)
-    encode(Row())
-    encode(without(Row(), "id"))
-    assert_one_warning(caplog, "which it has lost: id")
 
 
 TYPES = [int, float, str, bool, Any, Decimal, Row, Line, Row | Line, Sum, int | str | None, Literal["a", "b"]]
 TYPES += [list[int], tuple[int, ...], dict[str, int], list[Line] | dict[str, Line], Annotated[float, Field(le=1.5)]]
 TYPES += [Annotated[int, Field(multiple_of=2, lt=2**63)], Annotated[str, Field(max_length=1, pattern="^[aé]")]]
 TYPES += [Annotated[list, Field(min_length=1)], Annotated[dict, Field(max_length=1)], IntEnum("Size", {"L": 2})]
-TYPES += [Annotated[int, Field(lt=1e18)]]
-VALUES = [None, True, 0, 2, 3, 4.0, 1.5, 2**63 - 2, 10**30, "", "a", "é", "b", "ab", "2", [], [1], ["a"], {}]
+TYPES += [Annotated[int, Field(lt=1e18)], tuple[Annotated[int, Field(gt=0)]]]
+VALUES = [None, True, 0, 2, 3, 4.0, 1.5, 2**63 - 2, 10**30, "", "a", "é", "b", "ab", "2", [], [0], [1], ["a"], {}]
 VALUES += [10**18 - 2, {"id": 1}, {"id": None}, {"id": 1, "other": 2}, {"count": 1}, {"count": 0}, [{"count": 0}]]
 VALUES += [{"term": {"kind": "product", "term": {"kind": kind}}} for kind in ("sum", "other")] + [{"term": {}}]
 
@@ -246,7 +337,6 @@ class Document(BaseModel):
 @pytest.mark.parametrize("value", [Shipment(orderId=7), Document(_id=1, id=2)], ids=["override", "aliases"])
 def test_a_model_that_is_read_back_unchanged_draws_no_warning(value, caplog):
     writer, reader = ModelWriter(type(value)), ModelReader(type(value))
-    writer.warn_of_twins()
     for given in (value, value.model_dump(by_alias=True)):
         assert reader.from_json(None, writer.as_json(given)) == value
     assert not caplog.messages

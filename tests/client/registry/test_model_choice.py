@@ -32,7 +32,9 @@ from pydantic_core import SchemaValidator
 from typing_extensions import TypeAliasType, TypedDict
 
 from ottla.client.registry import InvalidValue
-from ottla.client.registry.pydantic_models import ModelReader, ModelWriter, schema_copy
+from ottla.client.registry.pydantic_models import schema_copy
+from ottla.client.registry.pydantic_models.reader import ModelReader
+from ottla.client.registry.pydantic_models.writer import ModelWriter
 from ottla.schemas.named import branch_record
 
 T = TypeVar("T")
@@ -50,7 +52,7 @@ def read(model, data):
 
 
 def named(name, **fields):
-    return branch_record(f"shop.{name}", fields, is_chosen=True)
+    return branch_record(f"shop.{name}", fields, options=[f"shop.{name}"])
 
 
 def entry(annotation, base=BaseModel):
@@ -177,12 +179,16 @@ def test_a_record_equals_what_pydantic_gives_for_the_chosen_models_alone(shape, 
         return value if shape == "root" else {"event": value}
 
     expected, reader = contents(TypeAdapter(oracle).validate_python(record())), ModelReader(model)
+    if (shape, clue) == ("rebuilt and reordered", "name"):
+        with pytest.raises(InvalidValue, match="has rebuilt"):
+            reader.with_schema(Decoded, record())
+        return
     assert contents(reader.with_schema(Decoded, record())) == expected
     assert contents(ModelWriter(model).member_of(record())[1]) == expected
     shares_json = IS_OLDEST_PYDANTIC and (shape, clue) == ("deque", "required tag")  # among the models that it tries
     if (clue != "name" or shape == "root") and not shares_json:
         assert contents(reader.from_json("Refunded", json.dumps(record()).encode())) == expected
-    assert bool(caplog.messages) == ((shape, clue) == ("rebuilt and reordered", "name"))
+    assert not caplog.messages
 
 
 class Paid(BaseModel):
@@ -225,19 +231,18 @@ def test_a_validator_may_turn_a_named_record_into_another_model():
     assert read(model, {"event": named("Paid", cents=5)}).event == User(id=5)
 
 
-def test_names_that_only_a_position_gives_draw_a_warning(caplog):
+def test_names_that_only_a_position_gives_are_refused():
     rebuilt = BeforeValidator(lambda events: [{"cents": event["cents"] * 100} for event in events])
     events = [named("Refunded", cents=1), named("Paid", cents=2)]
-    result = read(entry(Annotated[list[Paid | Refunded], rebuilt]), {"event": events})
-    assert result.event == [Refunded(cents=100), Paid(cents=200)]
-    assert ["has rebuilt" in message for message in caplog.messages] == [True]
+    with pytest.raises(InvalidValue, match="has rebuilt"):
+        read(entry(Annotated[list[Paid | Refunded], rebuilt]), {"event": events})
 
 
-def test_records_whose_values_a_validator_has_swapped_draw_a_warning(caplog):
+def test_records_whose_values_a_validator_has_swapped_are_refused():
     rebuilt = BeforeValidator(lambda events: [{"cents": -event["cents"]} for event in events])
     events = [named("Paid", cents=350), named("Refunded", cents=-350)]
-    read(entry(Annotated[list[Paid | Refunded], rebuilt]), {"event": events})
-    assert ["has rebuilt" in message for message in caplog.messages] == [True]
+    with pytest.raises(InvalidValue, match="has rebuilt"):
+        read(entry(Annotated[list[Paid | Refunded], rebuilt]), {"event": events})
 
 
 def test_a_validator_gets_plain_strings_as_keys():
@@ -262,10 +267,10 @@ def test_a_record_that_only_its_namesake_refuses_has_the_path_of_its_field():
     assert raised.value.path == ("event", 0, "id")
 
 
-def test_a_tie_that_a_validator_has_made_draws_a_warning(caplog):
+def test_a_tie_that_a_validator_has_made_is_refused():
     model = entry(Annotated[Paid | Refunded, BeforeValidator(lambda event: {"cents": event["euros"] * 100})])
-    read(model, {"event": named("Refunded", euros=1)})
-    assert ["Paid and Refunded may be taken for each other" in message for message in caplog.messages] == [True]
+    with pytest.raises(InvalidValue, match="Paid and Refunded may be taken for each other"):
+        read(model, {"event": named("Refunded", euros=1)})
 
 
 def test_trying_a_model_uses_up_no_iterator_and_changes_no_instance():
@@ -416,22 +421,26 @@ def test_a_strict_model_with_a_before_validator_reads_its_own_json_with_a_warnin
         reader.from_json("Booked", payload.replace(b'"id":1', b'"id":"1"'))
 
 
-def test_a_tie_in_a_field_is_read_as_the_first_model_with_one_warning(caplog):
+def test_a_tie_in_a_field_is_refused():
     reader, data = ModelReader(entry(User | Administrator)), {"event": {"id": 1, "phone": None}}
-    assert reader.from_json(None, json.dumps(data).encode()).event == User(id=1)
-    assert reader.with_schema(Decoded, data).event == User(id=1)
-    assert ["fits User and Administrator equally" in message for message in caplog.messages] == [True]
+    with pytest.raises(InvalidValue, match="fits User and Administrator equally"):
+        reader.from_json(None, json.dumps(data).encode())
+    with pytest.raises(InvalidValue, match="fits User and Administrator equally"):
+        reader.with_schema(Decoded, data)
 
 
-def test_a_tie_in_one_item_leaves_the_choice_of_a_list_to_the_others():
-    result = read(entry(list[User] | list[Administrator]), {"event": [{"id": 1, "phone": None}, {"id": 2, "level": 1}]})
-    assert result.event == [Administrator(id=1), Administrator(id=2, level=1)]
+def test_a_field_is_not_read_as_a_model_that_names_another_branch():
+    options = ["shop.Paid", "shop.Refunded", "shop.Disputed"]
+    event = branch_record("shop.Disputed", {"cents": 5}, options=options)
+    with pytest.raises(InvalidValue, match=r"event: the record is named shop\.Disputed"):
+        read(entry(Paid | Refunded), {"event": event})
+    dispute = create_model("Dispute", cents=(int, ...))
+    assert read(entry(Paid | dispute), {"event": event}).event == dispute(cents=5)
 
 
-def test_one_item_with_exactly_a_models_fields_decides_between_lists_that_pydantic_ranks_equally():
-    owner = create_model("Owner", __base__=Administrator, shares=(int, 0))
-    result = read(entry(list[owner] | list[Administrator]), {"event": [{"id": 1}, {"id": 2, "level": 1}]})
-    assert result.event == [Administrator(id=1), Administrator(id=2, level=1)]
+def test_a_tie_in_one_item_of_a_list_is_refused():
+    with pytest.raises(InvalidValue, match=r"event\[0\]: the value fits User and Administrator equally"):
+        read(entry(list[User] | list[Administrator]), {"event": [{"id": 1, "phone": None}, {"id": 2, "level": 1}]})
 
 
 def test_a_models_own_model_validate_gets_a_dict_unless_it_would_choose_another_model():
@@ -464,20 +473,16 @@ def test_an_instance_of_a_subclass_is_written_without_a_second_validation(model)
 
 
 @pytest.mark.parametrize("model", [Charge, Charge | Repayment])
-def test_a_subclass_with_a_tag_of_its_own_is_written_with_one_warning(model, caplog):
+def test_a_subclass_with_a_tag_of_its_own_is_refused(model):
     holder = entry(dict[str, list[Charge]])
     for annotation, value in ((model, Tip(cents=5)), (holder, holder(event={"all": [Tip(cents=5)]}))):
-        caplog.clear()
-        writer = ModelWriter(annotation)
-        assert all(b'"tip"' in writer.as_json(value) for _ in range(2))
-        assert ["a Tip has the kind 'tip', which Charge does not allow" in each for each in caplog.messages] == [True]
+        with pytest.raises(InvalidValue, match="a Tip has the kind 'tip', which Charge does not allow"):
+            ModelWriter(annotation).as_json(value)
 
 
-def test_a_subclass_is_refused_only_if_the_unions_discriminator_rejects_it():
+def test_a_subclass_whose_tag_the_unions_discriminator_rejects_is_refused():
     with pytest.raises(InvalidValue, match="a Tip has the kind 'tip'"):
         ModelWriter(Annotated[Charge | Repayment, Discriminator("kind")]).as_json(Tip(cents=5))
-    union = Annotated[Charge, Tag("in")] | Annotated[Repayment, Tag("out")]
-    assert b'"tip"' in ModelWriter(Annotated[union, Discriminator(lambda _: "in")]).as_json(Tip(cents=5))
 
 
 @pytest.mark.parametrize(

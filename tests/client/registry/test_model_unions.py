@@ -220,9 +220,8 @@ def with_symbol(tag):
             Repayment(cents=5),
         ),
         (Tagged, avro("A", with_symbol("paid"), CENTS), avro("B", with_symbol("refunded"), CENTS), Repayment(cents=5)),
-        (Card | Cash, avro("A", CENTS, DIGITS), avro("B", CENTS), Cash(cents=5)),
     ],
-    ids=["name", "fewer fields", "subclass", "title", "name and tag", "tag as name", "default", "enum", "exact fields"],
+    ids=["name", "fewer fields", "subclass", "title", "name and tag", "tag as name", "default", "enum"],
 )
 def test_a_union_of_models_is_written_with_a_union_of_records(topic, union, first, second, event):
     data = topic.with_avro([first, second], union)(event)
@@ -329,17 +328,19 @@ def test_a_record_that_its_namesake_rejects_is_not_read_as_another_model(topic):
     assert isinstance(raised.value.__cause__, ValidationError)
 
 
-def test_a_record_with_an_unknown_name_must_fit_one_model(topic):
-    encode = topic.with_avro(avro("Voucher", CENTS, {"name": "code", "type": "string"}))
-    assert topic.read(Paid | Refunded, encode({"cents": 0, "code": "a"})) == Refunded(cents=0)
-    for union in (Paid | Refunded, Card | Cash):
-        with pytest.raises(InvalidValue, match="equally"):
-            topic.read(union, encode({"cents": 5, "code": "a"}))
+def test_a_model_without_a_namesake_is_written_as_the_type_with_exactly_its_fields(topic):
+    schema = [avro("A", CENTS, DIGITS), avro("B", CENTS)]
+    assert stored(schema, topic.with_avro(schema, Card | Cash)(Cash(cents=5)))[0] == "shop.B"
+
+
+def test_the_title_of_a_json_union_is_not_taken_for_the_name_of_a_record(topic):
+    data = topic.encoding(Schema('{"title": "Event", "anyOf": [{"type": "object"}]}', "JSON"))({"cents": 5})
+    assert topic.read(Paid | create_model("Shipped", address=(str, ...)), data) == PAID
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["AVRO", "PROTOBUF", "JSON"])
-def test_a_new_kind_of_event_that_fits_an_old_model_draws_a_warning(topic, kind, caplog):
+def test_a_new_kind_of_event_that_fits_an_old_model_is_refused(topic, kind):
     text = {
         "AVRO": json.dumps(avro("Refunded", CENTS)),
         "PROTOBUF": 'syntax = "proto3"; message Refunded { int64 cents = 1; }',
@@ -347,13 +348,10 @@ def test_a_new_kind_of_event_that_fits_an_old_model_draws_a_warning(topic, kind,
     }[kind]
     data = topic.encoding(Schema(text, kind))({"cents": 5})
     shipped = create_model("Shipped", address=(str, ...))
-    for knowing in (Paid, Paid | Refunded, Charge | shipped):
-        topic.read(knowing, data)
-    assert not caplog.messages
-    deserializer = RegistryDeserializer(topic.registry, into=Paid | shipped)
-    asyncio.run(deserializer.prepare(data))
-    assert [deserializer.prepared(data)(data) for _ in range(2)] == [PAID, PAID]
-    assert ["Refunded is read as a Paid" in message for message in caplog.messages] == [True]
+    assert [topic.read(knowing, data) for knowing in (Paid, Paid | Refunded)] == [PAID, REFUNDED]
+    for unaware in (Paid | shipped, Charge | shipped):
+        with pytest.raises(InvalidValue, match=r"is named (shop\.)?Refunded.*add its model"):
+            topic.read(unaware, data)
 
 
 @pytest.mark.parametrize("union", [Charge | Repayment, Tagged], ids=["plain", "discriminator"])
@@ -421,17 +419,16 @@ def test_a_model_is_written_as_the_message_that_is_named_like_its_tag(topic):
 
 
 @pytest.mark.parametrize("kind", ["AVRO", "PROTOBUF"])
-def test_a_single_model_that_its_namesake_cannot_hold_is_written_with_a_warning(topic, kind, caplog):
+def test_a_single_model_that_its_namesake_cannot_hold_needs_another_title(topic, kind):
     messages = "message CardV2 { int64 cents = 1; string digits = 2; } message Card { int64 cents = 1; }"
     records = [avro("Card", CENTS), avro("CardV2", CENTS, DIGITS)]
     text = json.dumps(records) if kind == "AVRO" else f'syntax = "proto3"; package shop; {messages}'
     value = Card(cents=5, digits="42")
     expected = topic.encoding(Schema(text, kind))(value.model_dump())
-    encode = topic.encoding(Card, version="latest")
-    assert encode(value) == encode(value) == expected
-    assert sum("a Card is stored as shop.CardV2" in message for message in caplog.messages) == 1
     with pytest.raises(InvalidValue, match="digits"):
-        topic.encoding(Card | Cash, version="latest")(value)
+        topic.encoding(Card, version="latest")(value)
+    titled = create_model("Card", __config__={"title": "CardV2"}, cents=(int, ...), digits=(str, ...))
+    assert topic.encoding(titled, version="latest")(value.model_dump()) == expected
 
 
 # ---- JSON
@@ -490,16 +487,14 @@ def test_a_dict_is_validated_with_the_union(topic):
             encode(wrong)
 
 
-def test_models_that_look_the_same_in_json_are_refused_except_when_a_field_is_read(topic, caplog):
+def test_models_that_look_the_same_in_json_are_refused(topic):
     with pytest.raises(InvalidValue, match=r"would not be read back.*topic_record"):
         topic.encoding(Paid | Refunded)(REFUNDED)
     topic.name += "-nested"
     model = entry(Cash | Refunded)
-    data = topic.encoding(model)(model(event=REFUNDED))
-    assert ["cannot tell a Cash from a Refunded" in message for message in caplog.messages] == [True]
-    with pytest.raises(InvalidValue, match=r"Entry\.event: the value fits Cash and Refunded equally"):
-        topic.encoding(model)({"event": {"cents": 5}})
-    assert topic.read(model, data).event == Cash(cents=5)
+    for value in (model(event=REFUNDED), {"event": {"cents": 5}}):
+        with pytest.raises(InvalidValue, match=r"Entry\.event: the value fits Cash and Refunded equally"):
+            topic.encoding(model)(value)
 
 
 class ByText(BaseModel):
@@ -559,14 +554,12 @@ class Extensible(BaseModel, extra="allow"):
     ],
     ids=["type", "constraint", "validator", "post_init", "dataclass", "config", "extra"],
 )
-def test_a_field_with_a_fallback_keeps_its_order_as_in_0_8_0_and_warns_once(topic, caplog, special, other):
-    model = entry(type(special) | type(other))
-    encode, deserializer = topic.encoding(model), RegistryDeserializer(topic.registry, into=model)
-    records = [encode(model(event=event)) for event in (other, special, special)]
-    asyncio.run(deserializer.prepare(records[0]))
-    caplog.clear()
-    assert [deserializer.prepared(record)(record).event for record in records] == [other, special, special]
-    assert ["equally, and is taken for the first" in message for message in caplog.messages] == [True]
+def test_a_field_with_a_fallback_must_ask_for_its_order(topic, special, other):
+    union = type(special) | type(other)
+    with pytest.raises(InvalidValue, match=r"equally.*left_to_right"):
+        topic.encoding(entry(union))({"event": dict(vars(special))})
+    model = entry(Annotated[union, Field(union_mode="left_to_right")])
+    assert topic.read(model, topic.encoding(model)(model(event=special))).event == special
 
 
 @pytest.mark.parametrize("union", [Payment | Event, Event | Payment], ids=["last", "first"])
@@ -644,11 +637,10 @@ def test_a_refused_change_of_a_union_names_the_changed_fields_and_not_the_tag(to
     assert "ENUM_ARRAY_NARROWED" not in str(raised.value)
 
 
-def test_a_subclass_whose_tag_only_the_avro_schema_allows_is_written_with_one_warning(topic, caplog):
+def test_a_subclass_whose_tag_only_the_avro_schema_allows_is_written(topic):
     tip = create_model("Tip", __base__=Charge, kind=(Literal["tip"], "tip"))
     encode = topic.with_avro(avro("Charge", KIND, CENTS), Charge)
-    assert [topic.read(tip, encode(tip(cents=5))) for _ in range(2)] == [tip(cents=5)] * 2
-    assert ["which Charge does not allow" in message for message in caplog.messages] == [True]
+    assert topic.read(tip, encode(tip(cents=5))) == tip(cents=5)
 
 
 def test_a_union_may_gain_a_model_but_not_lose_one(topic):

@@ -274,3 +274,18 @@ def test_a_field_may_have_the_name_of_a_method(name):
     parsed = schema(f"{PROTO2} message M {{ {fields} }} extend M {{ optional M more = 10; }}")
     value = {name: 1, "[more]": {name: 2}}
     assert parsed.decode(parsed.encode(value)) == value
+
+
+@pytest.mark.parametrize(
+    ("value", "message"),
+    [
+        ({"at": datetime(2026, 3, 4)}, "needs a time zone"),
+        ({"free": {"ids": [2**53 + 1]}}, "cannot hold all digits"),
+        ({"ratio": 2**53 + 1}, "fits a double"),
+        ({"ratio": None}, "None would be read as zero"),
+    ],
+)
+def test_a_value_that_protobuf_would_change_is_refused(value, message):
+    fields = "google.protobuf.Timestamp at = 1; google.protobuf.Struct free = 2; double ratio = 3;"
+    with pytest.raises(InvalidValue, match=message):
+        schema(f"{PROTO3} {IMPORTS} message M {{ {fields} }}").encode(value)

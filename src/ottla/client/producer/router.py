@@ -20,11 +20,10 @@ from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS, StickyCh
 from ottla.client.producer.accumulator import Accumulator
 from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.delivery import Delivery
-from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.loop_guard import LoopGuard
 from ottla.client.serializers import as_bytes
 from ottla.errors import UnknownTopicOrPartition
-from ottla.inputs.times import is_plausible
+from ottla.inputs.times import ExactTime, is_in_another_unit
 from ottla.model import TopicPartition
 from ottla.records.hashing import partition_for_key
 from ottla.records.record import Headers
@@ -33,7 +32,6 @@ LAST_TIMESTAMP_MS: Final = 2**63 - 1
 IDLE_SECONDS: Final = 300.0
 """How long an unused topic stays in metadata requests (Kafka's metadata.max.idle.ms)."""
 
-_log: Final = client_logger(__name__)
 _new: Final[Any] = object.__new__
 _DELIVERY: Final[Any] = Delivery
 
@@ -89,6 +87,20 @@ def _serialized(data: Any, serializer: Callable[[Any], object] | None) -> bytes 
     if data is None or isinstance(data, bytes):
         return data
     return data.encode() if isinstance(data, str) else as_bytes(data)
+
+
+def _checked_timestamp(given: Any) -> int:
+    """Refuse a timestamp in another unit. A record stamped in seconds is from 1970, so retention would delete it."""
+    timestamp_ms: int = operator.index(given)
+    if not 0 <= timestamp_ms <= LAST_TIMESTAMP_MS:
+        raise ValueError(f"timestamp_ms is {timestamp_ms}; expected 0 to {LAST_TIMESTAMP_MS}")
+    if is_in_another_unit(timestamp_ms) and not isinstance(given, ExactTime):
+        unit = "seconds" if timestamp_ms < 10**10 else "a smaller unit"
+        raise ValueError(
+            f"timestamp_ms is {timestamp_ms}, which looks like {unit}; expected milliseconds since 1970. "
+            "If you mean this time, as when you copy a record, pass it as ottla.times.ExactTime"
+        )
+    return timestamp_ms
 
 
 class TopicQueues:
@@ -151,7 +163,6 @@ class RecordRouter:
         self._place_key = None if placement == DEFAULT_PLACEMENT else KEY_PLACEMENTS[placement]
         """None for the default, which compiled code calls directly."""
         self._topics: dict[str, TopicQueues] = {}
-        self._has_warned_of_time = False
         self._sent_ms = -1
 
     def send(
@@ -184,25 +195,8 @@ class RecordRouter:
             value,
             None if partition is None else operator.index(partition),
             as_headers(headers) if headers else (),
-            self._wall_ms() if timestamp_ms is None else self._checked_timestamp(name, operator.index(timestamp_ms)),
+            self._wall_ms() if timestamp_ms is None else _checked_timestamp(timestamp_ms),
         )
-
-    def _checked_timestamp(self, topic: str, timestamp_ms: int) -> int:
-        """Check a timestamp's range, and warn once if it is implausible. Tests use small ones, which pass.
-
-        Such a timestamp is not refused, because a program that copies records must be able to keep their timestamps.
-        """
-        if not 0 <= timestamp_ms <= LAST_TIMESTAMP_MS:
-            raise ValueError(f"timestamp_ms is {timestamp_ms}; expected 0 to {LAST_TIMESTAMP_MS}")
-        if timestamp_ms >= 10**8 and not self._has_warned_of_time and not is_plausible(timestamp_ms):
-            self._has_warned_of_time = True
-            _log.warning(
-                "%s: timestamp_ms %d is implausible, and retention depends on it; is it %s? Pass milliseconds",
-                topic,
-                timestamp_ms,
-                "seconds" if timestamp_ms < 10**10 else "in a smaller unit",
-            )
-        return timestamp_ms
 
     def queues_of(self, topic: str) -> TopicQueues | None:
         """Return a topic's queues, or None if its metadata is not cached."""

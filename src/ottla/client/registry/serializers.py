@@ -104,17 +104,12 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
     `send` raises `InvalidValue` for a value that does not match, and `RegistryError` if the schema cannot be
     registered or found. Records that were sent before are not affected.
 
-    With a Pydantic model, `send` validates a dict. In an instance it refuses a field of the wrong type (also a default,
-    as in `note: str = None`), a float that is NaN or infinite, and a subclass that adds fields. It also refuses an
-    instance that has lost all its fields, as a SQLModel row does at a commit.
+    With a Pydantic model, `send` validates a dict, and checks each record against the model's schema. It also refuses
+    what a reader would not get back: a `SecretStr`, NaN or infinity in JSON, the fields that a subclass adds, a dict's
+    unknown keys (unless the model sets `extra`), and an instance that has lost fields, as a SQLModel row does at a
+    commit. The check skips validators, formats, keywords added by hand, and recursion in an untagged union.
 
-    The first record of each class is also checked against the derived schema, and is sent with a warning if it breaks
-    that schema. Later records are trusted, so give a model `validate_assignment` if your program changes its instances.
-    The check runs no validators, and skips formats, the items of fixed tuples, keywords added by hand, and recursion in
-    a schema with an untagged union.
-
-    A `SecretStr` is written as asterisks, and a field of a nested model's subclass is left out. An overridden
-    `model_dump_json` is not called, so hide a field with `Field(exclude=True)` or a `model_serializer`.
+    An overridden `model_dump_json` is not called, so hide a field with `Field(exclude=True)` or a `model_serializer`.
 
     A custom serializer needs a return annotation, or the schema allows any value in its place. A model with a `Json`
     field, or with a computed field and `extra="forbid"` or `"allow"`, is written without its computed fields. Other
@@ -283,8 +278,6 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
         return last, await self._id_of(subject, last)
 
     async def _encoder(self, subject: str, schema: Schema) -> Callable[[Any], bytes]:
-        if self._writer is not None and schema.type is SchemaType.JSON:
-            self._writer.warn_of_twins()
         if self._writer is not None and self._version is None and not self._writer.may_break_schema:
             return self._writer.as_json
         parsed = await self._registry.parse(schema, subject=subject)
@@ -461,7 +454,7 @@ class RegistryDeserializer(PreparedDeserializer[ReadT]):
         if self._reader is None:
             decode = partial(parsed.decode, as_json=self._as_json)
         elif kind is SchemaType.JSON:
-            decode = partial(self._reader.from_json, getattr(parsed, "title", None))
+            decode = partial(self._reader.from_json, getattr(parsed, "record_name", None))
         else:
             decode = partial(self._reader.with_schema, parsed)
         if self._prefixed_bytes:

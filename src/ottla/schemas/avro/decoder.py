@@ -87,7 +87,7 @@ class _Decoder(BinaryDecoder):
         union = self._encoder.union(type_)
         if not self._as_json:
             is_needed = branch.type in RECORDS and union.has_several_objects
-            return branch_record(label(branch), value, is_chosen=True) if is_needed else value
+            return branch_record(label(branch), value, options=union.record_names) if is_needed else value
         self._trials_left -= len(type_.schemas)
         with suppress(InvalidValue, RecursionError):  # past a limit, a needless name does no harm
             if self._trials_left > 0 and union.selects(self._trials, value, branch):

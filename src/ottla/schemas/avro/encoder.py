@@ -7,7 +7,8 @@ from typing import Any, Final
 
 from avro.schema import make_avsc_object
 
-from ottla.inputs.doubts import Doubts
+from ottla.inputs.doubts import Doubts, is_in_command
+from ottla.schemas.avro.logical import TRUNCATED
 from ottla.schemas.avro.scalars import Output, ValueForm, Writer, expected, scalar_writer, write_long
 from ottla.schemas.avro.unions import RECORDS, Union
 from ottla.schemas.json_text import shortened, shown
@@ -32,7 +33,11 @@ class AvroEncoder:
         self._doubts = Doubts()
 
     def encode(self, type_: Any, value: Any) -> bytes:
-        """Return the encoding of `value`, and report where it may mean something else. Raises `InvalidValue`."""
+        """Return the encoding of `value`. Raises `InvalidValue`.
+
+        If a part may mean something else than what is stored, a command's user decides, and a program is refused.
+        But a program's time may have more decimals than its field, as every `datetime.now()` has.
+        """
         out = Output()
         try:
             self.writer(type_)(out, value, 0)
@@ -41,7 +46,10 @@ class AvroEncoder:
         except RecursionError:
             raise InvalidValue("the value is nested too deeply for this schema's unions") from None
         for kind, problem in out.doubts.items() if out.doubts else ():
-            self._doubts.report(problem, kind)
+            if is_in_command():
+                self._doubts.report(problem, kind)
+            elif kind != TRUNCATED:
+                raise InvalidValue(problem)
         return bytes(out)
 
     def writer(self, type_: Any) -> Writer:

@@ -15,8 +15,8 @@ from uuid import UUID
 
 from avro.io import BinaryDecoder
 
-from ottla.inputs.doubts import Doubt
-from ottla.inputs.times import IMPLAUSIBLE, ExactTime, is_plausible, is_plausible_field
+from ottla.inputs.doubts import Doubt, is_in_command
+from ottla.inputs.times import IMPLAUSIBLE, ExactTime, is_in_another_unit, is_plausible, is_plausible_field
 from ottla.schemas.iso_times import parse_iso
 from ottla.schemas.json_text import exact, is_numeral, shown
 from ottla.schemas.mismatch import Mismatch
@@ -64,7 +64,10 @@ def logical_type(type_: Any) -> str | None:
 
 
 def read_logical(type_: Any, name: str, decoder: BinaryDecoder, *, as_json: bool) -> Any:
-    """Read a Python value or its text. If Python's types cannot hold it, read nothing and return None."""
+    """Read a Python value or its text. If Python's types cannot hold it, read nothing and return None.
+
+    A timestamp beyond Python's years becomes an `ExactTime` instead, so that it can be written again.
+    """
     start = decoder.reader.tell()
     try:
         if name in _MOMENTS:
@@ -80,7 +83,7 @@ def read_logical(type_: Any, name: str, decoder: BinaryDecoder, *, as_json: bool
     except (ValueError, OverflowError):
         pass
     decoder.reader.seek(start)
-    return None
+    return ExactTime(decoder.read_long()) if name.endswith(("stamp-millis", "stamp-micros")) and not as_json else None
 
 
 def _moment(name: str, value: Any, as_json: bool) -> Any:
@@ -115,6 +118,8 @@ class _Moments:
             if self._kind is not datetime:
                 return value
             if self._is_local:
+                if value.utcoffset():
+                    raise Mismatch(f"a {self._name} cannot keep the time zone of {value.isoformat()}; leave it out")
                 value = value.replace(tzinfo=UTC)
             elif value.utcoffset() is None:
                 raise Mismatch(f"the timestamp {value.isoformat()} needs a time zone, such as Z or +01:00")
@@ -123,9 +128,22 @@ class _Moments:
             return value.toordinal() - _EPOCH.toordinal()
         if self._kind is time and isinstance(value, time) and value.tzinfo is None:
             return (datetime.combine(_EPOCH, value, UTC) - _EPOCH) // self._unit
-        if self._from_json and self._kind is not time and isinstance(value, int | float) and abs(value) < 2**63 - 1:
-            self._check_number(value)
+        if self._kind is not time and isinstance(value, int | float) and abs(value) < 2**63 - 1:
+            if self._from_json and is_in_command():
+                self._check_number(value)
+            elif not isinstance(value, ExactTime):
+                self._refuse_other_unit(int(value))
         return value
+
+    def _refuse_other_unit(self, number: int) -> None:
+        """Check a program's number. Nobody is there to confirm a doubt, so only a certain mistake counts."""
+        if self._kind is date:
+            is_mistake = date.max.toordinal() < number < 2**31 - 1
+        else:
+            is_mistake = is_in_another_unit(number, _MILLISECOND // self._unit)
+        if is_mistake:
+            remedy = f"pass a {self._kind.__name__}, or an ottla.times.ExactTime if you mean this number"
+            raise Mismatch(f"{shown(number)} is not in the unit of a {self._name}; {remedy}")
 
     def _parsed(self, text: str) -> date | time:
         try:
@@ -134,7 +152,7 @@ class _Moments:
             raise Mismatch(f"expected a {self._name} in ISO 8601 format, got {shown(text)}") from None
         if self._is_local and isinstance(moment, datetime) and moment.utcoffset():
             problem = f"{shown(text)} has a time zone, which a {self._name} cannot keep; leave it out"
-            raise Doubt(problem, "dropped time zones", self.stored(moment))
+            raise Doubt(problem, "dropped time zones", self.stored(moment.replace(tzinfo=None)))
         digits = 3 if self._unit == _MILLISECOND else 6
         if decimals[digits:].strip("0"):
             problem = f"a {self._name} keeps only {digits} decimals of {shown(text)}; leave the others out"

@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import enum
-import struct
 from collections.abc import Callable
 from decimal import Decimal
 from typing import Any, Final, TypeAlias
 
 from ottla.inputs.doubts import Doubt
 from ottla.schemas.avro.logical import converter, logical_type
-from ottla.schemas.floats import FLOAT, NOT_FINITE
+from ottla.schemas.floats import DOUBLE, FLOAT, NOT_FINITE, loses_digits
 from ottla.schemas.json_text import exact, shortened, shown
 from ottla.schemas.limits import MAX_EXPANSION
 from ottla.schemas.mismatch import Mismatch
 
-_DOUBLE: Final = struct.Struct("<d")
 _REAL: Final = (float, int, Decimal)
 
 
@@ -135,7 +133,8 @@ def _integer(type_: Any, form: ValueForm) -> Writer:
 
 
 def _floating(type_: Any, form: ValueForm) -> Writer:
-    pack = FLOAT.pack if type_.type == "float" else _DOUBLE.pack
+    layout = FLOAT if type_.type == "float" else DOUBLE
+    pack = layout.pack
 
     def write(out: Output, value: Any, depth: int) -> None:
         if type(value) is bool or not (isinstance(value, _REAL) or value in NOT_FINITE.values()):
@@ -144,6 +143,8 @@ def _floating(type_: Any, form: ValueForm) -> Writer:
             out += pack(float(value))
         except (OverflowError, ValueError):
             raise Mismatch(f"{shown(value)} is out of range for {type_.type}") from None
+        if type(value) is int and form is ValueForm.PYTHON and loses_digits(value, layout):
+            raise Mismatch(f"a {type_.type} cannot hold all digits of {shown(value)}; pass a float to round it")
 
     return write
 

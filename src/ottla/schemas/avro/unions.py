@@ -1,8 +1,9 @@
 """Decides which branch of a union a value belongs to. The decoder asks the same code whether it must name a branch.
 
-A plain value takes the first branch that holds it, among those that would change it least. JSON may instead name the
-branch, as in `{"Deleted": {"id": 7}}`, and gets a warning where a plain value could mean two things. A branch
-that has to guess at a value, as a timestamp does with 86400000, takes it only if no other branch holds it.
+A plain value takes the first branch that holds it, among those that would change it least. A value may instead name
+its branch, as in JSON's `{"Deleted": {"id": 7}}` or Python's `("Deleted", {"id": 7})`. A plain value that could mean
+two things is a doubt. A branch that has to guess at a value, as a timestamp does with 86400000, takes it only if no
+other branch holds it.
 
 A model's instance takes the branch with its name, or else with its tag. Failing that, exactly one branch must hold it.
 """
@@ -76,6 +77,7 @@ class Union:
         self._records = {label(branch.type): branch for branch in self._branches if branch.fields is not None}
         self._defaults = {name: _defaults(branch.type) for name, branch in self._records.items()}
         self._ranked: dict[type, Sequence[_Branch]] = {}
+        self.record_names = tuple(self._records)
         self.has_several_objects = sum(each.type in _EXACT[dict] for each in type_.schemas) > 1
 
     def write(self, out: Output, value: Any, depth: int) -> None:
@@ -187,30 +189,25 @@ class Union:
                 (guesses if reading.is_guess else named).append(reading)
         if named and self._form is not ValueForm.JSON:
             return named[0]
+        # The decoder names a Python value's branch only for records, so only they can be required to name it.
+        seeks_rivals = self._form is ValueForm.JSON or (self._form is ValueForm.PYTHON and isinstance(value, Mapping))
         for branch in self._candidates(value):
-            is_open = not plain or (self._form is ValueForm.JSON and _is_rival(plain[0].branch, branch, value))
+            is_open = not plain or (seeks_rivals and _is_rival(plain[0].branch, branch, value))
             if is_open and (reading := _attempt(out, branch, False, value, depth, errors)):
                 (guesses if reading.is_guess else plain).append(reading)
         if plain and len(named) == 1 and not self.selects(out, content, named[0].branch.type, depth):
             return named[0]  # there is no other way to write that, whereas the plain reading can be named
         if len(readings := plain + named or guesses) > 1:
-            return _first_of(readings)
+            return _first_of(readings, self._form)
         return readings[0] if readings else self._refusal(value, errors)
 
     def _examine_model(self, out: Output, model: ModelRecord, depth: int) -> _Interpretation | Mismatch:
         errors: list[Mismatch] = []
         branches = self._branches_for(model, errors)
-        namesakes = [self._records[name].fields or () for name in model.namesakes(self._records)]
-        is_detour = bool(namesakes) and model.outgrows(namesakes)
-        if is_detour:  # the namesakes stay first, for their errors
-            branches += self._candidates(model)
         fits = [reading for branch in branches if (reading := _attempt(out, branch, False, model, depth, errors))]
         fits = [reading for reading in fits if reading.branch.fields == model.keys()] or fits  # needing no default
         if len(fits) > 1:
             return model.ambiguity(label(reading.branch.type) for reading in fits)
-        if fits and is_detour:
-            problem = model.describe_detour(label(fits[0].branch.type))
-            return fits[0]._replace(doubts={_AMBIGUOUS: problem, **(fits[0].doubts or {})})
         return fits[0] if fits else self._refusal(model, errors)
 
     def _refusal(self, value: Any, errors: Sequence[Mismatch]) -> Mismatch:
@@ -256,8 +253,8 @@ def _attempt(
         out.doubts = doubts
 
 
-def _first_of(readings: Sequence[_Interpretation]) -> _Interpretation:
+def _first_of(readings: Sequence[_Interpretation], form: ValueForm) -> _Interpretation:
     names = [shortened(label(reading.branch.type)) for reading in readings[:5]]
-    remedy = f'name the branch, as in {{"{names[0]}": ...}}'
-    problem = f"a value could be {' or '.join(names)}, and counts as the first; {remedy}"
+    example = f'{{"{names[0]}": ...}}' if form is ValueForm.JSON else f'("{names[0]}", ...)'
+    problem = f"a value could be {' or '.join(names)}, and counts as the first; name the branch, as in {example}"
     return readings[0]._replace(doubts={_AMBIGUOUS: problem, **(readings[0].doubts or {})}, is_ambiguous=True)

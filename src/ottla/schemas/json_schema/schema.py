@@ -13,7 +13,7 @@ from uuid import UUID
 from ottla.schemas.json_schema.inclusion import Inclusion
 from ottla.schemas.json_schema.linker import link
 from ottla.schemas.json_schema.nodes import Schema
-from ottla.schemas.json_text import bounded_number, compact, dump, is_deeper, refuse_constant, shown
+from ottla.schemas.json_text import bounded_number, compact, dump, is_deeper, refuse_constant, refuse_merged_keys, shown
 from ottla.schemas.limits import MAX_VALUE_DEPTH
 from ottla.schemas.model import Incompatibility, InvalidValue, ParsedSchema, Source
 
@@ -26,6 +26,9 @@ class JsonSchema(ParsedSchema):
         self.root = root
         title = document.get("title") if isinstance(document, dict) else None
         self.title = title if isinstance(title, str) else None
+        is_union = self.title is not None and ("anyOf" in document or "oneOf" in document)
+        self.record_name = None if is_union else self.title
+        """The title, unless it names a choice among several kinds of record."""
 
     def printed(self, *, normalize: bool = False) -> str:
         return dump(self._document, lambda number: str(Decimal(number.text)), sort_keys=normalize)
@@ -42,7 +45,9 @@ class JsonSchema(ParsedSchema):
         from ottla.schemas.json_schema.validation import validate  # a registry never needs its library
 
         try:
-            payload = compact(value, other=_plain).encode(errors="backslashreplace")  # the escape of a lone surrogate
+            text = compact(value, other=_plain)
+            refuse_merged_keys(text)
+            payload = text.encode(errors="backslashreplace")  # the escape of a lone surrogate
         except RecursionError:
             raise InvalidValue(_TOO_DEEP) from None
         except (TypeError, ValueError) as error:

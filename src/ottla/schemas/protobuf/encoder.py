@@ -7,7 +7,7 @@ constructor, so that the library sets all fields in one call.
 from __future__ import annotations
 
 import reprlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -15,7 +15,9 @@ from google.protobuf import json_format, message_factory
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
+from ottla.schemas.floats import DOUBLE, loses_digits
 from ottla.schemas.iso_times import parse_iso
+from ottla.schemas.json_text import shown
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue
 from ottla.schemas.named import ModelRecord
@@ -52,6 +54,8 @@ class _EncodedField(NamedTuple):
     rivals: tuple[str, ...]
     """The other spellings of its name, and the names of the other members of its oneof."""
     holds_null: bool
+    has_presence: bool
+    """Whether a reader can tell that the field was not set. Otherwise it reads zero, or an empty string or list."""
 
 
 class ProtobufEncoder:
@@ -124,10 +128,12 @@ class ProtobufEncoder:
                     arguments[given] = value
                     continue
                 try:
-                    name, convert_field, rivals, holds_null = fields[given]
+                    name, convert_field, rivals, holds_null, has_presence = fields[given]
                 except KeyError:
                     raise Mismatch(f"{descriptor.full_name} has no field {reprlib.repr(given)}") from None
                 if value is None and not holds_null:
+                    if not self._from_json:  # in Protobuf's JSON, null means the default
+                        _check_absence(values, given, has_presence)
                     continue
                 for rival in rivals:
                     if rival in values and (values[rival] is not None or fields[rival].holds_null):
@@ -159,6 +165,7 @@ class ProtobufEncoder:
                 self._field(field),
                 tuple(other for other in groups[field.containing_oneof or field] if other != given),
                 _holds_null(field),
+                field.has_presence,
             )
             for given, field in found.items()
         }
@@ -174,6 +181,14 @@ class ProtobufEncoder:
         if field.message_type is None:
             return scalar_converter(field, self._from_json)
         return (self._builder if field.is_extension else self._converter)(field.message_type)
+
+
+def _check_absence(values: Mapping[str, Any], name: str, has_presence: bool) -> None:
+    """Protobuf has no null, so None leaves a field unset. Raise `Mismatch` if a reader would then get another value."""
+    if not has_presence:
+        raise Mismatch("None would be read as zero or empty; pass that value, or declare the field optional", (name,))
+    if isinstance(values, ModelRecord) and name in values.preset:
+        raise Mismatch("None would be read as the default of the model's field; make None its default", (name,))
 
 
 def _extensions(descriptor: Descriptor) -> dict[str, FieldDescriptor]:
@@ -257,9 +272,13 @@ def _well_known(descriptor: Descriptor, plain: _Converter) -> _Converter:
 
     def convert(value: Any, depth: int) -> Any:
         if file == TIMESTAMP and isinstance(value, datetime):
-            return _timestamp(value.replace(tzinfo=UTC) if value.utcoffset() is None else value)
+            if value.utcoffset() is None:
+                raise Mismatch(f"the timestamp {value.isoformat()} needs a time zone, such as Z or +01:00")
+            return _timestamp(value)
         if isinstance(value, Mapping) and file != STRUCT and "@type" not in value:
             return plain(value, depth)
+        if file == STRUCT and (number := next(_long_integers(value), None)) is not None:
+            raise Mismatch(f"a {descriptor.full_name} cannot hold all digits of {shown(number)}; pass it as a string")
         message: Any = kind()
         try:
             if file == DURATION and isinstance(value, timedelta):
@@ -273,6 +292,15 @@ def _well_known(descriptor: Descriptor, plain: _Converter) -> _Converter:
         return message
 
     return convert
+
+
+def _long_integers(value: object) -> Iterator[int]:
+    """Yield the integers in nested dicts and lists that a double would round."""
+    if isinstance(value, dict | list | tuple):
+        for item in value.values() if isinstance(value, dict) else value:
+            yield from _long_integers(item)
+    elif type(value) is int and loses_digits(value, DOUBLE):
+        yield value
 
 
 def _parse_timestamp(text: str) -> dict[str, int]:

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from google.protobuf.descriptor import EnumDescriptor, FieldDescriptor
 
-from ottla.schemas.floats import FLOAT, json_float, shortest_float
+from ottla.schemas.floats import DOUBLE, FLOAT, json_float, loses_digits, shortest_float
 from ottla.schemas.json_text import exact, is_numeral, shown
 from ottla.schemas.mismatch import Mismatch
 
@@ -131,6 +131,8 @@ def _float(is_single: bool, from_json: bool, value: Any) -> float:
             number = float(value)
             if is_single:
                 FLOAT.pack(number)  # the library would turn an overflow into infinity
+            if type(value) is int and not from_json and loses_digits(value, FLOAT if is_single else DOUBLE):
+                raise OverflowError
             if not math.isinf(number) or "inf" in str(value).lower():
                 return number
     raise ValueError(f"a number that fits a {'float' if is_single else 'double'}")

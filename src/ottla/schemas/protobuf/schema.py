@@ -11,7 +11,6 @@ from google.protobuf import message_factory
 from google.protobuf.descriptor_pb2 import DescriptorProto
 from google.protobuf.message import DecodeError, EncodeError, Message
 
-from ottla.inputs.doubts import Doubts
 from ottla.schemas.limits import MAX_SCHEMA_BYTES
 from ottla.schemas.model import Incompatibility, InvalidSchema, InvalidValue, ParsedSchema, SchemaType, Source
 from ottla.schemas.named import ModelRecord
@@ -53,7 +52,6 @@ class ProtobufSchema(ParsedSchema):
     def __init__(self, files: Files) -> None:
         self._files = files
         self._python, self._json = ProtobufEncoder(from_json=False), ProtobufEncoder(from_json=True)
-        self._doubts = Doubts()
         self._targets: dict[tuple[type | None, str | None], tuple[str, type[Message]]] = {}
 
     def printed(self, *, normalize: bool = False) -> str:
@@ -113,9 +111,6 @@ class ProtobufSchema(ParsedSchema):
         names = self.message_names(nested=False)
         meant = model.namesakes(names) or [name for name in names if model.has_tag_of(name, {})]
         candidates = meant or (names if model.rivals else []) or [self._select(None)]
-        is_detour = bool(meant) and model.outgrows([self._keys_of(name) for name in meant])
-        if is_detour:
-            candidates = [*meant, self._select(None)]
         payloads, errors = {}, []
         for name in candidates:
             try:
@@ -128,12 +123,7 @@ class ProtobufSchema(ParsedSchema):
             raise model.ambiguity(fits).public()
         if not fits:
             raise errors[0]
-        if is_detour:
-            self._doubts.report(model.describe_detour(fits[0]))
         return payloads[fits[0]]
-
-    def _keys_of(self, name: str) -> list[str]:
-        return [key for field in self.descriptor(f".{name}").fields for key in (field.name, field.json_name)]
 
     def _target(self, generated: type[Message] | None, message: str | None) -> tuple[str, type[Message]]:
         """Find the message to write, and remember it."""

@@ -28,6 +28,7 @@ from ottla.client.requests.results import or_raise
 from ottla.config.erasure_mark import ROLL_MS
 from ottla.config.values import INT64_MAX
 from ottla.errors import InvalidTimestamp, KafkaError
+from ottla.inputs.times import ExactTime
 from ottla.mirror.model import some, wall_ms
 from ottla.mirror.side import Side
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition
@@ -194,7 +195,7 @@ class Erasure:
         await self._roll(scans)
         self._too_far_ahead.clear()
         for partition, scan in {one.partition: one for one in scans if one.max_timestamp_ms > wall_ms()}.items():
-            timestamp_ms = min(scan.max_timestamp_ms + ROLL_MS, INT64_MAX)
+            timestamp_ms = ExactTime(min(scan.max_timestamp_ms + ROLL_MS, INT64_MAX))
             try:
                 await self._producer.send_and_wait(
                     self._topic, None, key=min(scan.values), partition=partition.partition, timestamp_ms=timestamp_ms

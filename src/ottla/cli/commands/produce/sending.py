@@ -27,7 +27,7 @@ from ottla.errors import (
     UnknownTopicOrPartition,
 )
 from ottla.inputs.doubts import Doubt, doubt, only_warning
-from ottla.inputs.times import format_time
+from ottla.inputs.times import ExactTime, format_time
 from ottla.model import TopicPartition
 from ottla.system.timeouts import timeout_after
 
@@ -209,7 +209,7 @@ class TopicSender:
                     key=record.key,
                     partition=record.partition,
                     headers=record.headers,
-                    timestamp_ms=record.timestamp_ms,
+                    timestamp_ms=None if record.timestamp_ms is None else ExactTime(record.timestamp_ms),
                 )
                 if is_risky:
                     await self.producer.flush()

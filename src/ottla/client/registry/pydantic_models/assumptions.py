@@ -15,7 +15,6 @@ from pydantic import BaseModel, BeforeValidator, TypeAdapter
 from ottla.client.registry.pydantic_models.choice import Chooser
 from ottla.client.registry.pydantic_models.places import Outline, parts_of
 from ottla.client.registry.pydantic_models.schema_copy import SchemaCopy, UnsupportedPydantic
-from ottla.inputs.doubts import Doubts
 from ottla.schemas.named import branch_record
 
 
@@ -34,7 +33,7 @@ class _Refunded(BaseModel):
     cents: int
 
 
-_RECORD = branch_record("_Refunded", {"cents": 5}, is_chosen=True)
+_RECORD = branch_record("_Refunded", {"cents": 5}, options=("_Paid", "_Refunded"))
 
 
 @cache
@@ -68,7 +67,7 @@ def _check_fields(*, has_init: bool) -> None:
 
 def _expect(annotation: Any, data: object, expected: BaseModel) -> None:
     """Raise `UnsupportedPydantic` unless `data` is read as `expected`."""
-    chooser = Chooser(Doubts(warn=lambda _: None), is_json=False, is_writing=False)
+    chooser = Chooser(is_json=False)
     try:
         result = SchemaCopy(Outline(TypeAdapter(annotation).core_schema), chooser).validator().validate_python(data)
     except Exception as error:

@@ -6,10 +6,9 @@ a `Refunded` as a `Paid` with the same fields. So the model is chosen by these r
 1. A discriminator decides, or any field that is a `Literal` in each model.
 2. Otherwise the name of the record's schema, branch or message decides. If the writer had no choice of type, the name
    also allows a model that declares a field of the record that the named model lacks, or another `Literal` for one.
-   So a field whose only type is `Address` may hold a `FullAddress`.
-3. Otherwise the model that fits best is taken. A `Literal` fits better than a `str`. A tie is refused for a whole
-   record. In a field it goes to the first model with a warning, but a writer refuses it if the models give the
-   record's fields the same types and constraints.
+   So a field whose only type is `Address` may hold a `FullAddress`. A whole record whose name no model has is
+   refused, since it may be a new kind of event. In a field, it is never read as a model that names another branch.
+3. Otherwise the model that fits best is taken. A `Literal` fits better than a `str`. A tie is refused.
 
 To rank the models, Pydantic tries them on copies of the object. No result of a trial reaches the program.
 
@@ -28,25 +27,24 @@ from pydantic_core import PydanticCustomError, PydanticSerializationError, to_js
 
 from ottla.client.registry.pydantic_models.inputs import EditedRecord
 from ottla.client.registry.pydantic_models.places import Model, Place
-from ottla.inputs.doubts import Doubts
+from ottla.schemas.json_text import shortened
 from ottla.schemas.named import BranchRecord, is_named
 
+UNDECIDABLE: Final = "union_undecidable"
+"""The type of Pydantic's error for an object that the rules give no model."""
 _REMEDY: Final = "give each model a Literal field that tells it apart"
 
 
 class Chooser:
     """Applies the rules to objects that come from JSON, or to Python's values."""
 
-    def __init__(self, doubts: Doubts, *, is_json: bool, is_writing: bool) -> None:
+    def __init__(self, *, is_json: bool) -> None:
         self.is_json = is_json
-        self._is_writing = is_writing
-        self._doubts = doubts
 
     def choose(self, place: Place, data: dict[str, Any], *, follows_fit: bool) -> list[Model]:
-        """Return an object's model, several that tie, or none to leave the choice to Pydantic.
+        """Return an object's model, or none to leave the choice to Pydantic.
 
-        Without `follows_fit`, rule 3 only reports ties and chooses no model.
-        A tie that is refused raises `PydanticCustomError`.
+        Without `follows_fit`, rule 3 only refuses ties and chooses no model. Raises `PydanticCustomError`.
         """
         if place.has_discriminator and place.discriminates(data):
             return []
@@ -60,13 +58,13 @@ class Chooser:
         if len(models) < 2:
             return models
         best = [] if place.has_discriminator else self._by_fit(place, models, data)
-        return best if follows_fit else []  # a tie has been reported either way
+        return best if follows_fit else []  # a tie has been refused either way
 
     def _after_edit(self, place: Place, models: list[Model], named: list[Model], data: EditedRecord) -> list[Model]:
         """Return the models that remain for a record that a validator has handled.
 
         They are the `named` ones, unless the validator has made the record fit another model, such as its next version.
-        Warn if the name is uncertain or overruled, and several models fit equally well.
+        Refuse it if the name is uncertain or overruled, and several models fit equally well.
         """
         if data.is_traced and data == data.original and not place.is_ordered:
             return named
@@ -76,16 +74,15 @@ class Chooser:
         elif data.is_traced:
             return named
         if len(tied := self._best_fits(place, models, data)) > 1:
-            self._doubts.report(
-                f"a validator has rebuilt a record, so {_listed(tied)} may be taken for each other; {_REMEDY}"
-            )
+            problem = f"a validator has rebuilt the record, so {_listed(tied)} may be taken for each other"
+            raise PydanticCustomError(UNDECIDABLE, f"{problem}; {_REMEDY}")
         return named
 
     def _by_fit(self, place: Place, models: list[Model], data: dict[str, Any]) -> list[Model]:
-        """Return the models that an object fits best, or none to leave the choice to Pydantic. Report a tie."""
+        """Return the models that an object fits best, or none to leave the choice to Pydantic. Refuse a tie."""
         is_programs_choice = place.is_guarded or place.is_ordered
         if is_programs_choice and not any(model.has_unions for model in place.models):
-            return []  # with inner unions, a model that Pydantic only tries could report a tie
+            return []  # with inner unions, a model that Pydantic only tries could meet a tie
         if place.has_inner_discriminator and (is_programs_choice or place.allows_dict):
             return []  # a trial would not ask that discriminator
         possible = [model for model in models if model.may_fit(data)]
@@ -96,15 +93,9 @@ class Chooser:
             return [taken] if taken else []
         best = self._best_fits(place, models, data)
         if len(best) > 1:
-            self._report_tie(place, best, data)
+            remedy = f'{_REMEDY}, or set union_mode="left_to_right"'
+            raise PydanticCustomError(UNDECIDABLE, f"the value fits {_listed(best)} equally; {remedy}")
         return best
-
-    def _report_tie(self, place: Place, tied: list[Model], data: dict[str, Any]) -> None:
-        """Refuse a tie for a whole record, or when writing models that validate it alike. Warn of any other tie."""
-        remedy = f'{_REMEDY}, or set union_mode="left_to_right"'
-        if place.has_own_schemas or (self._is_writing and all(each.asks_the_same(tied[0], data) for each in tied[1:])):
-            raise PydanticCustomError("union_tie", f"the value fits {_listed(tied)} equally; {remedy}")
-        self._doubts.report(f"a value fits {_listed(tied)} equally, and is taken for the first; {remedy}")
 
     def _best_fits(self, place: Place, models: Sequence[Model], data: dict[str, Any]) -> list[Model]:
         """Return the model that an object fits best, or all those that tie.
@@ -155,9 +146,23 @@ def _listed(models: Sequence[Model]) -> str:
 
 
 def _allowed_by_name(place: Place, models: list[Model], record: BranchRecord) -> list[Model]:
-    """Return the models that a record's name allows by rule 2, or all models if none has that name."""
+    """Return the models that a record's name allows by rule 2."""
     in_full = [model for model in models if record.name in model.names]
-    named = in_full or [model for model in models if is_named(record.name, model.names)] or models
+    named = in_full or [model for model in models if is_named(record.name, model.names)]
+    if not named:
+        return _allowed_without_name(place, models, record)
     if record.is_chosen or place.has_own_schemas:
         return named
     return [model for model in models if model in named or all(model.says_more(other, record) for other in named)]
+
+
+def _allowed_without_name(place: Place, models: list[Model], record: BranchRecord) -> list[Model]:
+    """Return the models that a record may still be, although none has its name. Raise if there is none."""
+    has_other_clue = any(not model.literals.keys().isdisjoint(record) for model in models)
+    if has_other_clue or place.has_discriminator or place.is_guarded or place.is_ordered or place.allows_dict:
+        return models
+    unclaimed = [model for model in models if not any(is_named(name, model.names) for name in record.options)]
+    if unclaimed and not place.has_own_schemas:
+        return unclaimed
+    problem = f"the record is named {shortened(record.name)}, unlike {_listed(models)}"
+    raise PydanticCustomError(UNDECIDABLE, f"{problem}; add its model, or give one that name, as class name or title")

@@ -5,7 +5,7 @@ with a plain dict, as in `{**event, "cents": 0}`. The new dict is then given the
 
 To find that record, each record gets new string objects as keys before the validator runs. A copy of the dict shares
 those objects, so their `id` leads back to the record. A dict without them is matched with the record that has the same
-values, or else the same position. Unless values and position agree, `Chooser` warns wherever the name matters.
+values, or else the same position. Unless values and position agree, `Chooser` refuses it where the name matters.
 """
 
 from __future__ import annotations

@@ -48,6 +48,8 @@ class ModelField(NamedTuple):
     schema: Part
     needs_key: bool
     is_excluded: bool
+    read_keys: tuple[object, ...]
+    """`keys`, and the first step of each `AliasPath`."""
 
 
 class Place:
@@ -58,6 +60,7 @@ class Place:
         has_discriminator: Whether a declared discriminator chooses among them.
         is_guarded: Whether one of the program's validators runs first, and so may choose among them.
         has_serializer: Whether one of the program's serializers may decide what is written here.
+        is_duck_typed: Whether a subclass is written with its own fields here, as under `SerializeAsAny`.
         has_inner_discriminator: Whether a discriminator chooses among only some of the types, as in `Tagged | dict`.
         allows_dict: Whether an object may also become something other than one of the models.
         is_ordered: Whether the program has asked for the first type that fits, with `union_mode="left_to_right"`.
@@ -69,7 +72,7 @@ class Place:
     def __init__(self, outline: Outline, schemas: Iterable[tuple[Part, bool]]) -> None:
         self._outline = outline
         self._union_parts: list[Part] = []
-        self.is_guarded = self.has_serializer = False
+        self.is_guarded = self.has_serializer = self.is_duck_typed = False
         self._options: list[_Option] = []
         for schema, is_guarded in schemas:
             self.is_guarded |= is_guarded
@@ -92,7 +95,9 @@ class Place:
         if id(part) in above:  # an alias that contains itself
             return
         kind, above = part["type"], (*above, id(part))
-        self.has_serializer |= is_custom(part.get("serialization", {}).get("function"))
+        serialization = part.get("serialization", {})
+        self.has_serializer |= is_custom(serialization.get("function"))
+        self.is_duck_typed |= "any" in (serialization.get("type"), serialization.get("schema", {}).get("type"))
         if kind in ("union", "tagged-union"):
             self._union_parts.append(part)
             self.is_guarded |= is_guarded
@@ -198,7 +203,7 @@ class Place:
         `only_written` skips excluded fields, and the contents of a value with a custom serializer. Either may hold a
         cycle, such as a link to the parent, that the record does not have.
         """
-        if not self._has_models:
+        if not self.has_models:
             return
         value = without_root(value)
         if (model := self.model_of(value)) is not None:
@@ -211,7 +216,7 @@ class Place:
         """Yield the fields of a model's instance or the items of a collection, each with its place."""
         if model is not None:
             for key, field in {field.attribute: (key, field) for key, field in model.fields.items()}.values():
-                if model.places[key]._has_models and not (only_written and field.is_excluded):
+                if model.places[key].has_models and not (only_written and field.is_excluded):
                     yield model.places[key], field_value(value, field.attribute)
         elif isinstance(value, dict):
             yield from ((self.entry(key), item) for key, item in value.items())
@@ -219,7 +224,7 @@ class Place:
             yield from ((self.item(index), item) for index, item in enumerate(value))
 
     @cached_property
-    def _has_models(self) -> bool:
+    def has_models(self) -> bool:
         """Whether a model may stand here, or at any depth inside."""
         return any(place.models for place in self.with_inner_places())
 
@@ -282,7 +287,7 @@ class Model:
         schema: Its core schema, with its validators.
         fields: Its fields, under each of their keys.
         attributes: The names of its fields in Python.
-        written_count: How many of its fields each record has.
+        sets_extra: Whether its configuration says what becomes of keys that it does not declare.
         is_guarded: Whether one of the program's validators runs before its fields are validated.
     """
 
@@ -291,15 +296,13 @@ class Model:
         self._outline = outline
         self.cls: type = part["cls"]
         self.names = names_of(self.cls)
-        self._config = {name: value for name, value in part.get("config", {}).items() if name != "title"}
-        self._has_initializer = bool(part.get("post_init") or part.get("custom_init"))
+        self.sets_extra = "extra_fields_behavior" in part.get("config", {})
         self._has_custom_init = bool(part.get("custom_init"))
         while "schema" in part:
             self.is_guarded |= runs_first(part)
             part = part["schema"]
         self.fields = {key: field for field in fields_of(part) for key in field.keys}
         self.attributes = {field.attribute for field in self.fields.values()}
-        self.written_count = len({field.attribute for field in self.fields.values() if not field.is_excluded})
         self._computed = {each.get("alias") or each["property_name"] for each in part.get("computed_fields", ())}
 
     @cached_property
@@ -343,15 +346,12 @@ class Model:
             if key in self.fields
         )
 
-    def asks_the_same(self, other: Model, keys: Iterable[str]) -> bool:
-        """Return whether both models give these keys the same types and constraints, and neither checks them itself."""
-        if self._config != other._config or self._has_initializer or other._has_initializer:
-            return False
-        decorators = [getattr(model.cls, "__pydantic_decorators__", None) for model in (self, other)]
-        if any(each.model_validators for each in decorators if each is not None):
-            return False
-        shared = self.fields.keys() & other.fields.keys() & set(keys)
-        return all(self.fields[key].schema == other.fields[key].schema for key in shared)
+    def unknown_keys(self, keys: Iterable[str]) -> list[str]:
+        """Return the keys that validation would silently drop, if the program has left that to Pydantic's default."""
+        if self.sets_extra or self.is_guarded or self._has_custom_init:
+            return []
+        known = {key for field in self.fields.values() for key in field.read_keys}
+        return [key for key in keys if key not in known and key not in self._computed]
 
     def has_exactly(self, keys: Iterable[str]) -> bool:
         """Return whether a record has all of the model's fields, and no others."""
@@ -486,8 +486,9 @@ def fields_of(part: Part) -> Iterator[ModelField]:
             field["schema"]["type"] != "default" and not isinstance(alias, list) and field.get("init") is not False
         )
         keys = (field.get("serialization_alias") or name, name, *aliases)
+        first_steps = [path[0] for path in paths if isinstance(path, list) and isinstance(path[0], str)]
         is_excluded = bool(field.get("serialization_exclude") or field.get("serialization_exclude_if"))
-        yield ModelField(name, keys, field["schema"], needs_key, is_excluded)
+        yield ModelField(name, keys, field["schema"], needs_key, is_excluded, (*keys, *first_steps))
 
 
 def _stored(value: object) -> object:

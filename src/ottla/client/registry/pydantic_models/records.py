@@ -20,13 +20,14 @@ from pydantic_core import PydanticSerializationError, to_jsonable_python
 from ottla.client.registry.pydantic_models.places import (
     Model,
     Outline,
+    Part,
     Place,
     is_custom,
     names_of,
     parts_of,
     without_root,
 )
-from ottla.client.registry.pydantic_models.record_checks import RecordChecks
+from ottla.client.registry.pydantic_models.record_checks import SECRETS, masked_secret
 from ottla.schemas.named import ModelRecord
 
 MAX_EXPONENT: Final = 1000
@@ -37,8 +38,7 @@ _UNCHANGED: Final = frozenset({NoneType, bool, int, float, str, bytes})
 class RecordMaker:
     """Converts the instances of one model."""
 
-    def __init__(self, model: type[BaseModel], outline: Outline, checks: RecordChecks) -> None:
-        self._checks = checks
+    def __init__(self, model: type[BaseModel], outline: Outline) -> None:
         self._nowhere = outline.nowhere
         serializers = [
             part["serialization"] for part in parts_of(model.__pydantic_core_schema__) if "serialization" in part
@@ -64,6 +64,8 @@ class RecordMaker:
             case Decimal():
                 is_short = dumped.is_finite() and abs(int(dumped.as_tuple().exponent)) <= MAX_EXPONENT
                 return f"{dumped:f}" if is_short else str(dumped)
+        if isinstance(dumped, SECRETS):
+            raise masked_secret(dumped).public()
         try:
             return to_jsonable_python(dumped)  # such as a UUID or a URL
         except PydanticSerializationError:
@@ -97,8 +99,6 @@ class RecordMaker:
         """Convert the dump of a model or dataclass to a `ModelRecord` that has its names."""
         key = place, type(source)
         model, attributes = self._templates.get(key) or self._templates.setdefault(key, _template(source, place))
-        if model is not None and len(dumped) < model.written_count:  # the encoder would fill in defaults
-            self._checks.warn_if_incomplete(model, source)
         record = ModelRecord(dumped)
         vars(record).update(attributes)
         for name, item in dumped.items():
@@ -124,4 +124,10 @@ def _template(instance: object, place: Place) -> tuple[Model | None, dict[str, A
         twins -= {name for other in others if model.says_more(other, written) for name in other.names}
     tags = {tag: [value for other in others for value in other.literals[tag]] for tag in place.tags}
     names = own if model is None else (*own, *model.names)
-    return model, {"names": names, "rivals": rivals, "twins": twins, "tags": tags}
+    preset = {key for key, field in model.fields.items() if _has_preset(field.schema)} if model else ()
+    return model, {"names": names, "rivals": rivals, "twins": twins, "tags": tags, "preset": preset}
+
+
+def _has_preset(field: Part) -> bool:
+    """Return whether a field has a default other than None."""
+    return field["type"] == "default" and field.get("default", ...) is not None

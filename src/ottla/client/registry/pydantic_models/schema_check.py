@@ -1,9 +1,9 @@
 """Checks a payload against the JSON Schema of its model.
 
 Pydantic writes an instance without validating it, so an assignment or a subclass can break the schema. The jsonschema
-library is optional and slow to import. So the keywords that Pydantic generates are translated for Pydantic's own
-validator, and none of the program's code runs. Other keywords are ignored, and `oneOf` counts as `anyOf`: the check
-may miss a fault, but must not report a valid record.
+library is optional, and too slow to run for every record. So the keywords that Pydantic generates are translated for
+Pydantic's own validator, and none of the program's code runs. Other keywords are ignored, and `oneOf` counts as
+`anyOf`: the check may miss a fault, but must not refuse a valid record.
 """
 
 from __future__ import annotations
@@ -72,8 +72,11 @@ class _Translation:
                 return core_schema.literal_schema(constants)
             case {"type": "object"}:
                 return self._object(node)
+            case {"type": "array", "prefixItems": [*items]}:
+                is_fixed = node.get("minItems") == node.get("maxItems") == len(items)
+                return core_schema.tuple_schema([self._node(item) for item in items]) if is_fixed else _ANY
             case {"type": "array"}:
-                items = _ANY if "prefixItems" in node else self._node(node.get("items"))
+                items = self._node(node.get("items"))
                 return core_schema.list_schema(items, min_length=node.get("minItems"), max_length=node.get("maxItems"))
             case {"type": "string"}:
                 return _string(node)

@@ -172,7 +172,7 @@ class SchemaCopy:
     def _discriminated(self, part: Part, place: Place) -> Any:
         """Return a tagged union whose discriminator asks `Chooser`.
 
-        It has a choice for each model, one that leaves the decision to Pydantic, and one that refuses a tie.
+        It has a choice for each model, one that leaves the decision to Pydantic, and one that refuses the object.
         """
         if self._whole.is_tagged and not place.has_discriminator:
             return self._part(part, place, _UNDECIDED)

@@ -49,7 +49,7 @@ class ModelValidator:
     def _choosing(self, *, is_json: bool) -> SchemaValidator:
         """Return the validator that asks `Chooser` at each union. It is built on first use."""
         if is_json not in self._copies:
-            chooser = Chooser(self._doubts, is_json=is_json, is_writing=self._is_writing)
+            chooser = Chooser(is_json=is_json)
             try:
                 check_assumptions(self._outline)
                 self._copies[is_json] = SchemaCopy(self._outline, chooser).validator()
