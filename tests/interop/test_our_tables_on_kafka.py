@@ -78,8 +78,8 @@ def test_only_committed_records_are_rows(broker, topic):
         send(broker, topic, *numbered(range(10 * start, 10 * start + 10)), ("0", None), producer=producer)
         finish()
     send(broker, topic, *numbered([99]))  # behind the open transaction
-    wait_until(lambda: len(our_rows(broker, topic)) == 22, "the markers")
-    assert our_rows(broker, topic) == confluents_rows(broker, topic, json.loads)
+    wait_until(lambda: len(our_rows(broker, topic, start={})) == 22, "the markers")
+    assert our_rows(broker, topic, start={}) == confluents_rows(broker, topic, json.loads)
     producer.abort_transaction()
     wait_until(lambda: len(our_rows(broker, topic)) == 23, "the last offsets to be aborted records and markers")
 
@@ -97,7 +97,7 @@ def test_a_compacted_topic_is_read_across_its_gaps(start_broker, topic):
         return theirs == latest
 
     wait_until(is_compacted)
-    assert [row for row in our_rows(broker, topic) if row[-1]] == our_rows(broker, topic, latest=True) == latest
+    assert [row for row in our_rows(broker, topic, latest=False) if row[-1]] == our_rows(broker, topic) == latest
 
 
 def test_records_that_are_deleted_during_the_read_raise(broker, topic, monkeypatch):

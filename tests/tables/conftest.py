@@ -36,18 +36,18 @@ def column(read):
 
 @pytest.fixture
 def warned():
-    """The warnings of the last query of `ask`."""
+    """The doubts of the last query of `ask`."""
     return []
 
 
 @pytest.fixture
 def ask(tmp_path, warned):
-    """Return the rows of a query on a `Topic`, as a strict command gets them."""
+    """Return the rows of a query on a `Topic`, as a command with --no-strict gets them."""
 
     def ask(topic, text, **options):
         warned.clear()
         with (
-            Doubts(warned.append, way_on="strict").applied(),
+            Doubts(warned.append).applied(),
             sql.query(text, lambda _: topic.scan(widens=True, **options), (), str(tmp_path)) as (_, batches),
         ):
             rows = [row for columns in batches for row in zip(*map(json_texts, columns), strict=True)]

@@ -8,7 +8,7 @@ from ottla.records.record import Record
 from ottla.tables.ranges import RecordChunk
 from ottla.tables.sampling import ScanOptions
 from ottla.tables.scan import TopicScan
-from ottla.tables.topic import table_of
+from ottla.tables.topic import TopicTable
 
 PARTITION = TopicPartition("t", 0)
 needs_marks_in_maps = pytest.mark.skipif(
@@ -26,7 +26,7 @@ class Topic:
         self.records = [Record(at, 0, keys[at], text.encode("latin-1")) for at, text in enumerate(values)]
         self.reads = 0
 
-    def resolve(self, *_, warns=True):
+    def resolve(self, *_, waits=True):
         return {PARTITION: range(len(self.records))}
 
     def read(self, ranges):
@@ -41,7 +41,7 @@ class Topic:
         return TopicScan.sampled(self, self.resolve(), ScanOptions(sample=1, **options))
 
     def table(self, **options):
-        return table_of(self.scan(**options))
+        return TopicTable(self.scan(**options))
 
 
 def hidden(texts, usual="null", shape="%s"):

@@ -72,6 +72,18 @@ NUMERALS = Topic([f'{{"id": 1, "x": "{text}", "name": "ann"}}' for text in ("9.4
         "from t order by x",
         'from t order by "X" desc',
         "from t order by all",
+        "from t order by #2",
+        "select max(#2) from t",
+        "select max(b) from t u(a, b)",
+        "select max(columns('^x')) from t",
+        "select * from t a join t b using (id) order by 2",
+        "select max(x) from t a natural join t b",
+        "select greatest(x, '3'), list_sort([x]) from t",
+        "select max(replace(x, '$', '')) from t",
+        "from t where x = 9",
+        "from t where x in (9, 100)",
+        "from t where '25' > any (select x from t)",
+        "with u as (from t), v as (from u where x > '25') select id from v",
         "select id, x from t order by 2 desc",
         "select x from (select id, x from t) order by 1",
         "select * from t order by 2",
@@ -80,23 +92,16 @@ NUMERALS = Topic([f'{{"id": 1, "x": "{text}", "name": "ann"}}' for text in ("9.4
         "select x y from t order by y",
         "select max(z) from (select y as z from (select t.x as y from t))",
         "with u as (select x as y from t) select max(y) from u",
-        "with u as (from t), v as (from u where x = '25') select id from v",
-        "from t where x = '25'",
-        "from t where '25' is distinct from x",
-        "from t where '25' in (select x from t)",
-        "from t a join t b using (x)",
         "from t a join t b on a.x < b.x",
         "select /* é */ min(x) from t",
         "select x from t group by x having x > '1'",
         "select max(columns(*)) from t",
         "select rank() over (order by x) from t",
         "select max(y) from t, unnest([x]) u(y)",
-        "select id from t union all (select count(distinct x) from t)",
         "pivot t on id using max(x)",
         "select max(x)::double from t",
         "select cast(max(trim(t.x)) as double) as x from t",
         "select cast(case when x > '9' then 1 end as int) from t",
-        "from t where x in ('n/a', '25')",
         "from t where x not between '1' and '9'",
         "select x::double as y from t order by x",
         "select trim(x) as x from t order by x",
@@ -112,7 +117,7 @@ NUMERALS = Topic([f'{{"id": 1, "x": "{text}", "name": "ann"}}' for text in ("9.4
         "with recursive u(y) as (select x from t union select y from u) select max(y) from u",
     ],
 )
-def test_a_query_that_uses_a_field_as_text_is_answered_with_one_warning(ask, warned, text):
+def test_a_query_that_uses_a_field_as_text_is_doubted_once(ask, warned, text):
     ask(NUMERALS, text)
     assert [("'x' of 't'" in one, "add --infer-types" in one) for one in warned] == [(True, True)]
 
@@ -131,6 +136,13 @@ def test_a_query_that_uses_a_field_as_text_is_answered_with_one_warning(ask, war
         "summarize select id from t",
         "describe select max(x) from t",
         "explain select max(x) from t",
+        "from t where x = '25' or '25' is distinct from x or '25' in (select x from t)",
+        "from t a join t b using (x)",
+        "select count(distinct x), count(x), first(x), mode(x) from t",
+        "select * from t order by 1",
+        "select * replace (id + 1 as id) from t order by 1",
+        "select max(columns('^id')) from t",
+        "from t order by hash(x)",
     ],
 )
 def test_selecting_or_grouping_by_it_draws_no_warning(ask, warned, topic, text):
@@ -203,17 +215,51 @@ def test_the_advice_on_a_member_gives_the_answer_and_ends_the_warning(ask, warne
     assert (ask(MANY_NAMES, query, types=types), warned) == ([[599, 600]], [])
 
 
-def test_the_warning_names_just_the_fields_that_would_change(ask, warned):
-    row = {"before": {"n": "1"}, "after": {"n": "2"}, "zip": "01234", "deck": "", "on": "2026-05-04", "mixed": 1}
-    row["date"] = "2026-05-04"
-    topic = Topic([json.dumps(row), json.dumps(row | {"deck": "C", "mixed": "a"})])
+def test_the_doubt_names_just_the_fields_whose_order_is_wrong(ask, warned):
+    row = {"before": {"n": "1"}, "after": {"n": "2"}, "zip": "01234", "deck": "", "on": "2026-5-4", "mixed": 1}
+    topic = Topic([json.dumps(row), json.dumps(row | {"after": {"n": "10"}, "deck": "C", "mixed": "a"})])
     ask(topic, """select max(after['n']), max(zip), count(deck), min("on"), max(mixed), date '2026-01-01' from t""")
     (warning,) = warned
-    assert ("'after.n', 'deck', 'on' of 't' as text" in warning, "in 'mixed' of 't'" in warning) == (True, True)
+    assert ("'after.n', 'on' of 't' as text" in warning, "in 'mixed' of 't'" in warning) == (True, True)
 
 
 def cells(*texts):
     return Topic([json.dumps({"x": text}) for text in texts])
+
+
+@pytest.mark.parametrize(
+    ("texts", "query", "is_wrong"),
+    [
+        (["80331", "10115"], "from t order by x", False),
+        (["9.5", "8.25"], "select max(x) from t", False),
+        (["2026", "1999"], "from t where x between '2000' and '2030'", False),
+        (["20", "30"], "from t where x > '100'", True),
+        (["20", "30"], "select max(x) from (select x from t union all select '100')", True),
+        (["20", "30", ""], "select min(x) from t", True),
+        (["-20", "-30"], "select max(x) from t", True),
+        (["$9.50", "$120.00"], "select max(x) from t", True),
+        (["7", "120"], "from t where x = 7", False),
+        (["Yes", "no"], "from t order by x", False),
+        (["2026-05-04", "2026-05-04T12:00:00.5", ""], "from t where x >= '2026-05'", False),
+        (["2026-05-04T12:00:00Z", "2026-12-04T09:00:00Z"], "select max(x) from t", False),
+        (["2026-05-04T12:00:00+02:00", "2026-05-04T12:00:00.25+02:00"], "select max(x) from t", False),
+        (["2026-05-04T12:00:00Z", "2026-05-04T12:00:00.25Z"], "select max(x) from t", True),
+        (["2026-05-04T12:00:00+02:00", "2026-05-04T11:00:00+00:00"], "select max(x) from t", True),
+        (["2026-05-04 12:00", "2026-05-04T11:00"], "select max(x) from t", True),
+        (["25.12.2025", "13.01.2026"], "select max(x) from t", True),
+        (["9:30", "10:00"], "select max(x) from t", True),
+    ],
+)
+def test_strings_that_are_written_alike_may_be_compared_as_text(ask, warned, texts, query, is_wrong):
+    ask(cells(*texts), query)
+    assert len(warned) == is_wrong
+
+
+def test_a_suggested_option_quotes_the_name_of_a_field(ask, warned):
+    ask(Topic(['{"a; b": 1}', '{"a; b": "x"}']), 'select max("a; b") from t')
+    assert "--type 'a; b=double'" in warned[0]
+    with pytest.raises(TableError, match="--type 'a; b=json'"):
+        ask(Topic(['{"a; b": "x"}']), """select "a; b"->>'$' from t""")
 
 
 @pytest.mark.parametrize("infer_types", [None, True])
@@ -224,7 +270,7 @@ def cells(*texts):
 )
 def test_numbers_among_a_few_words_draw_the_warning(ask, warned, topic, infer_types):
     ask(topic, "select max(x) from t", infer_types=infer_types)
-    assert ["'W'" in one and "add --on-error column --sample all --type x=double" in one for one in warned] == [True]
+    assert ["'W'" in one and "add --on-error column --type x=double" in one for one in warned] == [True]
     rows = ask(topic, "select max(x) from t", infer_types=infer_types, keeps_errors=True, types={"x": pa.float64()})
     assert (rows, warned) == ([[200]], [])
 
@@ -305,7 +351,7 @@ def test_a_query_that_needs_a_map_names_the_option(ask, use):
 
 def test_the_members_of_a_map_draw_the_warning_about_text_but_its_keys_do_not(ask, warned):
     for use, count in (("max(m['a'])", 1), ("max(m.a::int), max(map_keys(m))", 0)):
-        ask(Topic(['{"m": {"a": "1"}}']), f"select {use} from t", types={"m": MAP})
+        ask(Topic(['{"m": {"a": "9", "b": "10"}}']), f"select {use} from t", types={"m": MAP})
         assert len(warned) == count
 
 
@@ -382,7 +428,7 @@ def test_python_fills_in_open_types_but_changes_no_others():
     with pytest.raises(RecordMismatch, match=r"offset 11.*n: expected int64"):
         topic.table().to_arrow()
     rows = topic.table(keeps_errors=True).to_arrow().to_pydict()
-    assert (rows["x"][10], [bool(error) for error in rows["_error"][10:12]]) == (2, [False, True])
+    assert (rows["x"][10], rows["n"][10:12], any(rows["_error"])) == (2, ["1", '"three"'], False)
 
 
 def test_records_that_fitted_an_earlier_type_count_for_the_final_one(ask):

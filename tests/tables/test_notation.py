@@ -46,7 +46,11 @@ SPELLINGS = [
     (["12/25/2025 8:26", "1/13/2026 9:05"], formats("%m/%d/%Y %H:%M"), datetime(2026, 1, 13, 9, 5)),
     (["1/2/2026 1:05:09 PM", "13/1/2026 9:05:00 AM"], formats("%d/%m/%Y %I:%M:%S %p"), datetime(2026, 2, 1, 13, 5, 9)),
     (["25.12.2025 08:26", "2.1.2026"], formats("%d.%m.%Y %H:%M", "%d.%m.%Y"), datetime(2026, 1, 2)),
-    (["2026-02-23 23:30:00 -0800"], formats("%Y-%m-%d %H:%M:%S %z"), datetime(2026, 2, 24, 7, 30, tzinfo=UTC)),
+    (
+        ["2026-02-23 23:30:00 -0800", "2026-02-24 01:00:00 +0000"],
+        formats("%Y-%m-%d %H:%M:%S %z"),
+        datetime(2026, 2, 24, 7, 30, tzinfo=UTC),
+    ),
     (["10/Oct/2000:13:55:36 +0200"], formats("%d/%b/%Y:%H:%M:%S %z"), datetime(2000, 10, 10, 11, 55, 36, tzinfo=UTC)),
     (["Mon, 04 May 2026 12:00:00 GMT"], formats("%a, %d %b %Y %H:%M:%S GMT"), datetime(2026, 5, 4, 12)),
     (["2026-05-04 12:00:00,25"], formats("%Y-%m-%d %H:%M:%S,%f"), datetime(2026, 5, 4, 12, 0, 0, 250_000)),
@@ -72,6 +76,7 @@ def test_the_warning_names_the_option_that_gives_the_right_answer(ask, warned, t
     ("texts", "notations"),
     [
         (["1,234", "5"], [Notation("."), Notation(",")]),
+        (["1.234", "25"], [Notation("."), Notation(",")]),
         (["04/05/2026 8:00"], [formats("%d/%m/%Y %H:%M"), formats("%m/%d/%Y %H:%M")]),
     ],
 )

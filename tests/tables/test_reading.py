@@ -19,7 +19,6 @@ from pyarrow import parquet
 
 from ottla.client import ClusterSettings, ProducerSettings, TopicPartition, sync
 from ottla.errors import OffsetOutOfRange, RequestTimedOut, UnknownTopicOrPartition
-from ottla.inputs.doubts import Doubts
 from ottla.search import fetching
 from ottla.tables import RecordMismatch, TableError, ranges, read_topic
 from tests.support.empty_fetches import withhold_records
@@ -362,20 +361,38 @@ def test_the_libraries_are_imported_on_first_use_and_named_if_missing():
     assert "tables need pyarrow; install with " in done.stderr and "[tables]" in done.stderr
 
 
-def test_an_open_transaction_warns_only_if_it_ends_the_range_early(ottla_broker, fill, column, warned):
+@pytest.fixture
+def blocking(ottla_broker, fill):
+    """A producer whose open transaction is at offset 1, between two other records."""
     fill('{"n": 0}')
-    with (
-        sync.Producer(ottla_broker.address, settings=ProducerSettings(transactional_id="slow")) as producer,
-        producer.transaction(),
-        Doubts(warned.append, way_on="strict").applied(),
-    ):
-        producer.send("t", '{"n": 1}', partition=0)
+    with sync.Producer(ottla_broker.address, settings=ProducerSettings(transactional_id="slow")) as producer:
+        producer.begin_transaction()
+        producer.send_and_wait("t", '{"n": 1}', partition=0)
         fill('{"n": 2}')
+        yield producer
+        producer.commit_transaction()
 
-        assert column("n", end=1) == column("n", start={0: 0}) == [0]
-        assert column("_offset", end="-1h") == column("_offset", partitions=[1]) == []
-        assert warned == []
 
-        assert column("n") == [0]
-        (warning,) = warned
-        assert warning.startswith("t-0 has an open transaction at offset 1")
+def test_an_open_transaction_fails_a_read_only_if_it_ends_the_range_early(blocking, read, column):
+    assert column("n", end=1) == column("n", end={0: 1}) == column("n", start={0: 0}) == [0]
+    assert column("_offset", end="-1h") == column("_offset", partitions=[1]) == []
+    with pytest.raises(TableError, match="t-0 has an open transaction at offset 1"):
+        read(cluster=ClusterSettings(api_timeout_ms=0))
+
+
+def test_a_read_waits_for_the_transactions_that_were_open_at_its_start(blocking, column, monkeypatch):
+    list_offsets, polls = ranges.list_offsets, []
+
+    def begin_another():
+        blocking.commit_transaction()
+        blocking.begin_transaction()
+        blocking.send_and_wait("t", '{"n": 3}', partition=0)
+
+    async def poll(*arguments):
+        polls.append(await list_offsets(*arguments))
+        if len(polls) == 1:
+            await asyncio.to_thread(begin_another)
+        return polls[-1]
+
+    monkeypatch.setattr(ranges, "list_offsets", poll)
+    assert column("n") == [0, 1, 2]

@@ -1,6 +1,4 @@
-"""With `on_error="column"`, a valid record that differs from the sample draws a warning."""
-
-from copy import deepcopy
+"""With `on_error="column"`, a valid record that differs from the sample is no error."""
 
 import pyarrow as pa
 import pytest
@@ -9,31 +7,19 @@ from tests.tables.harness import hidden
 
 
 @pytest.mark.parametrize("options", [{}, {"infer_types": True}, {"columns": ["a"]}])
-@pytest.mark.parametrize("shape", ['{"a": %s}', '{"a": [%s]}', '{"a": %s, "open": null}'])
-def test_a_fraction_outside_the_sample_draws_one_warning(shape, options, caplog):
-    table = hidden(["corrupt", *["1.5"] * 15], "1", shape).table(keeps_errors=True, **options)
-    first, second = table.to_arrow(), table.to_arrow()
-    assert first == second
-    assert first["_error"].null_count == 20
-    (message,) = caplog.messages
-    assert "t-0 at offset 11 is valid" in message
-    assert "got 1.5); --sample all" in message
+def test_a_fraction_outside_the_sample_keeps_its_value(options, caplog):
+    rows = hidden(["corrupt", "1.5"], "1", '{"a": %s}').table(keeps_errors=True, **options).to_arrow()
+    assert (rows["a"].to_pylist()[9:12], rows["_error"].null_count, caplog.messages) == ([1, None, 1.5], 21, [])
 
 
-@pytest.mark.parametrize("value", ['{"a": 1.5}', '{"new": 1}'])
-def test_a_strict_query_warns_and_still_answers(ask, warned, value):
-    assert ask(hidden([value], '{"a": 1}'), "select sum(a) from t", keeps_errors=True) == [[20]]
-    assert ["--sample all" in message for message in warned] == [True]
+@pytest.mark.parametrize(("value", "total"), [('{"a": 1.5}', 21.5), ('{"new": 1}', 20)])
+def test_a_query_counts_the_records_outside_the_sample(ask, warned, value, total):
+    rows = ask(hidden([value], '{"a": 1}'), "select sum(a), count(_error) from t", keeps_errors=True)
+    assert (rows, warned) == ([[total, 0]], [])
 
 
-def test_a_copy_of_a_table_reads_and_warns(caplog):
-    table = deepcopy(hidden(['{"a": 1.5}'], '{"a": 1}').table(keeps_errors=True))
-    assert table.to_arrow()["a"].null_count == len(caplog.messages) == 1
-
-
-def test_bytes_among_text_draw_the_warning(caplog):
-    rows = hidden(["\xff"], "a word").table(keeps_errors=True).to_arrow()
-    assert rows["value"].null_count == len(caplog.messages) == 1
+def test_bytes_among_text_are_kept():
+    assert hidden(["\xff"], "a word").table(keeps_errors=True).to_arrow()["value"][10].as_py() == b"\xff"
 
 
 @pytest.mark.parametrize(
@@ -45,7 +31,7 @@ def test_bytes_among_text_draw_the_warning(caplog):
         ('{"a": 1.5}', {"schema": pa.struct({"a": pa.int64()})}),
     ],
 )
-def test_a_record_that_no_sample_would_help_draws_no_warning(value, options, caplog):
+def test_a_record_that_no_sample_would_help_is_an_error(value, options, caplog):
     assert hidden([value], '{"a": 1}').table(keeps_errors=True, **options).to_arrow()["_error"].null_count == 20
     assert not caplog.messages
 

@@ -1,4 +1,4 @@
-"""Objects with differing names: their marks in an export, and the warning for a query that converts one to JSON."""
+"""Objects with differing names: their marks in an export, and the doubt about a query that asks for the names."""
 
 import json
 
@@ -46,7 +46,8 @@ CARTS = Topic(list(map(cart, range(3))))
         ("pivot t on id using first(m::json) group by _offset", ["m"]),
     ],
 )
-def test_a_conversion_to_json_gets_one_warning_whose_option_ends_it(ask, warned, text, names):
+def test_a_query_for_the_names_gets_one_doubt_whose_option_ends_it(ask, warned, text, names):
+    text = f"select *, json_keys('{{}}') from ({text})"
     ask(CARTS, text, infer_types=False)
     options = " ".join(f"--type {name}=map" for name in names)
     assert [f"add {options} (" in one for one in warned] == [True]
@@ -57,14 +58,15 @@ def test_a_conversion_to_json_gets_one_warning_whose_option_ends_it(ask, warned,
 @pytest.mark.parametrize(
     "text",
     [
-        "select m, m.k1::json, m->>'k1', to_json(o.id), 'm::json' from t -- to_json(m)",
-        'select "full"::json, "full".m::json from t',
-        "select m::json from (select id as m from t)",
-        "select to_json(u) from (select id from t) u",
-        "select to_json(u) from (select * exclude (m, o, lines) from t) u",
+        "select m, m.k1::json, m->>'k1', json_type(o.id), 'm::json' from t -- to_json(m)",
+        'select json_keys("full"::json), "full".m::json from t',
+        "select json_keys(m::json) from (select id as m from t)",
+        "select json_keys(to_json(u)) from (select id from t) u",
+        "select json_keys(to_json(u)) from (select * exclude (m, o, lines) from t) u",
+        "select to_json(m), m->'k1' from t",
     ],
 )
-def test_a_query_whose_json_gains_no_names_gets_no_warning(ask, warned, text):
+def test_a_query_that_sees_no_added_names_gets_no_doubt(ask, warned, text):
     ask(CARTS, text)
     assert warned == []
 

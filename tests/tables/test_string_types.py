@@ -73,7 +73,9 @@ def test_generated_files_and_queries_agree_with_read_csv(ask, warned, tmp_path, 
     offline = {"autoinstall_known_extensions": False, "autoload_known_extensions": False}
     with duckdb.connect(config=offline) as database:
         database.execute("SET TimeZone = 'UTC'")
-        database.read_csv(str(path), header=True, na_values=list({"", missing})).create("t")
+        amounts = {"price": "DECIMAL(38,2)", "amount": "DECIMAL(38,3)"}  # `read_csv` would make them doubles
+        amounts.pop(late, None)
+        database.read_csv(str(path), header=True, na_values=list({"", missing}), dtype=amounts).create("t")
         for query in queries:
             columns = [column.combine_chunks() for column in database.sql(query).to_arrow_table().columns]
             texts = zip(*map(json_texts, columns), strict=True)
@@ -93,6 +95,10 @@ def inferred(texts):
         ([str(2**64), "1"], pa.decimal128(38), [2**64, 1]),
         ([str(2**53 + 1), "-.25", "1e2"], pa.decimal128(38, 2), [2**53 + 1, Decimal("-0.25"), 100]),
         (["0.1234567890123456789"], pa.decimal128(38, 19), [Decimal("0.1234567890123456789")]),
+        (["0.10", "12", "1.", "1E+2"], pa.decimal128(38, 2), [Decimal("0.10"), 12, 1, 100]),
+        (["1.234", "0.125"], pa.decimal128(38, 3), [Decimal("1.234"), Decimal("0.125")]),
+        (["0.1", "0.30000000000000004"], pa.float64(), [0.1, 0.1 + 0.2]),
+        (["0.1", "1e-30"], pa.float64(), [0.1, 1e-30]),
         (["1.", "-Infinity"], pa.float64(), [1, float("-inf")]),
         (["9:05", "23:59:59.5"], pa.time64("us"), [time(9, 5), time(23, 59, 59, 500_000)]),
         (["2026-05-04T14:00+02"], pa.timestamp("us", "UTC"), [datetime(2026, 5, 4, 12, tzinfo=UTC)]),
@@ -109,6 +115,11 @@ def test_the_type_holds_every_value(texts, kind, values):
     assert (column.type, column.to_pylist()) == (kind, values)
 
 
+def test_a_sum_of_amounts_is_exact(ask):
+    topic = Topic(['{"x": "0.10"}', '{"x": "0.20"}'])
+    assert ask(topic, "select sum(x) from t", infer_types=True) == [[Decimal("0.30")]]
+
+
 def test_nanoseconds_are_kept():
     assert inferred(["1970-01-01 00:00:00.000000001"]).cast(pa.int64()).to_pylist() == [1]
 
@@ -123,6 +134,7 @@ def test_nanoseconds_are_kept():
         ["1e999"],
         ["0x1F"],
         ["1,5"],
+        ["25", "1.234", "-12.500"],
         ["1\n"],
         ["true", "1"],
         ["2026-02-30"],
@@ -139,7 +151,7 @@ def test_what_would_change_or_be_guessed_stays_text(texts):
     assert inferred(texts).to_pylist() == texts
 
 
-@pytest.mark.parametrize(("late", "first"), [('"0.5"', 1.0), ('"soon"', "1")])
+@pytest.mark.parametrize(("late", "first"), [('"0.5"', Decimal("1.0")), ('"soon"', "1")])
 @pytest.mark.parametrize("options", [{}, {"keeps_errors": True}])
 def test_a_later_value_changes_the_type_of_all_rows(late, first, options):
     batch = next(hidden([late], '"1"', '{"x": %s}').table(infer_types=True, **options).batches())

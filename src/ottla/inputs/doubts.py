@@ -13,7 +13,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import contextmanager
-from contextvars import ContextVar, copy_context
+from contextvars import ContextVar
 from typing import Any, Final
 
 _log = logging.getLogger("ottla.client.doubts")
@@ -110,10 +110,3 @@ def only_warning(excused: Container[str] | None = None) -> Iterator[None]:
         yield
     finally:
         _EXCUSED.reset(token)
-
-
-def warner_for_threads() -> Callable[[str], None]:
-    """Return a function by which any thread can report a doubt of the running command, only as a warning."""
-    with only_warning():
-        context = copy_context()
-    return lambda problem: context.copy().run(doubt, problem)

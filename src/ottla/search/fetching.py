@@ -15,7 +15,7 @@ from ottla.client.errors import about_partition
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.connection import Connection
 from ottla.client.requests.leaders import call_leaders
-from ottla.client.requests.positions import END, Position, describe_open_transaction, resolve
+from ottla.client.requests.positions import describe_open_transaction
 from ottla.client.requests.results import all_or_raise
 from ottla.errors import KafkaError, OffsetOutOfRange, RequestTimedOut, error_for_code
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, ZERO_TOPIC_ID, IsolationLevel, TopicPartition
@@ -52,15 +52,12 @@ async def log_ranges(admin: Admin, partitions: Iterable[TopicPartition], isolati
     return {key: range(start, ends[key]) for key, start in starts.items()}
 
 
-async def committed_ranges(
-    admin: Admin, partitions: Iterable[TopicPartition], until: Position = END
-) -> tuple[Ranges, list[str]]:
-    """Return the committed offsets, and a warning for each open transaction before `until`. Raises `KafkaError`."""
+async def committed_ranges(admin: Admin, partitions: Iterable[TopicPartition]) -> tuple[Ranges, list[str]]:
+    """Return the committed offsets, and a warning for each open transaction. Raises `KafkaError`."""
     # In this order, a record that is written between the lookups is not taken for a transaction.
     written = await log_ranges(admin, partitions, IsolationLevel.READ_UNCOMMITTED)
     logs = await log_ranges(admin, written, IsolationLevel.READ_COMMITTED)
-    wanted = await resolve(until, written, admin.list_offsets)
-    blocked = [key for key in logs if logs[key].stop < wanted[key].offset]
+    blocked = [key for key in logs if logs[key].stop < written[key].stop]
     return logs, [describe_open_transaction(key, logs[key].stop) for key in blocked]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from typing import Final
 
 import pyarrow as pa
@@ -36,6 +37,11 @@ def parse_type(text: str) -> pa.DataType:
             f"timestamp, timestamptz, json or map, got {text!r}"
         )
     return _TYPES[name]
+
+
+def type_option(path: Path, kind: str) -> str:
+    """Return the option that gives a field a type, as it is typed in a shell. The field's name comes from records."""
+    return f"--type {shlex.quote('.'.join(path) + '=' + kind)}"
 
 
 def path_to(kind: pa.DataType, name: str) -> Path | None:

@@ -45,14 +45,15 @@ class ScanOptions:
     """The arguments of `read_topic` that decide the rows and columns, and those that only the commands have.
 
     Attributes:
+        latest: None leaves the choice to the topic's policy.
         readers: Readers for "key" and "value" that replace their formats.
         widens: Whether the records alone decide the types: looking further may change any.
-        infer_types: None if the user has not chosen, which is like False, except that a query may warn.
+        infer_types: None if the user has not chosen, which is like False, except that a query may stop.
         inferred: The types that `infer_types` has found for the fields of strings.
         notation: How strings spell numbers and times, for `types` and `infer_types`.
     """
 
-    latest: bool = False
+    latest: bool | None = False
     format: Format = "auto"
     key_format: Format = "auto"
     registry: RegistryClient | None = None
@@ -80,7 +81,7 @@ def decoders_for(source: TopicSource, ranges: Ranges, options: ScanOptions) -> d
     is_whole = sum(map(count, ends)) == count(ranges)
     if not counts["value"]:  # a query or a program must still find its columns when no records are new
         ends += _sampled(
-            source, source.resolve(None, None, None, warns=False), options.sample or SAMPLE_OFFSETS, counts
+            source, source.resolve(None, None, None, waits=False), options.sample or SAMPLE_OFFSETS, counts
         )
     if not counts["value"] and registry is not None:
         counts["value"]["registry"] = 1  # the subject may have them

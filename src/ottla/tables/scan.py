@@ -15,7 +15,7 @@ from typing import Any, Final, Self, TypeVar
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ottla.inputs.doubts import warner_for_threads
+from ottla.inputs.doubts import doubt, only_warning
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.records.record import Record
 from ottla.search.fetching import Ranges, count
@@ -23,8 +23,9 @@ from ottla.tables.choosing import path_to, with_type
 from ottla.tables.columns import MAP, ReadAs, converted, is_open, leaves_of, mapped, objects_in, replaced
 from ottla.tables.errors import Path, RecordMismatch, TableError
 from ottla.tables.formats.decoding import PartDecoder
+from ottla.tables.latest import latest_of
 from ottla.tables.names import RECORD_COLUMNS, RESERVED
-from ottla.tables.ranges import RecordChunk, TopicSource, latest_of
+from ottla.tables.ranges import RecordChunk, TopicSource
 from ottla.tables.sampling import SAMPLE_OFFSETS, ScanOptions, decoders_for, learn
 from ottla.tables.sparse import AbsentNames
 from ottla.tables.string_types import StringInference
@@ -62,14 +63,15 @@ class TopicScan:
         """Whether the open fields have been checked against the whole range."""
         self._added: dict[str, pa.DataType] = {}
         """The fields that have a type in the options, but are in no record."""
-        self._watches_sample = options.keeps_errors
-        """Whether to warn of the next record that only the sample's types keep from fitting."""
-        self._warn = warner_for_threads()  # DuckDB reads on its own threads
         self._arrange()
 
     @classmethod
     def sampled(cls, source: TopicSource, ranges: Ranges, options: ScanOptions) -> Self:
         """Read the sample and, with `infer_types`, the whole range. Only the latter raises `RecordMismatch`."""
+        if options.latest is None:
+            options = replace(options, latest=_is_table(source))
+        if options.keeps_errors:  # or a valid record that differs from the sample would count as an error
+            options = replace(options, sample=None)
         scan = cls(source, ranges, decoders_for(source, ranges, options), options)
         if options.infer_types:
             scan._infer_types()
@@ -105,13 +107,13 @@ class TopicScan:
 
     def _scan_of_last_records(self) -> TopicScan:
         """A query over an empty range still needs its types, or a comparison of a column with a number would fail."""
-        logs = self.source.resolve(None, None, None, warns=False)
+        logs = self.source.resolve(None, None, None, waits=False)
         ends = {key: offsets[-SAMPLE_OFFSETS:] for key, offsets in logs.items()}
         return TopicScan(self.source, ends, self.decoders, replace(self.options, keeps_errors=True))
 
     def _string_types(self) -> dict[Path, Reading]:
         inferences = [StringInference(path, self.options.notation) for path in self.paths_of(pa.string())]
-        for batch in self.batches(warns=False):
+        for batch in self.batches():
             for inference in inferences:
                 inference.add(batch)
         return {inference.path: inference.reading for inference in inferences}
@@ -138,7 +140,7 @@ class TopicScan:
 
         Only open fields change, unless the argument or the option `widens` allows it for all.
         """
-        widens = widens or (self.options.widens and not self.options.keeps_errors)
+        widens = widens or self.options.widens
         if not widens and (self._is_resolved or not self.open_paths):
             return False
         before = self.schema
@@ -153,8 +155,6 @@ class TopicScan:
 
     def retrying(self, read: Callable[[], T]) -> T:
         """Call a function that reads all batches. It is repeated if a record needs a look further."""
-        if self.options.keeps_errors:  # a mismatch then becomes an `_error`, and would never cause a look further
-            self.resolve()
         while True:
             try:
                 result = read()
@@ -256,8 +256,6 @@ class TopicScan:
         schema: pa.Schema | None = None,
         raw: Collection[str] = (),
         absent_names: AbsentNames | None = None,
-        *,
-        warns: bool = True,
     ) -> Iterator[pa.RecordBatch]:
         """Yield the rows. Raises `RecordMismatch`.
 
@@ -265,40 +263,16 @@ class TopicScan:
             schema: The columns, if they differ from the scan's: with JSON for fields without values, or with `raw`.
             raw: Those of `_raw` and `_raw_key` that are filled in every row.
             absent_names: Is shown the rows together with their records.
-            warns: Whether to warn if a valid record gets an `_error` because the sample was too small.
         """
         schema = self.schema if schema is None else schema
         with closing(self.source.read(self.ranges)) as chunks:
             for chunk in latest_of(chunks) if self.options.latest else chunks:
                 found = self._batch(chunk, raw)
-                if warns and self._watches_sample:
-                    self._check_sample(chunk, found["_error"])
                 columns = [self._converted(found[field.name], field) for field in schema]
                 rows = pa.record_batch(columns, schema.names)
                 if absent_names is not None and absent_names.watches_objects:
                     self._find_absent_names(rows, chunk.records, absent_names)
                 yield rows
-
-    def _check_sample(self, chunk: RecordChunk, errors: pa.Array) -> None:
-        """Warn once of a record that has an error, but would fit if it had been in the sample."""
-        unfit = pc.indices_nonzero(errors.is_valid()).to_pylist()
-        if not unfit:
-            return
-        misfits = RecordChunk([chunk.partitions[at] for at in unfit], [chunk.records[at] for at in unfit])
-        decoders = {part: self.decoders[part].widened(misfits.records) for part in self._targets}
-        wider = TopicScan(self.source, self.ranges, {**self.decoders, **decoders}, self.options)
-        wider._added = self._added
-        wider._arrange()
-        if wider.schema == self.schema:
-            return
-        _, still_unfit = wider._decode(misfits)
-        if valid := [at for index, at in enumerate(unfit) if index not in still_unfit]:
-            first, self._watches_sample = valid[0], False
-            self._warn(
-                f"{self.topic}-{chunk.partitions[first]} at offset {chunk.records[first].offset} is valid, but differs "
-                f"from the sample, so a part of it is null or left out ({errors[first]}); "
-                "--sample all (sample=None in Python) takes the columns from all records",
-            )
 
     def _find_absent_names(self, rows: pa.RecordBatch, records: list[Record], absent_names: AbsentNames) -> None:
         if self.options.keeps_errors and (fits := rows["_error"].is_null()).false_count:  # a misfit is null too
@@ -351,6 +325,18 @@ class TopicScan:
             first = min(problems)
             raise RecordMismatch(self.topic, chunk.partitions[first], chunk.records[first].offset, problems[first])
         return parts, problems
+
+
+def _is_table(source: TopicSource) -> bool:
+    """Return whether a topic is compacted. Its rows then must not depend on whether compaction has run."""
+    is_compacted = source.is_compacted()
+    if is_compacted is None:
+        with only_warning():
+            doubt(
+                f"cannot see whether {source.topic!r} is compacted, which needs the permission DescribeConfigs, so its "
+                "whole history is read; choose with --latest or --history (latest= in Python)"
+            )
+    return bool(is_compacted)
 
 
 def _may_be_added(name: str) -> bool:

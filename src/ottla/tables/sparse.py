@@ -15,7 +15,6 @@ rebuilds a column without its Arrow type. Objects inside a map keep their marks 
 from __future__ import annotations
 
 import re
-import shlex
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain
@@ -26,6 +25,7 @@ import pyarrow.compute as pc
 from pyarrow import types
 
 from ottla.records.record import Record
+from ottla.tables.choosing import type_option
 from ottla.tables.errors import Path
 from ottla.tables.printing import Spelling, list_items
 
@@ -177,5 +177,5 @@ class WithoutAbsentNames(Spelling):
 def options_for(objects: Collection[Path]) -> str:
     """Return the options with which these objects keep their own names, for a message."""
     outermost = sorted(path for path in objects if not any(path[:end] in objects for end in range(len(path))))
-    options = " ".join(f"--type {shlex.quote('.'.join(path) + '=map')}" for path in outermost[:_MAX_OPTIONS])
+    options = " ".join(type_option(path, "map") for path in outermost[:_MAX_OPTIONS])
     return f"{options} (or =json, if the members are objects too)"

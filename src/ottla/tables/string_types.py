@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 import pyarrow as pa
@@ -16,6 +17,11 @@ from ottla.tables.strings import BOOLEANS, DAY_FIRST, MISSING_OR_NAN, MONTH_FIRS
 
 _NUMBER: Final = r"-?((0|[1-9]\d{0,99})(\.\d{0,99})?|\.\d{1,99})(e[+-]?\d{1,3})?|-?inf(inity)?"
 """No leading zero or plus sign, which postal codes and telephone numbers would lose."""
+_GROUPED_OR_FRACTION: Final = r"^-?[1-9]\d{0,2}\.\d{3}$"
+"""Such as `1.234`, which is more than a thousand where a comma is the decimal mark."""
+_MAX_AMOUNT_DIGITS: Final = 18
+"""On each side of the point. A number such as `1e-30` is a measurement, whose products would overflow a decimal."""
+_PRINTED_DOUBLE: Final = re.compile(r"-?(?=[\d.]{17})\d+\.\d{9,}")
 _DATE: Final = r"\d{4}[-/]\d\d?[-/]\d\d?"
 _TIME: Final = r"\d?\d:\d\d(:\d\d(\.\d+)?)?"
 _TIMESTAMP: Final = rf"{_DATE}([T ]{_TIME}(Z| UTC|[+-]\d\d(:?\d\d)?)?)?"
@@ -40,16 +46,13 @@ class StringInference:
         self._notation = notation
         self._candidates = list(_PATTERNS)
         self._numbers: Inference | None = Inference()
-        self._has_values = self._has_empty = self._has_missing = False
+        self._has_values = self._has_printed_double = self._has_doubtful_point = False
+        self._knows_mark = notation.decimal_mark is not None
 
     def add(self, batch: pa.RecordBatch) -> None:
-        texts = values_at(batch[self.path[0]], self.path[1:])
-        self._has_empty = self._has_empty or bool(pc.any(pc.equal(texts, "")).as_py())
         if not self._candidates and self._numbers is None:
             return
-        distinct = pc.unique(texts).drop_null()
-        values = nulled(distinct, MISSING_OR_NAN).drop_null()
-        self._has_missing = self._has_missing or len(values) < len(distinct)
+        values = distinct_values(batch, self.path)
         if len(values) == 0:
             return
         self._has_values = True
@@ -59,9 +62,28 @@ class StringInference:
         if self._numbers is not None:
             numerals = self._notation.all_usual(values, pa.float64())
             if are_numbers(numerals):
-                self._numbers.add(list(map(_number, _representatives(numerals))))
+                self._add_numerals(self._numbers, numerals)
             else:
                 self._numbers = None
+
+    def _add_numerals(self, numbers: Inference, numerals: pa.Array) -> None:
+        representatives = _representatives(numerals)
+        numbers.add(list(map(_number, representatives)))
+        self._has_printed_double = self._has_printed_double or any(map(_is_printed_double, representatives))
+        if not self._knows_mark:
+            doubtful = pc.match_substring_regex(numerals, _GROUPED_OR_FRACTION).true_count
+            self._has_doubtful_point = self._has_doubtful_point or doubtful > 0
+            self._knows_mark = pc.match_substring(numerals, ".").true_count > doubtful  # as `0.125` and `12.5` show
+
+    def _number_type(self) -> pa.DataType:
+        """Return JSON unless the strings are numbers. Amounts are decimals, because a sum of doubles is not exact."""
+        if self._numbers is None or (self._has_doubtful_point and not self._knows_mark):
+            return JSON
+        kind, decimal = self._numbers.type(), self._numbers.decimal_type()
+        if kind != pa.float64() or decimal == JSON or self._has_printed_double:
+            return kind
+        is_amount = max(decimal.scale, decimal.precision - decimal.scale) <= _MAX_AMOUNT_DIGITS
+        return decimal if is_amount else kind
 
     @property
     def reading(self) -> Reading:
@@ -72,14 +94,9 @@ class StringInference:
         is_ambiguous = self._candidates == [DAY_FIRST, MONTH_FIRST]  # 04/05/2026 is in April or in May
         if self._has_values and self._candidates and not is_ambiguous:
             return self._candidates[0]._replace(notation=self._notation)
-        if self._has_values and self._numbers is not None and self._numbers.type() != JSON:
-            return Reading(with_room(self._numbers.type()), notation=self._notation)
+        if self._has_values and (kind := self._number_type()) != JSON:
+            return Reading(with_room(kind), notation=self._notation)
         return Reading(pa.string())
-
-    @property
-    def makes_nulls(self) -> bool:
-        """Whether any string would become null."""
-        return self._has_empty or (self._has_missing and self.reading.type != pa.string())
 
 
 def distinct_values(batch: pa.RecordBatch, path: Path) -> pa.Array:
@@ -122,6 +139,11 @@ def _representatives(numerals: pa.Array) -> list[str]:
     shapes = pc.add(pc.multiply(pc.find_substring(short, "."), 100), pc.binary_length(short))
     one_of_each = short.take(pc.index_in(pc.unique(shapes), shapes))
     return [*one_of_each.to_pylist(), *numerals.filter(pc.invert(is_short)).to_pylist()]
+
+
+def _is_printed_double(numeral: str) -> bool:
+    """Return whether a program has printed all digits of a double, as in `0.30000000000000004`."""
+    return _PRINTED_DOUBLE.fullmatch(numeral) is not None and not numeral.endswith("0")
 
 
 def _number(numeral: str) -> int | float:

@@ -11,7 +11,6 @@ import json
 import logging
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
 from datetime import datetime
 from typing import Any, Final, Literal, get_args
 
@@ -21,11 +20,10 @@ from ottla.client.arguments.validation import conform, wrong_type
 from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.client.registry.client import RegistryClient
 from ottla.schemas.numerals import DECIMAL_MARKS
-from ottla.search.fetching import Ranges
 from ottla.system.whole_files import replacing
 from ottla.tables.choosing import parse_type
 from ottla.tables.columns import JSON, NO_FIELDS, mapped, mixed_in
-from ottla.tables.formats.decoding import Format, PartDecoder
+from ottla.tables.formats.decoding import Format
 from ottla.tables.formats.json_values import python_value
 from ottla.tables.names import CHECK_COLUMNS, RAW_COLUMNS
 from ottla.tables.notation import Notation, checked_formats
@@ -53,23 +51,12 @@ class TopicTable:
         offsets: The range of each partition.
     """
 
-    def __init__(
-        self,
-        source: TopicSource,
-        ranges: Ranges,
-        decoders: Mapping[str, PartDecoder],
-        *,
-        latest: bool,
-        keeps_errors: bool,
-        options: ScanOptions | None = None,
-        warn: Callable[[str], None] = _log.warning,
-    ) -> None:
-        options = replace(options or ScanOptions(), latest=latest, keeps_errors=keeps_errors)
-        self._scan, self._warn = TopicScan(source, ranges, decoders, options), warn
-        self._scan.require_names()
+    def __init__(self, scan: TopicScan, warn: Callable[[str], None] = _log.warning) -> None:
+        scan.require_names()
+        self._scan, self._warn = scan, warn
         self._reported: set[tuple[str, ...]] = set()
-        self.topic = source.topic
-        self.offsets = {key.partition: offsets for key, offsets in ranges.items()}
+        self.topic = scan.topic
+        self.offsets = {key.partition: offsets for key, offsets in scan.ranges.items()}
 
     @property
     def schema(self) -> Any:
@@ -207,7 +194,7 @@ def read_topic(
     start: int | str | datetime | Mapping[int, int] | None = None,
     end: int | str | datetime | Mapping[int, int] | None = None,
     partitions: Collection[int] | None = None,
-    latest: bool = False,
+    latest: bool | None = None,
     format: Format = "auto",
     key_format: Format = "auto",
     registry: str | RegistryClient | None = None,
@@ -229,9 +216,12 @@ def read_topic(
         topic: The topic.
         start: An offset, a negative count from the end of each partition, an offset for each partition, or a time: a
             `datetime` with a zone, or text such as "2026-05-04T12:00" (UTC) or "-2h". By default, the first record.
-        end: The same, for the first record that is left out. It is at most the current last stable offset.
+        end: The same, for the first record that is left out. By default, the current end. An open transaction
+            before it is waited for, except if `start` has an offset for each partition and `end` is not given. The
+            range then ends at the transaction.
         partitions: Read only these.
-        latest: Keep only each key's last record in its partition, and no deleted keys. These are held in memory.
+        latest: Whether to keep only each key's latest record, and no deleted keys. By default, that is done for a
+            compacted topic, except if `start` has an offset for each partition: such a read gets every change.
         format: How values are written. "registry" is Avro, Protobuf or JSON with a schema id, and "connect" is the
             JSON envelope of Kafka Connect and Debezium. "auto" chooses by the sample.
         key_format: The same for keys.
@@ -247,17 +237,18 @@ def read_topic(
             dates and times. ISO 8601 needs none.
         sample: How many offsets at each end of the range decide the formats and columns. None reads all for that.
         on_error: Whether a record that does not fit raises, or fills the columns `_error`, `_raw` and `_raw_key`.
+            The latter takes the columns from all records.
         progress: Show the progress of long reads, if standard error is a terminal.
         cluster: Connection, security and retry settings.
 
     Returns:
-        The table. Without `infer_types`, only the sample has been read.
+        The table. Without `infer_types` or `on_error="column"`, only the sample has been read.
 
     Raises:
         KafkaError: For example `ClusterUnreachable` or `UnknownTopicOrPartition`.
         RegistryError: The registry cannot be reached, or refuses.
-        TableError: The values need a registry, or `columns` or `types` names a field that does not exist. With
-            `infer_types`, also `RecordMismatch`.
+        TableError: The values need a registry, `columns` or `types` names a field that does not exist, or a
+            transaction has stayed open for the cluster's `api_timeout_ms`. With `infer_types`, also `RecordMismatch`.
         ValueError: An argument is invalid.
     """
     for name, chosen in (("format", format), ("key_format", key_format)):
@@ -281,8 +272,10 @@ def read_topic(
     source = TopicSource(
         bootstrap, conform("topic", topic, str), conform("cluster", cluster, ClusterSettings | None), progress
     )
+    if latest is None and isinstance(start, Mapping):  # a job that continues its last read must not miss a deletion
+        latest = False
     options = ScanOptions(
-        latest=latest,
+        latest=conform("latest", latest, bool | None),
         format=format,
         key_format=key_format,
         registry=client,
@@ -294,21 +287,7 @@ def read_topic(
         sample=sample,
         keeps_errors=on_error == "column",
     )
-    return table_of(TopicScan.sampled(source, source.resolve(partitions, start, end), options))
-
-
-def table_of(scan: TopicScan, warn: Callable[[str], None] = _log.warning) -> TopicTable:
-    """Return the table for a scan that has only read its sample. Raises `TableError`."""
-    options = scan.options
-    return TopicTable(
-        scan.source,
-        scan.ranges,
-        scan.decoders,
-        latest=options.latest,
-        keeps_errors=options.keeps_errors,
-        options=options,
-        warn=warn,
-    )
+    return TopicTable(TopicScan.sampled(source, source.resolve(partitions, start, end), options))
 
 
 def _checked_type(name: str, kind: Any) -> pa.DataType:

@@ -5,12 +5,13 @@ import re
 import signal
 import subprocess
 import sys
+from decimal import Decimal
 
 import duckdb
 import pytest
 from pyarrow import parquet
 
-from ottla.client import sync
+from ottla.client import ProducerSettings, sync
 from ottla.client.registry import Schema
 from ottla.schemas.wire import frame
 from ottla.tables import ranges
@@ -184,10 +185,45 @@ def test_a_query_can_be_explained(ottla, start):
     assert (result.code, result.err, "max" in result.out) == (0, "", True)
 
 
-def test_only_csv_for_a_spreadsheet_guards_formulas(ottla):
-    query = """select '=1+1' "@a", -2 b"""
-    assert ottla("sql", query, "--csv").out == "@a,b\n=1+1,-2\n"
-    assert ottla("sql", query, "--spreadsheet").out == "\ufeff'@a,b\n'=1+1,-2\n"
+@pytest.mark.parametrize(
+    ("words", "out"),
+    [
+        (["--csv"], "'@a,b,c\n'=1+1,-2,\"-62,3\"\n"),
+        (["--spreadsheet"], "\ufeff'@a,b,c\n'=1+1,-2,\"-62,3\"\n"),
+        ([], "'@a\tb\tc\n'=1+1\t-2\t-62,3\n"),
+    ],
+)
+def test_a_table_is_guarded_against_formulas_unless_it_must_be_exact(ottla, words, out):
+    query = """select '=1+1' "@a", -2 b, '-62,3' c"""
+    result = ottla("sql", query, *words)
+    assert (result.code, result.out, "into 2 cells" in result.err, "--exact" in result.err) == (0, out, True, True)
+    assert ottla("sql", query, *words, "--exact") == (0, out.replace("'", ""), "")
+
+
+def test_an_exported_csv_file_is_guarded_against_formulas(ottla, ottla_broker, tmp_path):
+    ottla_broker.produce("orders", '{"item": "=1+1"}')
+    words = ("export", "orders", "o.csv", "--column", "item", "--from", "3", "--overwrite", "-q")
+    result = ottla(*words)
+    assert (result.code, "into 1 cell " in result.err, (tmp_path / "o.csv").read_text()) == (0, True, "item\n'=1+1\n")
+    assert (ottla(*words, "--exact"), (tmp_path / "o.csv").read_text()) == ((0, "", ""), "item\n=1+1\n")
+
+
+def test_a_compacted_topic_is_a_table_in_a_query_and_a_full_copy_in_an_export(ottla, ottla_broker):
+    assert ottla("topics", "create", "customers", "-c", "cleanup.policy=compact").code == 0
+    for plan in ("old", "new"):
+        ottla_broker.produce("customers", json.dumps({"plan": plan}), key="ann")
+    query = ("sql", "select count(*) n from orders join customers using (_key)", "--csv")
+    assert [ottla(*query, *words).out for words in ([], ["--history"], ["--latest"])] == ["n\n2\n", "n\n4\n", "n\n1\n"]
+    assert ottla("export", "customers", "all.csv").err == "wrote 2 rows to all.csv\n"
+    assert ottla("export", "customers", "latest.xlsx", "--latest").err == "wrote 1 row to latest.xlsx\n"
+
+
+def test_an_export_behind_an_open_transaction_fails_and_leaves_no_file(ottla, ottla_broker, tmp_path):
+    settings = ProducerSettings(transactional_id="slow")
+    with sync.Producer(ottla_broker.address, settings=settings) as producer, producer.transaction():
+        producer.send_and_wait("orders", "{}", partition=0)
+        result = ottla("export", "orders", "o.csv", "-X", "default.api.timeout.ms=0")
+    assert (result.code, "open transaction at offset 3" in result.err, list(tmp_path.iterdir())) == (1, True, [])
 
 
 def test_the_commands_look_beyond_the_sample(ottla, ottla_broker):
@@ -215,12 +251,12 @@ def test_the_cells_of_a_csv_file_get_their_types_on_request(ottla, tmp_path):
     assert ottla("produce", "trips", "trips.csv", "--input", "csv", "-q").code == 0
     words = ("sql", "select max(distance) d, count(distance) n from trips", "--csv", "--strict")
     result = ottla(*words)
-    assert (result.code, result.err.count("\n"), "'distance' of 'trips' as text" in result.err) == (0, 1, True)
+    assert (result.code, result.out, "'distance' of 'trips' as text" in result.err) == (1, "", True)
     assert ottla(*words, "--no-infer-types") == (0, "d,n\n0.4,3\n", "")
     assert ottla(*words, "--infer-types") == ottla(*words, "--type", "distance=double") == (0, "d,n\n0.4,2\n", "")
     assert ottla("export", "trips", "t.parquet", "--infer-types", "-q") == (0, "", "")
     columns = parquet.read_table("t.parquet", columns=["distance", "paid"]).to_pydict()
-    assert columns == {"distance": [0, 0.4, None], "paid": [True, False, False]}
+    assert columns == {"distance": [0, Decimal("0.4"), None], "paid": [True, False, False]}
 
 
 def test_the_user_says_how_numbers_and_times_are_written(ottla, ottla_broker):
@@ -230,8 +266,8 @@ def test_the_user_says_how_numbers_and_times_are_written(ottla, ottla_broker):
     options = ("--decimal-mark", ",", "--time-format", "%d.%m.%Y %H:%M")
     (warning,) = ottla(*query, "--infer-types").err.splitlines()
     assert ("--decimal-mark ','" in warning, "--time-format '%d.%m.%Y %H:%M'" in warning) == (True, True)
-    for typing in (["--infer-types"], ["--type", "price=double", "--type", "at=timestamp"]):
-        assert ottla(*query, *typing, *options) == (0, "p,a\n1234.5,2026-01-02T09:05:00.000000\n", "")
+    for typing in (["--infer-types"], ["--type", "price=decimal(9,2)", "--type", "at=timestamp"]):
+        assert ottla(*query, *typing, *options) == (0, "p,a\n1234.50,2026-01-02T09:05:00.000000\n", "")
     assert "--decimal-mark and --time-format read" in ottla(*query, "--type", "price=double").err
     assert (ottla(*query, *options).code, ottla(*query, "--infer-types", "--time-format", "dd.MM").code) == (2, 2)
     ottla("export", "sales", "sales.parquet", "--infer-types", *options)
@@ -271,8 +307,11 @@ def test_an_export_has_the_format_of_its_name(ottla, tmp_path):
         "id,item,_partition,_offset,_timestamp,_key,_headers,_tombstone",
         "0,tea,0,0,1970-01-01T00:00:00.000Z,ann,[],false",
     ]
-    result = ottla("export", "orders", "o.json", "--strict")
-    assert (result.code, "would be a Parquet file" in result.err, (tmp_path / "o.json").exists()) == (1, True, False)
+    for name in ("o.json", "o.ods", "o.csv.gz", "o.csv.tmp"):
+        result = ottla("export", "orders", name, "--no-strict")
+        assert (result.code, "promises a format" in result.err, (tmp_path / name).exists()) == (1, True, False)
+    for name in ("o.2026-05-04", "events.json.parquet"):
+        assert (ottla("export", "orders", name).code, parquet.read_table(name).num_rows) == (0, 3)
 
 
 def test_a_local_proto_file_decodes_keys_and_values(ottla, ottla_broker, tmp_path):
@@ -298,9 +337,9 @@ def test_a_record_that_does_not_fit_fails_the_query_unless_it_is_kept(ottla, ott
     assert kept == (0, "raw\noops\n", "")
 
 
-@pytest.mark.parametrize("given", [(), ("--type", "power=double")], ids=["warning", "error"])
+@pytest.mark.parametrize("given", [(), ("--type", "power=double")], ids=["doubt", "error"])
 def test_the_advice_on_a_row_of_units_keeps_the_values_of_other_fields(ottla, ottla_broker, given):
-    """The only fraction is outside the sample, so `--on-error column` alone would read it as null."""
+    """The only fraction is outside the sample, and must not become null."""
     usual = [("99", 1)] * 20
     for power, price in [("W", 1), *usual, ("200", 1.5), *usual]:
         ottla_broker.produce("panels", json.dumps({"power": power, "price": price}))

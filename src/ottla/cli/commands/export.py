@@ -1,4 +1,4 @@
-"""`ottla export`: write a range of a topic to a Parquet or CSV file."""
+"""`ottla export`: write a range of a topic to a Parquet file, a CSV file or a workbook."""
 
 from __future__ import annotations
 
@@ -9,16 +9,20 @@ import click
 
 from ottla.cli.common.options import examples, json_option
 from ottla.cli.common.output import DONE, Refused, count_text, print_json, run_blocking, say, warn
-from ottla.cli.common.rows import csv_lines, rows_of
 from ottla.cli.common.signals import StopSignals
-from ottla.cli.common.tables import Topics, table_errors, table_options
-from ottla.inputs.doubts import doubt
+from ottla.cli.common.tables import Topics, require_tables, table_errors, table_options
 from ottla.system.whole_files import replacing
 
 if TYPE_CHECKING:
     from ottla.tables.scan import TopicScan
 
-_OTHER_FORMATS: Final = (".json", ".jsonl", ".ndjson", ".tsv", ".txt", ".xls", ".xlsx", ".avro", ".arrow", ".csv.gz")
+_FORMATS: Final = ("parquet", "csv", "xlsx")
+_OTHER_FORMATS: Final = frozenset(
+    {"json", "jsonl", "ndjson", "geojson", "xml", "yaml", "yml", "toml", "avro", "arrow", "feather", "ipc", "orc"}
+    | {"tsv", "tab", "psv", "txt", "text", "md", "html", "htm", "pdf", "rtf", "doc", "docx", "sql", "pkl", "pickle"}
+    | {"xls", "xlsb", "xlsm", "xltx", "ods", "numbers", "db", "sqlite", "sqlite3", "duckdb", "dbf", "h5", "hdf5"}
+    | {"gz", "gzip", "bz2", "xz", "zst", "lz4", "zip", "7z", "tar", "tgz"}
+)
 
 
 @click.command(
@@ -26,6 +30,7 @@ _OTHER_FORMATS: Final = (".json", ".jsonl", ".ndjson", ".tsv", ".txt", ".xls", "
         "ottla export orders orders.parquet",
         "ottla export orders today.parquet --from @-1d --overwrite",
         "ottla export orders report.csv",
+        "ottla export orders report.xlsx --latest",
     )
 )
 @click.argument("topic")
@@ -33,11 +38,12 @@ _OTHER_FORMATS: Final = (".json", ".jsonl", ".ndjson", ".tsv", ".txt", ".xls", "
 @click.option("--overwrite", is_flag=True, help="Replace FILE if it exists.")
 @json_option
 @table_options
-def export(topic: str, file: str, overwrite: bool, as_json: bool, topics: Topics, quiet: bool) -> None:
+def export(topic: str, file: str, overwrite: bool, as_json: bool, topics: Topics, exact: bool, quiet: bool) -> None:
     """Write the committed records of TOPIC to FILE, with a column for each field.
 
-    FILE is CSV if its name ends with .csv, and otherwise Parquet. It appears only once it is complete. A Parquet
-    file's metadata has the offsets that it covers, and `ottla produce` reads it back. Needs the `tables` extra.
+    The name of FILE chooses the format: .parquet, .csv or .xlsx. The file appears only once it is complete, and has
+    all records unless you pass --latest. A Parquet file's metadata has the offsets that it covers, and `ottla produce`
+    reads it back. Needs the `tables` extra.
     """
     if file == "-" or (os.path.exists(file) and not os.path.isfile(file)):
         raise click.BadParameter("expected the name of a regular file", param_hint="FILE")
@@ -45,20 +51,14 @@ def export(topic: str, file: str, overwrite: bool, as_json: bool, topics: Topics
         raise click.BadParameter(f"the directory {directory!r} does not exist", param_hint="FILE")
 
     def write() -> int:
-        from ottla.tables.topic import table_of
-
+        kind = _format_of(file)
         if os.path.exists(file) and not overwrite:
             raise Refused(f"{file} exists; add --overwrite to replace it")
-        if file.lower().endswith(_OTHER_FORMATS):
-            doubt(f"{file} would be a Parquet file; name it .parquet or .csv, or print JSON with `ottla sql --json`")
         with table_errors(), StopSignals(stop) as signals:
             try:
-                scan = topics.scan(topic)
-                if file.lower().endswith(".csv"):
-                    scan.require_names()
-                    rows = scan.retrying(lambda: _write_csv(scan, file))
-                else:
-                    rows = table_of(scan, lambda problem: warn(f"{problem} (see --type)")).to_parquet(file)
+                scan = topics.copy(topic)
+                scan.require_names()
+                rows = _write(scan, file, kind, is_exact=exact)
             except KeyboardInterrupt:
                 assert signals.exit_code is not None
                 return signals.exit_code
@@ -77,11 +77,48 @@ def export(topic: str, file: str, overwrite: bool, as_json: bool, topics: Topics
     run_blocking(write)
 
 
-def _write_csv(scan: TopicScan, path: str) -> int:
+def _format_of(path: str) -> str:
+    """Return one of `_FORMATS`. A name that promises no format, such as `orders.2026-05-04`, gets Parquet."""
+    _, *suffixes = os.path.basename(path).lower().split(".")
+    if suffixes and suffixes[-1] in _FORMATS:
+        return suffixes[-1]
+    if _OTHER_FORMATS.union(("csv", "xlsx")).intersection(suffixes):
+        raise Refused(
+            f"the name {path} promises a format that would not be written; end it with .parquet, .csv or .xlsx, "
+            "or print JSON or a tab-separated table with `ottla sql`"
+        )
+    return "parquet"
+
+
+def _write(scan: TopicScan, path: str, kind: str, *, is_exact: bool) -> int:
     """Return the number of rows."""
-    lines = 0
+    if kind == "csv":
+        return scan.retrying(lambda: _write_csv(scan, path, is_exact=is_exact))
+    if kind == "xlsx":
+        return scan.retrying(lambda: _write_workbook(scan, path))
+    from ottla.tables.topic import TopicTable
+
+    return TopicTable(scan, lambda problem: warn(f"{problem} (see --type)")).to_parquet(path)
+
+
+def _write_csv(scan: TopicScan, path: str, *, is_exact: bool) -> int:
+    from ottla.cli.common.rows import report_guarded
+    from ottla.search.spreadsheets import FormulaGuard
+    from ottla.tables.csv_text import csv_bytes, csv_header, csv_lines
+
+    guard, rows = None if is_exact else FormulaGuard(), 0
     with replacing(path) as file:
-        for line in csv_lines(scan.schema.names, rows_of(batch.columns for batch in scan.batches())):
-            file.write(line.encode() + b"\n")
-            lines += 1
-    return lines - 1  # without the header
+        file.write(csv_bytes(csv_header(scan.schema.names, guard)))
+        for batch in scan.batches():
+            file.write(csv_bytes(csv_lines(batch.columns, guard)))
+            rows += len(batch)
+    report_guarded(guard)
+    return rows
+
+
+def _write_workbook(scan: TopicScan, path: str) -> int:
+    require_tables("xlsxwriter")
+    from ottla.tables.workbook import write_workbook
+
+    with replacing(path) as file:
+        return write_workbook(file, scan.schema, scan.batches())

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from functools import wraps
+from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import click
@@ -40,9 +40,13 @@ _ARGUMENTS: Final = ("latest", "format", "key_format", "infer_types", "sample")
 
 @dataclass(frozen=True)
 class Topics:
-    """The cluster's topics. `scan` opens one with the command's options, and `names` lists them."""
+    """The cluster's topics. `scan` opens one with the command's options, and `names` lists them.
+
+    Unless the user has chosen, `scan` gives a compacted topic its latest records, and `copy` gives it all records.
+    """
 
     scan: Callable[[str], TopicScan]
+    copy: Callable[[str], TopicScan]
     names: Callable[[], list[str]]
 
 
@@ -72,7 +76,11 @@ _OPTIONS: Final = (
         metavar="WHERE",
         help="Stop at the current end, or before an offset or @TIME.",
     ),
-    click.option("--latest", is_flag=True, help="Keep only each key's last record, and no deleted keys."),
+    click.option(
+        "--latest/--history",
+        default=None,
+        help="Keep only each key's latest record and no deleted keys, or keep all records.",
+    ),
     click.option("--value-format", "format", type=_FORMAT, default="auto", help="How the values are written."),
     click.option("--key-format", type=_FORMAT, default="auto", help="How the keys are written."),
     click.option("--column", "columns", multiple=True, metavar="NAME", help="Read only this column; repeat for more."),
@@ -115,6 +123,7 @@ _OPTIONS: Final = (
         show_default=True,
         help="Fail at a record that does not fit, or put it in the columns _error, _raw and _raw_key.",
     ),
+    click.option("--exact", is_flag=True, help="Write cells unchanged, even those that look like formulas."),
     registry_option,
     proto_options,
     click.option("-q", "--quiet", is_flag=True, help="Print no summary or progress."),
@@ -122,7 +131,7 @@ _OPTIONS: Final = (
 
 
 def table_options(command: F) -> F:
-    """Add the options of a table and of the client. The command receives `topics` and `quiet`."""
+    """Add the options of a table and of the client. The command receives `topics`, `exact` and `quiet`."""
 
     @wraps(command)
     def invoke(*, bootstrap: str, **arguments: Any) -> Any:
@@ -150,7 +159,7 @@ def table_options(command: F) -> F:
         if (proto := arguments.pop("proto")) is not None:
             options = replace(options, readers=_proto_readers(proto, options.format, options.key_format))
 
-        def open_topic(topic: str) -> TopicScan:
+        def open_topic(options: ScanOptions, topic: str) -> TopicScan:
             source = TopicSource(bootstrap, topic, settings, not arguments["quiet"])
             try:
                 return TopicScan.sampled(source, source.resolve(partitions, start, end), options)
@@ -163,7 +172,9 @@ def table_options(command: F) -> F:
             with Admin(bootstrap, cluster=settings) as admin:
                 return [topic.name for topic in admin.list_topics()]
 
-        return command(topics=Topics(open_topic, list_topics), **arguments)
+        for_copy = replace(options, latest=bool(options.latest))
+        topics = Topics(partial(open_topic, options), partial(open_topic, for_copy), list_topics)
+        return command(topics=topics, **arguments)
 
     return with_options(bootstrap_option(cast(F, invoke)), *_OPTIONS)
 
@@ -241,10 +252,7 @@ def table_errors() -> Iterator[None]:
     try:
         yield
     except RecordMismatch as error:
-        hint = (
-            "--on-error column --sample all keeps such records, with null for what does not fit, "
-            "and --column leaves out fields"
-        )
+        hint = "--on-error column keeps such records, with null for what does not fit, and --column leaves out fields"
         if _UNPARSED_STRING.search(error.problem):
             hint = f"--decimal-mark and --time-format read other spellings, {hint}"
         raise Refused(f"{error.topic}-{error.partition} at offset {error.offset}: {error.problem}; {hint}") from None

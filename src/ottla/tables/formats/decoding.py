@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from copy import copy
 from functools import cache, reduce
 from operator import attrgetter
 from typing import Any, Literal, TypeAlias
@@ -101,16 +100,6 @@ class PartDecoder:
         """Apply the inferred types. With `only_open`, change only undecided fields, such as those that were null."""
         kind = reduce(merged, self._types.values(), pa.null())
         self.learnt_type = filled(self.learnt_type, kind) if only_open and not self._was_guess else kind
-
-    def widened(self, records: list[Record]) -> PartDecoder:
-        """Return a decoder whose type also holds these records, as if the sample had had them."""
-        wider = copy(self)
-        wider._reader = copy(self._reader)
-        wider._types = dict(self._types)
-        if not self.has_seen_all:
-            wider.learn(records)
-        wider.settle()
-        return wider
 
     def decode(self, records: list[Record], target: ReadAs, *, stops_early: bool) -> tuple[pa.Array, dict[int, str]]:
         """Return a value for each record, and the problems by position.

@@ -134,9 +134,11 @@ class Inference:
             return pa.int64()
         if self._fit_double:
             return pa.float64()
-        if self._are_finite and not has_names:
-            return decimal_for(self._whole_digits, self._scale)
-        return JSON
+        return JSON if has_names else self.decimal_type()
+
+    def decimal_type(self) -> pa.DataType:
+        """Return the decimal that holds all numbers, or JSON if none does."""
+        return decimal_for(self._whole_digits, self._scale) if self._are_finite else JSON
 
 
 def names_inside(field: str, names: Iterable[str]) -> frozenset[str]:

@@ -1,1 +1,1 @@
-"""SQL on topics. `sql.py` runs a query, and the other modules find what to warn of."""
+"""SQL on topics. `sql.py` runs a query, and the other modules find the mistakes at which it stops."""

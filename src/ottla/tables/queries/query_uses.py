@@ -1,17 +1,18 @@
 """Walk DuckDB's parse tree, and follow each field through aliases and subqueries to what the query does with it.
 
-The result is an estimate, because the tree is read without binding its names. `columns(...)` and `select * ... order by
-2` count as uses of all fields, so they can cause a needless warning. The walk can also lose a field, and then nothing
-warns. That happens in a `natural join`, a column number, a renamed column, the `on` clause of a `pivot`, or a struct.
+DuckDB does not say how it has bound the names, so the walk binds them again. Where it cannot, as for the column numbers
+of a local file, it counts a use of every field that could be meant. It loses a field in the `on` clause of a `pivot`,
+and in text that the query computes.
 """
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ottla.tables.queries.scopes import (
     COMPUTED,
@@ -36,18 +37,35 @@ from ottla.tables.queries.treatments import (
     effect_of_function,
     effect_of_operator,
     literal_of,
+    treatment_in_comparison,
 )
 
 _MEMBER_FUNCTIONS: Final = ("struct_extract", "list_extract", "array_extract", "map_extract_value")
 _PICKING_FUNCTIONS: Final = ("arg_max", "arg_min", "argmax", "argmin", "max_by", "min_by")
+"""The beginnings of their names. They order by their second argument, and return the first."""
 _STRING_EXTRACTIONS: Final = ("->>", "json_extract_string", "json_extract_path_text")
+_UNKNOWN: Final = Column(None, COMPUTED)
+"""Any number of columns that are no topic's fields."""
 
 
-def uses_in(tree: Node | None) -> Mapping[Reference, Treatment]:
-    """Return the uses of each field. `select max(y) from (select x as y from t)` orders `("t", "x")`."""
-    walk = _Walk()
+class Uses(NamedTuple):
+    """What a query does with each field.
+
+    Attributes:
+        treatments: `select max(y) from (select x as y from t)` orders `("t", "x")`.
+        partners: The strings that a field is compared or mixed with, such as the '10' of `x > '10'`. None stands for
+            anything but a constant, such as the other side of a UNION.
+    """
+
+    treatments: dict[Reference, Treatment]
+    partners: dict[Reference, set[str | None]]
+
+
+def uses_in(tree: Node | None, topics: Mapping[str, Sequence[Column]]) -> Uses:
+    """Take the columns of each topic by its name in lower case."""
+    walk = _Walk(topics)
     if tree is not None:
-        with suppress(RecursionError):  # DuckDB allows deeper expressions than Python, and only warnings are at stake
+        with suppress(RecursionError):  # DuckDB allows deeper expressions than Python, and such a query must still run
             walk.query(tree, Scope())
     return walk.uses
 
@@ -55,12 +73,17 @@ def uses_in(tree: Node | None) -> Mapping[Reference, Treatment]:
 class _Walk:
     """Each method notes the uses in one kind of node, and returns what the node passes on."""
 
-    def __init__(self) -> None:
-        self.uses: dict[Reference, Treatment] = defaultdict(lambda: Treatment.NONE)
+    def __init__(self, topics: Mapping[str, Sequence[Column]]) -> None:
+        self.uses = Uses(defaultdict(lambda: Treatment.NONE), defaultdict(set))
+        self._topics = topics
 
     def _note(self, origins: Origins, treatment: Treatment) -> None:
         for origin in origins:
-            self.uses[origin] |= treatment
+            self.uses.treatments[origin] |= treatment
+
+    def _note_partner(self, origins: Origins, partner: str | None) -> None:
+        for origin in origins:
+            self.uses.partners[origin].add(partner)
 
     # ---- queries
 
@@ -106,12 +129,13 @@ class _Walk:
                 results = [Column(first.name, first.origins | other.origins) for first, other in pairs]
             else:
                 results += [one for one in columns if one not in results]
+        self._note_partner(all_of(results), None)
         return results
 
     def _sort_key(self, node: Node, results: Sequence[Column], scope: Scope) -> Origins:
         if node["class"] == "STAR":  # ORDER BY ALL
             return all_of(results)
-        number = literal_of(node, "INTEGER") or ""
+        number = literal_of(node, "INTEGER") or str(node.get("index", ""))  # 2 or #2
         return at_position(results, int(number)) if number.isdecimal() else self._expression(node, scope)
 
     def _result(self, node: Node, scope: Scope) -> list[Column]:
@@ -127,48 +151,79 @@ class _Walk:
         columns = scope.columns
         if owner := node.get("relation_name", "").lower():
             columns = scope.tables.get(owner) or [Column(None, scope.find([owner]))]
-        new = {one["key"].lower(): self._expression(one["value"], scope) for one in node.get("replace_list", ())}
+        if pattern := literal_of(node.get("expr", {}), "STRING"):  # as in `columns('price.*')`
+            with suppress(re.error):
+                columns = [one for one in columns if one.name is None or re.search(pattern, one.name, re.IGNORECASE)]
+        changes = {
+            one["key"].lower(): Column(one["key"].lower(), self._expression(one["value"], scope))
+            for one in node.get("replace_list", ())
+        }
         for one in node.get("rename_list", ()):
-            new[one["value"].lower()] = named(columns, one["key"]["column"].lower())
-        excluded = {name.lower() for name in node.get("exclude_list", ())} | new.keys()
-        kept = [one._replace(excluded=one.excluded | excluded) for one in columns if one.name not in excluded]
-        return kept + [Column(name, origins) for name, origins in new.items()]
+            old_name = one["key"]["column"].lower()
+            changes[old_name] = Column(one["value"].lower(), named(columns, old_name))
+        excluded = {name.lower() for name in node.get("exclude_list", ())}
+        hidden = frozenset(excluded | changes.keys())
+        kept = [
+            changes.get(one.name or "", one._replace(excluded=one.excluded | hidden))
+            for one in columns
+            if one.name not in excluded
+        ]
+        return kept + [one for one in changes.values() if one not in kept]
 
     # ---- tables
 
     def _from(self, node: Node, scope: Scope) -> Scope:
         """Return the scope with the tables of a FROM clause."""
         if node["type"] == "JOIN":
-            scope = self._from(node["right"], self._from(node["left"], scope))
-            self._note(self._origins_in(node.get("condition"), scope), Treatment.VALUE)
-            for name in node.get("using_columns", ()):
-                self._note(named(scope.columns, name.lower()), Treatment.VALUE)
-            return scope
+            return self._join(node, scope)
         columns = renamed(self._table(node, scope), node.get("column_name_alias", ()))
         alias = (node.get("alias") or node.get("table_name", "")).lower()
-        distinct = [one for one in columns if one not in scope.columns]
-        return replace(scope, tables={**scope.tables, alias: columns}, columns=[*scope.columns, *distinct])
+        return replace(scope, tables={**scope.tables, alias: columns}, columns=[*scope.columns, *columns])
+
+    def _join(self, node: Node, scope: Scope) -> Scope:
+        """The columns of a USING or NATURAL join appear once, and a SEMI or ANTI join has only those on its left."""
+        left = self._from(node["left"], scope)
+        both = self._from(node["right"], left)
+        self._note(self._origins_in(node.get("condition"), both), Treatment.VALUE)
+        added = both.columns[len(left.columns) :]
+        shared = {name.lower() for name in node.get("using_columns", ())}
+        if node.get("ref_type") == "NATURAL":
+            shared = {one.name for one in left.columns if one.name} & {one.name for one in added}
+        elif node.get("ref_type") == "ASOF" and shared:  # its last column is compared by order
+            compared = named(both.columns, node["using_columns"][-1].lower())
+            self._note(compared, ORDERED)
+            self._note_partner(compared, None)
+        if node.get("join_type") in ("SEMI", "ANTI"):
+            return replace(both, columns=left.columns)
+        columns = [
+            one._replace(origins=named(both.columns, one.name)) if one.name and one.name in shared else one
+            for one in left.columns
+        ]
+        merged = shared & {one.name for one in left.columns}
+        return replace(both, columns=[*columns, *(one for one in added if one.name not in merged)])
 
     def _table(self, node: Node, scope: Scope) -> Sequence[Column]:
         match node:
             case {"type": "BASE_TABLE", "table_name": name}:
-                return scope.common_tables.get(name.lower(), [Column(None, frozenset({(name.lower(),)}))])
+                return scope.common_tables.get(name.lower()) or self._topics.get(name.lower(), [_UNKNOWN])
             case {"subquery": {"node": query}}:
                 return self.query(query, scope)
             case {"type": "TABLE_FUNCTION", "function": function}:
-                return self._result(function, scope)
+                return [*self._result(function, scope), _UNKNOWN]
             case {"type": "SHOW_REF", "query": query}:
                 columns = self.query(query, scope)
                 if node.get("show_type") == "SUMMARY":
-                    self._note(all_of(columns), ORDERED | Treatment.NULL)
+                    self._note(all_of(columns), ORDERED)
                 return []
             case {"type": "PIVOT", "source": source}:
                 scope = self._from(source, scope)
                 self._origins_in(node.get("aggregates"), scope)
                 values = self._origins_in(node.get("pivots"), scope)
-                return [*scope.columns, *(Column(name.lower(), values) for name in node.get("unpivot_names", ()))]
+                self._note_partner(values, None)
+                unpivoted = [Column(name.lower(), values) for name in node.get("unpivot_names", ())]
+                return [_UNKNOWN, *scope.columns, *unpivoted]
         self._note(self._origins_in(node, scope), Treatment.VALUE)
-        return []
+        return [_UNKNOWN]
 
     # ---- expressions
 
@@ -179,6 +234,8 @@ class _Walk:
         match node:
             case {"class": "COLUMN_REF", "column_names": names}:
                 return scope.find(names)
+            case {"class": "POSITIONAL_REFERENCE", "index": number}:
+                return at_position(scope.columns, number)
             case {"class": "STAR"}:
                 return all_of(self._star(node, scope))
             case {"type": "ARRAY_EXTRACT" | "STRUCT_EXTRACT", "children": [owner, key]}:
@@ -189,18 +246,26 @@ class _Walk:
                 return inside(origins, NESTED)
             case {"subquery": {"node": query}, "child": operand}:  # as in `x in (select ...)`
                 compared = all_of(self.query(query, scope)) | self._expression(operand, scope)
-                self._note(compared, Treatment.VALUE if node.get("comparison_type") == "COMPARE_EQUAL" else ORDERED)
+                self._note(compared, treatment := treatment_in_comparison(node.get("comparison_type", "")))
+                if treatment == ORDERED:
+                    self._note_partner(compared, None)
                 return COMPUTED
             case {"subquery": {"node": query}}:
                 results = all_of(self.query(query, scope))
                 return results if node.get("subquery_type") == "SCALAR" else COMPUTED
             case {"function_name": name}:
                 return self._call(name.lower(), node, scope)
-        return self._apply(effect_of_operator(node), self._origins_in(list(node.values()), scope))
+        return self._apply(effect_of_operator(node), list(_expressions_in(list(node.values()))), scope)
 
-    def _apply(self, effect: Effect, operands: Origins) -> Origins:
-        self._note(operands, effect.treatment)
-        return operands if effect.passes_on else COMPUTED
+    def _apply(self, effect: Effect, operands: list[Node], scope: Scope) -> Origins:
+        origins = self._origins_in(operands, scope)
+        self._note(origins, effect.treatment)
+        if effect.passes_on or effect.treatment == ORDERED:
+            if sum(one["class"] != "CONSTANT" for one in operands) > 1:
+                self._note_partner(origins, None)
+            for constant in filter(None, (literal_of(one, "STRING") for one in operands)):
+                self._note_partner(origins, constant)
+        return origins if effect.passes_on else COMPUTED
 
     def _member(self, owner: Node, key: Node, scope: Scope) -> Origins:
         self._expression(key, scope)
@@ -214,23 +279,23 @@ class _Walk:
         match arguments:
             case [owner, key] if name in _MEMBER_FUNCTIONS:
                 return self._member(owner, key, scope)
-            case [value, key, *_] if name in _PICKING_FUNCTIONS:
+            case [value, key, *_] if name.startswith(_PICKING_FUNCTIONS):
                 self._note(self._expression(key, scope), ORDERED)
-                return self._apply(Effect(Treatment.VALUE, passes_on=True), self._expression(value, scope))
+                return self._apply(Effect(Treatment.VALUE, passes_on=True), [value], scope)
             case [owner, key] if name in _STRING_EXTRACTIONS:
                 # These give NULL for both a null and an absent name, so only the extracted member counts as JSON.
                 origins = self._expression(owner, scope)
                 steps = (literal_of(key, "STRING") or "").removeprefix("$").split(".")
                 self._note(inside(origins, *filter(None, steps)), Treatment.JSON)
-                return self._apply(Effect(Treatment.CAST), origins)
+                self._note(origins, Treatment.TEXT)
+                return COMPUTED
             case [owner, {"syntax_type": "LAMBDA_KEYWORD", "lhs": parameters, "expr": body}, *_]:
                 origins = self._expression(owner, scope)
                 first = (_arguments_of(parameters) or [parameters])[0]
                 bound = {one.lower(): inside(origins, ITEM) for one in first.get("column_names", ())}
                 results = self._expression(body, replace(scope, overrides={**scope.overrides, **bound}))
                 return origins if name.endswith("filter") else results
-        effect = effect_of_function(name, is_distinct=node.get("distinct", False))
-        results = self._apply(effect, self._origins_in(arguments, scope))
+        results = self._apply(effect_of_function(name), arguments, scope)
         return inside(results, ITEM) if name == "unnest" else results
 
 

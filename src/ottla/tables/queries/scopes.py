@@ -1,7 +1,7 @@
 """What the names in one part of a query stand for.
 
-The topics' columns are not known when a query is parsed. So a name stands for every field that it could mean: in
-`select price from a, b`, for both `a.price` and `b.price`. Those that do not exist are dropped later.
+The columns of a topic are known, but not those of a local file or a PIVOT. A name stands for every field that it could
+mean, and those that do not exist are dropped later.
 """
 
 from __future__ import annotations

@@ -7,7 +7,6 @@ the query runs again. So the result waits in a file until it is complete.
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import count, pairwise
@@ -18,10 +17,12 @@ import duckdb
 import pyarrow as pa
 from pyarrow import types
 
-from ottla.inputs.doubts import doubt, only_warning
+from ottla.inputs.doubts import doubt
+from ottla.tables.choosing import type_option
 from ottla.tables.columns import JSON, NO_FIELDS, mixed_in, replaced
 from ottla.tables.errors import Path, TableError
-from ottla.tables.queries.query_uses import uses_in
+from ottla.tables.queries.query_uses import Uses, uses_in
+from ottla.tables.queries.scopes import Column
 from ottla.tables.queries.statements import check_is_query, mentions, parse_tree, tokens_of
 from ottla.tables.queries.text_advice import TextAdvice, listed
 from ottla.tables.queries.treatments import Treatment
@@ -43,6 +44,8 @@ _MISSING_TABLE: Final = re.compile(r"Table with name ([\w.-]+) does not exist!")
 _CIRCULAR_CTE: Final = re.compile(r'Circular reference to CTE "([\w.-]+)"')
 """The error for a missing table whose name a CTE reuses, as in `WITH orders AS (FROM orders)`."""
 _TABLE_IN_TREE: Final = re.compile(r'(?:"schema_name":"([^"]+)",)?"table_name":"([^"]+)"')
+_STRING: Final = re.compile(r"(?<!\[)'[^']*'")
+"""A constant, unless it names a field, as in `trade['E']`."""
 _HINTS: Final = {
     "does not exist because schema": "Put a topic's name in double quotes",
     "No files found that match": "If that is a topic, also name it with --topic",
@@ -52,6 +55,9 @@ _NEEDS_MAP: Final = re.compile(r"\bMAP|map_|unnamed structs|Could not find key|m
 _STILL_TEXT: Final = (
     "One value that does not fit leaves a field text; find it with try_cast(NAME as TYPE) is null. "
     "Numbers with a plus sign or a leading zero need --type"
+)
+_ASKING_FOR_NAMES: Final = frozenset(
+    {"json_keys", "json_exists", "json_each", "json_tree", "json_structure", "json_group_structure", "json_type"}
 )
 _AS_TEXT: Final = ("uhugeint", "bignum", "bit", "time with time zone", "variant")
 """DuckDB's types that lose their value in Arrow."""
@@ -74,7 +80,7 @@ def query(
     def scan_of(name: str) -> TopicScan:
         if name not in scans:
             scan = scans[name] = open_topic(name)
-            if scan.options.keeps_errors or any(mentions(text, path[-1]) for path in scan.open_paths):
+            if any(mentions(text, path[-1]) for path in scan.open_paths):
                 scan.resolve()
         return scans[name]
 
@@ -88,7 +94,7 @@ def query(
                     continue
                 raise
             if not any([scan.resolve() for scan in attempt.unread_scans()]):
-                attempt.warn()
+                attempt.report_doubts()
                 result.seek(0)
                 batches = (zip(batch.columns, kinds, strict=True) for batch in pa.ipc.open_stream(result))
                 yield names, ([one.view(kind) for one, kind in columns] for columns in batches)
@@ -119,12 +125,14 @@ class _Attempt:
 
     def _bind(self, database: Any, topics: Iterable[str]) -> Any:
         """Return the query as a relation. Each table that DuckDB does not find is opened as a topic."""
-        uses = uses_in(parse_tree(database, self._text))
+        tree = parse_tree(database, self._text)
 
         def register(name: str) -> None:
-            scan = self._scan_of(name)
-            self._streams[name] = _Stream(scan, UsedNames(uses, name, pa.struct(scan.schema)), self._errors)
+            self._streams[name] = _Stream(self._scan_of(name), self._errors)
             database.register(name, self._streams[name])
+            uses = uses_in(tree, {topic.lower(): stream.columns(topic) for topic, stream in self._streams.items()})
+            for topic, stream in self._streams.items():
+                stream.watch(topic, uses, watches_names=_asks_for_names(self._text))
 
         for name in set(topics):
             register(name)
@@ -163,42 +171,42 @@ class _Attempt:
             return []
         return [stream.scan for stream in self._streams.values() if not stream.was_read]
 
-    def warn(self) -> None:
+    def report_doubts(self) -> None:
+        """Report what makes the result wrong, before any of it is printed."""
+        without_strings = _STRING.sub("", self._text)
         for topic, stream in self._streams.items():
             for name, new in stream.renamed.items():
-                if re.search(rf"(?<!\w){re.escape(name)}(?!\w)", self._text):
+                if re.search(rf"(?<!\w){re.escape(name)}(?!\w)", without_strings):
                     doubt(f"{topic!r} has fields whose names differ only in case, so {name!r} is {new!r} in SQL")
-        if problems := [problem for stream in self._streams.values() for problem in stream.used_as_text()]:
-            with only_warning():  # the answer may well be right
-                doubt(f"{'; '.join(problems)} (--no-infer-types ends this warning)")
+        if problems := [problem for stream in self._streams.values() for problem in stream.compared_as_text()]:
+            doubt(f"{'; '.join(problems)} (--no-infer-types compares text)")
         if sparse := {path for stream in self._streams.values() for path in stream.absent_names.sparse_objects}:
-            with only_warning():
-                doubt(
-                    "the query converts objects with differing names to JSON, where each gets the names of all others "
-                    f"as nulls; to keep only its own, add {options_for(sparse)}"
-                )
+            doubt(
+                "the query asks for the names in objects, where each has the names of all others as nulls; "
+                f"to keep only its own, add {options_for(sparse)}"
+            )
 
     def _translated(self, error: Exception) -> TableError:
         problem = " ".join(str(error).partition("\n\nLINE ")[0].split())
         hints = [hint for sign, hint in _HINTS.items() if sign in problem]
         for stream in self._streams.values():
-            if _NEEDS_MAP.search(problem) and (names := self._objects_named(stream.scan)):
-                options = " ".join(f"--type {shlex.quote(f'{name}=map')}" for name in names)
+            if _NEEDS_MAP.search(problem) and (paths := self._objects_named(stream.scan)):
+                options = " ".join(type_option(path, "map") for path in paths)
                 hints.append(f"To read an object as a map, in which each row has its own keys, add {options}")
             elif stream.json_paths and ("JSON" in problem or "Failed to cast value" in problem):
                 hints.append(stream.advice_on_json(stream.json_paths))
             elif stream.strings and "JSON" in problem:
-                name = ".".join(stream.strings[0])
-                hints.append(f"{name!r} holds strings; --type {name}=json reads it as JSON")
+                path = stream.strings[0]
+                hints.append(f"{listed([path])} holds strings; {type_option(path, 'json')} reads it as JSON")
             elif stream.strings and "VARCHAR" in problem:
                 hints += stream.advice_on_strings()
         return TableError(" ".join([problem, *(f"({hint})" for hint in dict.fromkeys(hints))]))
 
-    def _objects_named(self, scan: TopicScan) -> list[str]:
+    def _objects_named(self, scan: TopicScan) -> list[Path]:
         """Return the objects that the query names. In `map_keys(after.tags)`, `after` only leads to one."""
         paths = [path for path in scan.possible_maps() if all(mentions(self._text, name) for name in path)]
         whole = {token.strip('"') for token, after in pairwise([*tokens_of(self._text), ""]) if after != "."}
-        return [".".join(path) for path in paths if path[-1].lower() in whole]
+        return [path for path in paths if path[-1].lower() in whole]
 
 
 class _Stream:
@@ -208,24 +216,33 @@ class _Stream:
         renamed: The fields that have another name in SQL.
         json_paths: The fields of JSON that the query uses, unless the user has set their type.
         strings: The same for strings.
-        absent_names: What is absent from the objects that the query converts to JSON.
+        absent_names: What is absent from the objects whose names the query asks for.
     """
 
-    def __init__(self, scan: TopicScan, used: UsedNames, errors: list[Exception]) -> None:
-        self.scan, self._used, self._errors = scan, used, errors
+    def __init__(self, scan: TopicScan, errors: list[Exception]) -> None:
+        self.scan, self._errors = scan, errors
         self.renamed: dict[str, str] = {}
         self._columns = replaced(pa.struct(scan.schema), {NO_FIELDS: JSON})
         self._schema = pa.schema(_for_duckdb(self._columns, self.renamed))
+        self._mixed: set[Path] = set()
+        self.was_read = False
+
+    def columns(self, topic: str) -> list[Column]:
+        """Return the columns by their names in SQL, for `uses_in`."""
+        names = zip(self._schema.names, self._columns.names, strict=True)
+        return [Column(in_sql.lower(), frozenset({(topic.lower(), name.lower())})) for in_sql, name in names]
+
+    def watch(self, topic: str, uses: Uses, *, watches_names: bool) -> None:
+        """Choose the fields that are watched while the rows are read."""
+        scan = self.scan
+        used = self._used = UsedNames(uses, topic, pa.struct(scan.schema))
         self.json_paths = list(filter(used.of, scan.paths_of(JSON)))
         self.strings = list(filter(used.of, scan.paths_of(pa.string())))
-        self._uncast_json = [path for path in self.json_paths if used.of(path) != Treatment.CAST]
-        self._advice = TextAdvice(scan, used)
-        self._compared_members = {
-            path for path in self.json_paths if used.takes_member_of(path) and Treatment.VALUE in used.of(path)
-        }
-        self._mixed: set[Path] = set()
-        self.absent_names = AbsentNames(filter(used.converts_to_json, scan.possible_maps()))
-        self.was_read = False
+
+        checked = Treatment.NONE if scan.options.infer_types is False else Treatment.ORDER | Treatment.ROUNDED
+        self._ordered_json = [path for path in self.json_paths if used.of(path) & checked & Treatment.ORDER]
+        self._advice = TextAdvice(scan, [path for path in self.strings if used.of(path) & checked])
+        self.absent_names = AbsentNames(filter(used.converts_to_json, scan.possible_maps()) if watches_names else ())
 
     def __arrow_c_schema__(self) -> object:
         return self._schema.__arrow_c_schema__()
@@ -237,9 +254,9 @@ class _Stream:
         try:
             self.was_read = True
             for batch in self.scan.batches(pa.schema(self._columns), absent_names=self.absent_names):
-                if self.scan.options.infer_types is not False:
-                    self._mixed |= mixed_in(batch, self._uncast_json) | self._compared_members
-                    self._advice.add(batch)
+                self._mixed |= mixed_in(batch, self._ordered_json)
+                self._mixed.update(filter(self._used.takes_member_of, self._ordered_json))
+                self._advice.add(batch)
                 arrays = [one.view(kind) for one, kind in zip(batch.columns, self._schema.types, strict=True)]
                 yield pa.RecordBatch.from_arrays(arrays, schema=self._schema)
         except Exception as error:
@@ -248,17 +265,19 @@ class _Stream:
 
     def advice_on_strings(self) -> list[str]:
         """Say what would give the strings a type. DuckDB refuses `sum(text)` before it reads a row, so read them."""
+        paths = [path for path in self.strings if Treatment.VALUE in self._used.of(path)]
+        advice = TextAdvice(self.scan, paths)
         with suppress(TableError):  # the query's own error comes first
-            for batch in self.scan.batches() if self._advice.watches_fields else ():
-                self._advice.add(batch)
-        problems = list(self._advice.problems())
+            for batch in self.scan.batches() if paths else ():
+                advice.add(batch)
+        problems = list(advice.problems(paths))
         if self.scan.options.infer_types:
             return [_STILL_TEXT, *problems]
         return problems or ["For other types, add --infer-types"]
 
-    def used_as_text(self) -> Iterator[str]:
-        """Name the fields that the query has used as text although they hold other values, with the remedy."""
-        yield from self._advice.problems()
+    def compared_as_text(self) -> Iterator[str]:
+        """Name the fields that the query has compared as text although they hold other values, with the remedy."""
+        yield from self._advice.problems(self._advice.miscompared(self._used))
         if self._mixed:
             yield self.advice_on_json(sorted(self._mixed))
 
@@ -267,11 +286,17 @@ class _Stream:
         if any(map(self._used.takes_member_of, paths)):
             remedy = "write try_cast(MEMBER as double) for a number, and (MEMBER->>'$') for a string"
         else:
-            remedy = f"set --type {'.'.join(paths[0])}=double, string or json"
+            remedy = f"set {type_option(paths[0], 'double')}, or the type string or json"
         return (
             f"no single type holds the values in {listed(paths)} of {self.scan.topic!r}, so they are JSON, which SQL "
             f"compares as text; {remedy}"
         )
+
+
+def _asks_for_names(text: str) -> bool:
+    """Return whether a query can tell an absent name in JSON from one that is null, as `m->'a' is null` can."""
+    tokens = set(tokens_of(text))
+    return bool(tokens & _ASKING_FOR_NAMES or ("->" in tokens and tokens & {"null", "count"}))
 
 
 def _for_duckdb(kind: pa.DataType, renamed: dict[str, str]) -> pa.DataType:

@@ -1,7 +1,8 @@
-"""What SQL's functions and operators do with their operands, as far as warnings depend on it."""
+"""What SQL's functions and operators do with their operands, as far as the checks of a query depend on it."""
 
 from __future__ import annotations
 
+import re
 from enum import Flag, auto
 from typing import Final, NamedTuple
 
@@ -12,15 +13,14 @@ class Treatment(Flag):
     """What a query does with a field, other than select it or group by it."""
 
     NONE = 0
-    CAST = auto()
     TEXT = auto()
-    """It parses or searches it, or compares it with a word."""
-    NULL = auto()
-    """It asks whether it is null."""
+    """It casts, parses, searches or counts it, which works on any text."""
     VALUE = auto()
-    """It orders, compares or aggregates it, or does something unknown."""
+    """It compares or aggregates it, or does something unknown."""
     ORDER = auto()
-    """Beside `VALUE`: it does more than test it for equality."""
+    """Beside `VALUE`: the result depends on which value is greater."""
+    ROUNDED = auto()
+    """Beside `VALUE`: it tests it for equality with a number. DuckDB rounds text for that, so that '9.50' = 10."""
     JSON = auto()
     """It converts it to JSON."""
 
@@ -38,57 +38,49 @@ class Effect(NamedTuple):
 _TEXT_FUNCTIONS: Final = frozenset(
     {"~~", "!~~", "~~*", "!~~*", "~~~", "^@", "||", "like_escape", "ilike_escape", "not_like_escape"}
     | {"not_ilike_escape", "contains", "starts_with", "ends_with", "prefix", "suffix", "instr", "strpos", "position"}
-    | {"strptime", "try_strptime", "replace", "translate", "substr", "substring", "left", "right", "string_to_array"}
-    | {"len", "length", "strlen", "char_length", "concat", "concat_ws", "lpad", "rpad", "format", "printf"}
-    | {"typeof", "map_keys", "map_contains", "cardinality"}
+    | {"strptime", "try_strptime", "date", "translate", "substr", "substring", "left", "right", "string_to_array"}
+    | {"len", "length", "strlen", "char_length", "concat", "concat_ws", "lpad", "rpad", "format", "printf", "reverse"}
+    | {"typeof", "map_keys", "map_contains", "cardinality", "list_contains", "string_agg", "group_concat"}
+    | {"count", "approx_count_distinct", "hash", "md5", "sha1", "sha256"}
 )
-"""They parse or search text, or look at a map's keys. The parser turns LIKE and GLOB into `~~` and `~~~`."""
+"""Their result is something else than an operand. The parser turns LIKE and GLOB into `~~` and `~~~`."""
 _TEXT_FAMILIES: Final = ("regexp_", "split", "str_split", "string_split")
-_PASSING_FUNCTIONS: Final = frozenset(
-    {"trim", "ltrim", "rtrim", "lower", "upper", "nullif", "if", "unnest", "list_value", "struct_pack", "row"}
+_ORDERING_FUNCTIONS: Final = re.compile(r"(^|_)(min|max|greatest|least|median|quantile|percentile|sort|grade|aggr)")
+"""Such as `max`, `list_sort` and `quantile_disc`."""
+_EQUALITIES: Final = frozenset(
+    f"COMPARE_{name}" for name in ("EQUAL", "NOTEQUAL", "IN", "NOT_IN", "DISTINCT_FROM", "NOT_DISTINCT_FROM")
 )
-_UNORDERED_FUNCTIONS: Final = frozenset(
-    {"first", "last", "any_value", "arbitrary", "lag", "lead", "first_value", "last_value", "nth_value", "mode"}
-    | {"list", "array_agg", "string_agg", "group_concat", "histogram", "approx_count_distinct"}
-    | {"list_contains", "list_distinct", "hash", "md5", "sha1", "sha256"}
-)
-"""They pick, collect or hash values, and at most test them for equality."""
-_EQUALITIES: Final = ("COMPARE_EQUAL", "COMPARE_NOTEQUAL", "COMPARE_DISTINCT_FROM", "COMPARE_NOT_DISTINCT_FROM")
+_ORDERING_OPERATORS: Final = re.compile(r"COMPARE_(LESS|GREATER|(NOT_)?BETWEEN)")
 
 
-def effect_of_function(name: str, *, is_distinct: bool) -> Effect:
-    """An unknown function may compare its arguments and return one of them, as `max` does."""
+def effect_of_function(name: str) -> Effect:
+    """An unknown function may return one of its arguments, as `trim` and `first` do."""
     if "json" in name:  # DuckDB converts a struct for these without a cast
         return Effect(Treatment.TEXT | Treatment.JSON)
     if name in _TEXT_FUNCTIONS or name.startswith(_TEXT_FAMILIES):
         return Effect(Treatment.TEXT)
-    if name == "count":
-        return Effect(Treatment.NULL | Treatment.VALUE if is_distinct else Treatment.NULL)
-    if name == "date":
-        return Effect(Treatment.CAST)
-    if name in _UNORDERED_FUNCTIONS:
-        return Effect(Treatment.VALUE, passes_on=True)
-    return Effect(Treatment.NONE if name in _PASSING_FUNCTIONS else ORDERED, passes_on=True)
+    return Effect(ORDERED if _ORDERING_FUNCTIONS.search(name) else Treatment.VALUE, passes_on=True)
 
 
 def effect_of_operator(node: Node) -> Effect:
     """For an expression that is no call of a function."""
     match node["type"]:
         case "OPERATOR_CAST":
-            return Effect(Treatment.CAST | Treatment.JSON if _has_json(node.get("type_expr", {})) else Treatment.CAST)
+            return Effect(Treatment.TEXT | Treatment.JSON if _has_json(node.get("type_expr", {})) else Treatment.TEXT)
         case "LAMBDA":  # the parser cannot tell JSON's operator `->` from a function's arrow
             return Effect(Treatment.TEXT | Treatment.JSON)
         case "OPERATOR_IS_NULL" | "OPERATOR_IS_NOT_NULL":
-            return Effect(Treatment.NULL)
-        case "OPERATOR_COALESCE":
-            return Effect(Treatment.NULL, passes_on=True)
-        case "CASE_EXPR" | "COLLATE" | "OPERATOR_TRY" | "ARRAY_CONSTRUCTOR" | "GROUPING_FUNCTION":
+            return Effect(Treatment.TEXT)
+        case "OPERATOR_COALESCE" | "CASE_EXPR" | "COLLATE" | "OPERATOR_TRY" | "OPERATOR_UNPACK" | "ARRAY_CONSTRUCTOR":
             return Effect(Treatment.NONE, passes_on=True)
-        case "COMPARE_IN" | "COMPARE_NOT_IN":
-            return Effect(Treatment.TEXT if all(map(_is_word, node["children"][1:])) else Treatment.VALUE)
-        case kind if kind in _EQUALITIES:
-            return Effect(Treatment.TEXT if _is_word(node["left"]) or _is_word(node["right"]) else Treatment.VALUE)
-    return Effect(ORDERED)
+        case kind if kind in _EQUALITIES and any(map(_is_number, _operands_of(node))):
+            return Effect(Treatment.VALUE | Treatment.ROUNDED)
+    return Effect(treatment_in_comparison(node["type"]))
+
+
+def treatment_in_comparison(kind: str) -> Treatment:
+    """Take the parser's name for an operator, such as COMPARE_LESSTHAN."""
+    return ORDERED if _ORDERING_OPERATORS.match(kind) else Treatment.VALUE
 
 
 def literal_of(node: Node, kind: str) -> str | None:
@@ -97,10 +89,12 @@ def literal_of(node: Node, kind: str) -> str | None:
     return str(literal.get("text", "")) if literal.get("kind") == kind else None
 
 
-def _is_word(node: Node) -> bool:
-    """Return whether an expression is a string that cannot be meant as a number or a time, such as 'ann' or ''."""
-    text = literal_of(node, "STRING")
-    return text is not None and not any(map(str.isdecimal, text))
+def _operands_of(comparison: Node) -> list[Node]:
+    return comparison.get("children") or [comparison["left"], comparison["right"]]
+
+
+def _is_number(node: Node) -> bool:
+    return bool(literal_of(node, "INTEGER") or literal_of(node, "NUMERIC"))
 
 
 def _has_json(kind: Node) -> bool:

@@ -1,15 +1,16 @@
-"""What a query does with each field of one topic. It only decides about warnings and hints."""
+"""What a query does with each field of one topic."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 import pyarrow as pa
 from pyarrow import types
 
 from ottla.tables.columns import JSON
 from ottla.tables.errors import Path
+from ottla.tables.queries.query_uses import Uses
 from ottla.tables.queries.scopes import ITEM, NESTED, EveryField, Reference, Step
 from ottla.tables.queries.treatments import Treatment
 
@@ -17,19 +18,25 @@ from ottla.tables.queries.treatments import Treatment
 class UsedNames:
     """The uses that `query_uses.py` has found, matched with a topic's columns."""
 
-    def __init__(self, uses: Mapping[Reference, Treatment], topic: str, columns: pa.DataType) -> None:
+    def __init__(self, uses: Uses, topic: str, columns: pa.DataType) -> None:
         self._used: dict[Path, Treatment] = defaultdict(lambda: Treatment.NONE)
         self._containers: set[Path] = set()
-        for reference, treatment in uses.items():
+        self._partners: dict[Path, set[str | None]] = defaultdict(set)
+        for reference, treatment in uses.treatments.items():
             if reference[0] == topic.lower():
                 for path, is_member in _fields_at(columns, reference[1:], ()):
                     self._used[path] |= treatment
+                    self._partners[path] |= uses.partners.get(reference, set())
                     if is_member:
                         self._containers.add(path)
 
     def of(self, path: Path) -> Treatment:
         """Return what the query does with a field, apart from converting it to JSON."""
         return self._used[path] & ~Treatment.JSON
+
+    def partners_of(self, path: Path) -> set[str | None]:
+        """Return the constants that the query compares or mixes a field with, and None for anything else."""
+        return self._partners[path]
 
     def converts_to_json(self, path: Path) -> bool:
         """Return whether the query converts a field to JSON, alone or within an object."""
