@@ -231,6 +231,9 @@ class RegistrySerializer(PreparedSerializer[ModelT]):
         subject = self._subject or await self._subject_for(topic, is_key)
         return await self._encodings.load((subject, self._registry._resets), partial(self._load_or_restore, subject))
 
+    def _count_resets(self) -> int:
+        return self._registry._resets
+
     async def _load_or_restore(self, subject: str) -> Encoding:
         """If a test broker's reset has removed a schema that was only looked up, register it again."""
         try:
