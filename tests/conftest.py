@@ -84,6 +84,12 @@ def stall_warnings(monkeypatch):
 
 
 @pytest.fixture
+def tiny_caps(monkeypatch):
+    """Let brokers in this process accept a size cap of a few bytes."""
+    monkeypatch.setattr("ottla.config.size_cap.PLAUSIBLE_LIMIT_BYTES", 0)
+
+
+@pytest.fixture
 def kafka_python_sockets(monkeypatch):
     """Closing a kafka-python 3.0 client can leak a socket, whose warning would fail whichever test collects it."""
     from kafka.net.inet import KafkaNetSocket

@@ -65,6 +65,7 @@ def main() -> None:
                 "ottla.cluster.database": url,
                 "ottla.cluster.store": Path(store).as_uri() if arguments.folder else "database",
                 "ottla.cluster.max.total.bytes": str(arguments.cap_mb * 10**6),
+                "ottla.size.cap.policy": "delete",
             }
             with Brokers(Path(folder), settings) as brokers:
                 brokers.start(*NODES)

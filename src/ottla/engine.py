@@ -455,9 +455,6 @@ class DeletionReview(Protocol):
     def slowest_groups(self, name: TopicPartition) -> Sequence[str]:
         """Return the required groups whose position is the `finished_offset`."""
 
-    def is_complete(self) -> bool:
-        """Return False if a coordinator was unavailable, so that positions may be missing."""
-
     def note_deleted(self, name: TopicPartition, offsets: range, cause: str) -> None:
         """Count the deleted records that groups had not read. `cause` names the setting or request that deleted."""
 

@@ -34,12 +34,13 @@ def test_a_check_of_a_secured_broker_prints_the_warnings_and_creates_nothing(tmp
         f"ssl.key.location={tmp_path / 'key.pem'}",
         f"ssl.certificate.location={tmp_path / 'chain.pem'}",
         "sasl.enabled.mechanisms=SCRAM-SHA-512",
-        "log.retention.hourz=1",
+        "num.partitionz=1",
         "super.users=User:a,User:b",
+        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
     )
     code, log = refused([*command(tmp_path / "data", *settings), "--check"])
     assert code == 0, log
-    assert "log.retention.hourz" in log
+    assert "num.partitionz" in log
     assert "matches no user" in log
     assert not (tmp_path / "data").exists()
 
@@ -66,10 +67,10 @@ def test_the_journal_gets_warnings_and_the_reason_of_an_exit_with_their_priority
     with (tmp_path / "journal").open("w+") as journal:
         status = os.fstat(journal.fileno())
         environment = os.environ | {"JOURNAL_STREAM": f"{status.st_dev}:{status.st_ino}"}
-        arguments = [*command(tmp_path / "data", "log.retention.hourz=1"), "--http", "9080"]
+        arguments = [*command(tmp_path / "data", "num.partitionz=1"), "--http", "9080"]
         subprocess.run(arguments, stderr=journal, env=environment, timeout=SECONDS, check=False)
     lines = (tmp_path / "journal").read_text().splitlines()
-    assert [line[:3] for line in lines if "hourz" in line] == ["<4>"]
+    assert [line[:3] for line in lines if "partitionz" in line] == ["<4>"]
     assert lines[-1].startswith("<3>ottla: --http")
 
 

@@ -191,13 +191,13 @@ def test_bitnami_variables_are_applied_or_named(configure, tmp_path):
         KAFKA_CFG_LISTENER_NAME_SASL_SSL_SCRAM_SHA_256_SASL_JAAS_CONFIG="entry",
         KAFKA_TLS_SASL_SSL_CLIENT_AUTH="required",
         KAFKA_CLIENT_PASSWORDS="hunter2",
-        KAFKA_AUTHORISER_CLASS_NAME="x",
+        KAFKA_NUM_PARTITION="x",
         KAFKA_HEAP_OPTS="-Xmx1g",
     )
     scoped, log = config.for_listener("SASL_SSL", "SCRAM-SHA-256"), "\n".join(config.warnings)
     assert (config.node_id, *addresses(config)) == (0, "SASL_SSL://:9092", "SASL_SSL://:9092")
     assert (scoped.text("sasl.jaas.config"), scoped.text("ssl.client.auth")) == ("entry", "required")
-    assert re.findall(r"KAFKA_\w+|hunter2", log) == ["KAFKA_CLIENT_PASSWORDS", "KAFKA_AUTHORISER_CLASS_NAME"]
+    assert re.findall(r"KAFKA_\w+|hunter2", log) == ["KAFKA_CLIENT_PASSWORDS", "KAFKA_NUM_PARTITION"]
 
 
 def test_bitnami_variables_do_not_cut_off_data_that_was_written_without_them(configure, tmp_path):
@@ -249,8 +249,8 @@ def test_listen_replaces_several_plaintext_listeners(configure):
     [
         "KAFKA_TLS_CLIENT_AUTH",
         "OTTLA_SCRAM_INITIAL_USERS",
-        "OTTLA_LISTENERS",
-        "kafka_super_users",
+        "OTTLA_NUM_PARTITIONS",
+        "kafka_num_partitions",
         "ssl.client.auth",
         "ALLOW_PLAINTEXT_LISTENER",
     ],
@@ -265,14 +265,9 @@ def test_a_variable_that_does_not_apply_is_named(configure, variable):
 @pytest.mark.parametrize(
     ("variable", "meant"),
     [
-        ("KAFKA_RETENTION_MS", "log.retention.ms"),
         ("KAFKA_CFG_RETENTION_BYTES", "log.retention.bytes"),
-        ("KAFKA_RETENTION_HOURS", "log.retention.hours"),
-        ("KAFKA_LOG_RETENTION_HOUR", "log.retention.hours"),
-        ("KAFKA_LOG_RETENTION_DAYS", "log.retention."),
         ("KAFKA_MAX_MESSAGE_BYTES", "message.max.bytes"),
         ("KAFKA_AUTO_CREATE_TOPICS", "auto.create.topics.enable"),
-        ("KAFKA_CLEANUP_POLICY", "log.cleanup.policy"),
         ("KAFKA_REPLICATION_FACTOR", "default.replication.factor"),
     ],
 )
@@ -281,14 +276,12 @@ def test_an_ignored_variable_is_reported_with_the_nearest_setting(configure, wor
     assert warning.startswith(f"{variable} names no setting and has no effect; did you mean {meant}")
 
 
-@pytest.mark.parametrize("variable", ["KAFKA_LOG_RETENTION_MILLIS", "KAFKA_TOPIC_RETENTION_HOURS"])
+@pytest.mark.parametrize("variable", ["KAFKA_LOG_SEGMENT_SIZE", "KAFKA_TOPIC_RETENTION_HOURS"])
 def test_a_variable_that_only_resembles_a_setting_is_reported_without_a_suggestion(configure, variable):
     assert configure(**{variable: "1"}).warnings == [f"{variable} names no setting and has no effect"]
 
 
-@pytest.mark.parametrize(
-    "variable", ["KAFKA_BOOTSTRAP_SERVERS", "KAFKA_BROKER", "KAFKA_PARTITIONS", "LOG_RETENTION_MS"]
-)
+@pytest.mark.parametrize("variable", ["KAFKA_BOOTSTRAP_SERVERS", "KAFKA_BROKER", "KAFKA_PARTITIONS", "NUM_PARTITIONS"])
 def test_a_variable_that_may_belong_to_an_application_is_reported_only_in_the_image(configure, variable):
     assert configure(**{variable: "1"}).warnings == []
     assert variable in configure(*ENTRYPOINT, **{variable: "1"}).warnings[0]

@@ -121,6 +121,7 @@ async def test_a_full_disk_is_reported_loses_nothing_and_recovers_with_added_spa
 @clustered
 async def test_a_cap_keeps_the_disk_from_filling(nodes, size_bytes, caplog):
     nodes.limits["short_delete_delay_ms"] = 0
-    application = await start(nodes, size_bytes, {"ottla.cluster.max.total.bytes": str(DISK_BYTES // 8)})
+    cap = {"ottla.cluster.max.total.bytes": str(DISK_BYTES // 8), "ottla.size.cap.policy": "delete"}
+    application = await start(nodes, size_bytes, cap)
     await application.write("t", DISK_BYTES >> 20)
     assert "is full" not in caplog.text

@@ -40,11 +40,11 @@ async def test_each_series_is_reported_once_and_lag_covers_remote_partitions(tmp
 
 @asynchronous
 async def test_a_cap_is_reported_with_its_usage(tmp_path, cluster_settings, database_store):
-    async with monitored(tmp_path, {**cluster_settings, "ottla.cluster.max.total.bytes": "5000"}) as server:
+    async with monitored(tmp_path, {**cluster_settings, "ottla.cluster.max.total.bytes": "5000000"}) as server:
         async with Admin(server.address) as admin, Producer(server.address) as producer:
             await admin.create_topic("orders")
             await producer.send_and_wait("orders", os.urandom(1000))
         await server.control.leadership.log.leadership.maintenance.cap.check()
         samples = Samples((await server.metrics.render()).decode())
-    assert samples("ottla_log_cap_bytes") == [5000]
+    assert samples("ottla_log_cap_bytes") == [5_000_000]
     assert 1000 < samples("ottla_log_cap_used_bytes")[0] < samples("ottla_cluster_cap_occupied_bytes")[0]

@@ -92,7 +92,7 @@ def test_a_wildcard_listener_is_advertised_with_an_empty_host() -> None:
         ({"listener.security.protocol.map": "PLAINTEXT"}, "NAME:PROTOCOL"),
         ({"listener.security.protocol.map": "PLAINTEXT:TLS"}, "'TLS' is not one of"),
         ({"authorizer.class.name": "com.example.Authorizer"}, "com.example.Authorizer cannot run here"),
-        ({"super.users": "admin"}, "User:NAME"),
+        ({"super.users": "admin", "authorizer.class.name": ""}, "User:NAME"),
         ({"create.topic.policy.class.name": "org.example.Policy"}, "less safe"),
         ({"process.roles": "controller"}, "controller-only"),
         ({"process.roles": "king"}, "'king' is not one of"),

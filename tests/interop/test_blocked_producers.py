@@ -77,12 +77,13 @@ def test_a_producer_retries_until_the_block_ends(tmp_path, client):
         return sum(samples("ottla_request_errors_total", error="KAFKA_STORAGE_ERROR")) >= 6 or sending.done()
 
     port = find_free_port()
-    settings = ("ottla.size.cap.policy=block", f"ottla.http.address=127.0.0.1:{port}")
+    settings = [f"ottla.http.address=127.0.0.1:{port}"]
     with ThreadPoolExecutor() as threads, started(tmp_path, *settings) as broker, sync.Admin(broker.address) as admin:
         admin.create_topic("orders", configs={"ottla.required.groups": "billing"})
         with sync.Producer(broker.address) as producer:
-            producer.send("orders", bytes(200_000))
-        set_cap(100_000)
+            for _ in range(2):
+                producer.send("orders", bytes(700_000))
+        set_cap(1_100_000)
         broker.wait_for_output("producers to orders wait")
         sending = threads.submit(SENDERS[client], broker.address)
         broker.wait_until(has_been_refused, "several refusals")
@@ -95,4 +96,4 @@ def test_a_producer_retries_until_the_block_ends(tmp_path, client):
             consumer.subscribe("orders")
             records = []
             consumer.process(records.append, until_end=True)
-        assert [record.value for record in records[1:]] == VALUES
+        assert [record.value for record in records[2:]] == VALUES

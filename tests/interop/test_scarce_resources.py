@@ -165,7 +165,7 @@ REMEDIES = {
     "delete": "topics delete ballast",
     "retention": "topics alter ballast -c retention.ms=1",
     "trim": "topics trim ballast --before end",
-    "cap": "configs set broker default ottla.log.max.total.bytes=4000000",
+    "cap": "configs set broker default ottla.log.max.total.bytes=4000000 ottla.size.cap.policy=delete",
 }
 
 

@@ -56,9 +56,8 @@ async def share_contention(world, auditor):
 async def freeing_a_full_disk(world, auditor):
     """Retention, a lower retention limit, deletions and the size cap free space without needing any, at any age."""
     remedy = world.random.choice(("wait", "configure", "trim", "delete", "cap"))
-    topic = await auditor.must(
-        auditor.create, "large", 1, {"retention.ms": 15 * DAY * 1000 if remedy == "wait" else -1}
-    )
+    retention_ms = {"wait": 15 * DAY * 1000, "cap": 10_000 * DAY * 1000}.get(remedy, -1)
+    topic = await auditor.must(auditor.create, "large", 1, {"retention.ms": retention_ms})
     (partition,) = topic.partitions
     await auditor.check_writes([partition] * world.random.randint(1, 5))
     if world.machine.starts > 1:

@@ -2,6 +2,7 @@
 
 It checks one promise: Ottla does not delete a record that a required group has not finished. If space runs out,
 producers wait, and consumers go on. Dead letters, in a topic with `retention.ms=-1`, must stay as well.
+Under the default policy of the cap, so must all other records.
 """
 
 import asyncio
@@ -57,9 +58,9 @@ class Drill:
         return topic.partitions[0]
 
     async def set_cap(self, limit_bytes, policy):
-        """The model goes on protecting the topics with `retention.ms=-1`, and `Consumers` checks the orders."""
+        """The model goes on protecting all that the policy must not delete, and `Consumers` checks the orders."""
         for partition in self.world.model.partitions():
-            if partition.topic.retention("ms") is not None:
+            if policy == "delete" and partition.topic.retention("ms") is not None:
                 partition.trimmed_to = ANY_OFFSET
         await self.auditor.must(set_cap, self.auditor, limit_bytes, policy)
 
@@ -122,10 +123,10 @@ class Drill:
 
 
 async def busy_topic_at_the_cap(drill):
-    """By default the cap spares kept records while they take at most half of it, and deletes the clicks instead."""
+    """The policy `delete` spares the protected records, and deletes the clicks instead."""
     world, auditor = drill.world, drill.auditor
     await drill.create_topics(world.random.choice((1, WEEK_MS)))
-    await drill.set_cap(2 * total_bytes(world), None)
+    await drill.set_cap(2 * total_bytes(world), "delete")
     await drill.work_under_faults(drill.clicks)
     start_offset = await auditor.must(auditor.list_offset, drill.clicks, EARLIEST)
     for _ in range(MAX_BATCHES):
@@ -139,9 +140,12 @@ async def busy_topic_at_the_cap(drill):
 
 
 async def backlog_at_a_cap_that_blocks(drill):
+    """Under the default policy, only retention makes room, so the orders expire as soon as they are finished."""
     world = drill.world
-    await drill.create_topics(world.random.choice((1, WEEK_MS)))
-    await drill.set_cap(2 * total_bytes(world) + world.random.randint(20_000, 40_000), "block")
+    retention_ms = world.random.choice((1, WEEK_MS))
+    await drill.create_topics(retention_ms)
+    policy = None if retention_ms == 1 else "delete"
+    await drill.set_cap(2 * total_bytes(world) + world.random.randint(20_000, 40_000), policy)
     await drill.work_under_faults(drill.orders, drill.clicks)
     await drill.check_producers_wait_and_consumers_go_on()
 

@@ -12,12 +12,12 @@ CAP, POLICY = "ottla.log.max.total.bytes", "ottla.size.cap.policy"
 SEGMENT = re.compile(r"/\w+/(?!__cluster_metadata)(?P<partition>[\w-]+-\d+)/\d+\.log")
 
 
-async def set_cap(client, limit_bytes, policy=None):
-    """Set the cap and its policy. None stands for the default."""
+async def set_cap(client, limit_bytes, policy="delete"):
+    """Set the cap and its policy. None stands for the default of either."""
     world = client.world
     if "log.cleaner.dedupe.buffer.size" in world.settings:  # so small that, as in Kafka, no dynamic change is valid
         world.settings[CAP] = -1 if limit_bytes is None else limit_bytes
-        world.settings[POLICY] = policy or "delete"
+        world.settings[POLICY] = policy or "block"
         await world.machine.stop()
         require(await world.machine.start() is None, "startup failed")
         return
@@ -44,21 +44,22 @@ def total_bytes(world):
 
 
 def expose_to_cap(world):
-    """Allow the deletion of all current records that the cap may take, and return their partitions."""
-    exposed = [one for one in world.model.partitions() if not (one.topic.is_compacted or one.topic.is_jafka)]
+    """Allow the deletion of all current records that the policy `delete` may take, and return their partitions."""
+    plain = [one for one in world.model.partitions() if not (one.topic.is_compacted or one.topic.is_jafka)]
+    exposed = [one for one in plain if one.topic.retention("ms") is not None]
     for partition in exposed:
         partition.trimmed_to = max(partition.trimmed_to, partition.end_offset)
     return exposed
 
 
 async def size_cap(world, auditor):
-    """A generous cap deletes nothing. A tight one is met as far as it can be, and only from plain `delete` topics.
-
-    The cap may spare the topics with `retention.ms=-1`. `out_of_space.py` checks that it does.
-    """
+    """By default, no cap deletes. Under `delete`, a tight one is met as far as unprotected records allow."""
     topic = await auditor.must(auditor.create, "capped", 2, {"retention.ms": 10_000 * DAY_MS, "segment.ms": 1})
     await auditor.check_writes(topic.partitions * world.random.randint(1, 5))
     await auditor.must(set_cap, auditor, 100 * total_bytes(world))
+    await asyncio.sleep(45)
+    await auditor.check_records()
+    await auditor.must(set_cap, auditor, total_bytes(world) // 2, None)
     await asyncio.sleep(45)
     await auditor.check_records()
 
@@ -75,10 +76,9 @@ async def size_cap(world, auditor):
 
     async def check_size():
         sizes = segment_sizes(world)
-        kept = [one for one in exposed if one.topic.retention("ms") is None]
-        spared_bytes = min(sum(sum(sizes.get(str(one), [])) for one in kept), limit_bytes // 2)
-        deletable = [one for one in exposed if one not in kept and any(sizes.get(str(one), [])[:-1])]
-        is_met = total_bytes(world) <= limit_bytes + spared_bytes
+        deletable = [one for one in exposed if any(sizes.get(str(one), [])[:-1])]
+        is_at_floor = sum(sum(sizes.get(str(one), [])) for one in exposed) <= limit_bytes // 10
+        is_met = total_bytes(world) <= limit_bytes or is_at_floor
         require(is_met or not deletable, "cap exceeded", limit_bytes, deletable, sizes)
 
     await world.eventually(check_size)

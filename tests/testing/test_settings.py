@@ -21,7 +21,6 @@ pytestmark = pytest.mark.slow
         "ottla.console.mode=read-only",
         "num.io.threads=2",
         "sasl.enabled.mechanisms=PLAIN",
-        "super.users=User:ann",
     ],
 )
 def test_the_command_runs_after_a_warning_about_a_setting_without_effect(capfd, setting):

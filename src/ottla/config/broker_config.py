@@ -76,8 +76,6 @@ SINGLE_CAP_IN_CLUSTER: Final = "ottla.log.max.total.bytes has no effect in a clu
 CLUSTER_CAP_ON_SINGLE: Final = (
     "ottla.cluster.max.total.bytes has no effect on a single broker; set ottla.log.max.total.bytes"
 )
-PLAUSIBLE_LIMIT_BYTES: Final = 2**20
-"""A lower limit on stored bytes is smaller than one large record, so it was probably meant in another unit."""
 
 
 class BrokerConfig:
@@ -340,7 +338,6 @@ class BrokerConfig:
         if any(listener.security_protocol == JAFKA for listener in self.listeners):
             self._check_resolved("ottla.jafka.password")
         self._check_cluster()
-        self._check_size_cap()
         self._check_topic_defaults()
         if topics := self.text("ottla.topics"):
             from ottla.config.declared_topics import parse_declared_topics
@@ -384,11 +381,6 @@ class BrokerConfig:
 
             raise ConfigError(f"ottla.cluster.database: needs asyncpg and obstore; {install_advice('cluster')}")
 
-    def _check_size_cap(self) -> None:
-        name = "ottla.cluster.max.total.bytes" if self.is_clustered else "ottla.log.max.total.bytes"
-        if 0 <= (limit_bytes := self.integer(name)) < PLAUSIBLE_LIMIT_BYTES:
-            self.warnings.append(f"{name}={limit_bytes} keeps less than 1 MiB; give it in bytes, or -1 for no limit")
-
     def _check_custom_classes(self) -> None:
         """Refuse a custom class that a listener would use. Any other is only reported as having no effect."""
         for key, text in self.raw.items():
@@ -421,9 +413,13 @@ class BrokerConfig:
             raise ConfigError(
                 f"authorizer.class.name: the Java class {authorizer} cannot run here; use {STANDARD_AUTHORIZER}"
             )
-        for name in ("super.users", "allow.everyone.if.no.acl.found"):
-            if name in self.raw and not authorizer:
-                self.warnings.append(f"{name} has no effect without authorizer.class.name: all access is allowed")
+        restricts_access = self.text("super.users") or self.explicit("allow.everyone.if.no.acl.found") is False
+        if restricts_access and "authorizer.class.name" not in self.raw:
+            name = "super.users" if self.text("super.users") else "allow.everyone.if.no.acl.found"
+            raise ConfigError(
+                f"{name}: without an authorizer, everyone may do everything; set authorizer.class.name="
+                f"{STANDARD_AUTHORIZER}, or give that setting an empty value"
+            )
         for principal in parse_super_users(self.text("super.users") or ""):
             if ":" not in principal:
                 raise ConfigError(f"super.users: {principal!r} is not of the form User:NAME; separate entries with ';'")

@@ -27,6 +27,7 @@ from ottla.config.setting import (
     Synonym,
     table,
 )
+from ottla.config.size_cap import CapRange
 from ottla.config.validators import Items, ListOf, OneOfIgnoringCase, RangeOr, Text, at_least, between, list_of, one_of
 from ottla.config.values import FLOAT64_MAX, INT32_MAX, INT64_MAX
 
@@ -864,10 +865,9 @@ OTTLA_SETTINGS: Final = table(
             doc="Milliseconds without a heartbeat after which the other brokers of a cluster take over this broker's "
                 "partitions. A value above the default lengthens the time limits for the database and the store in "
                 "proportion."),
-    Setting("ottla.cluster.max.total.bytes", LONG, -1, at_least(-1), HIGH, CLUSTER_WIDE,
-            doc="The most that the segments of all topics may take in a cluster. Above it, the oldest segments of "
-                "topics with the `delete` policy are deleted early, and producers wait if that is not enough. "
-                "`ottla.size.cap.policy` says which records are spared. -1 means no limit."),
+    Setting("ottla.cluster.max.total.bytes", LONG, -1, CapRange(), HIGH, CLUSTER_WIDE,
+            doc="The size cap of a cluster: the bytes that the segments of all topics may take. Above it, the largest "
+                "topics get no new records; see `ottla.size.cap.policy`. -1 means no cap."),
     Setting("ottla.cluster.peer.port", INT, 0, between(0, 65_535), MEDIUM, READ_ONLY,
             doc="The port on which the brokers of a cluster call this one; 0 selects a free port. The host is that "
                 "of `inter.broker.listener.name`, or of the first listener."),
@@ -921,10 +921,10 @@ OTTLA_SETTINGS: Final = table(
             doc="Maximum size of each log directory's journal, through which one sync covers many partitions. It "
                 "takes at least 32 KiB and at most 1/32 of the free space. With 0, each partition is synced "
                 "separately."),
-    Setting("ottla.log.max.total.bytes", LONG, -1, at_least(-1), MEDIUM, CLUSTER_WIDE,
-            doc="The most that the segments of all topics may take on a single broker. Above it, the oldest segments "
-                "of topics with the `delete` policy are deleted early. `ottla.size.cap.policy` says which records are "
-                "spared. -1 means no limit. A cluster uses `ottla.cluster.max.total.bytes` instead."),
+    Setting("ottla.log.max.total.bytes", LONG, -1, CapRange(), MEDIUM, CLUSTER_WIDE,
+            doc="The size cap of a single broker: the bytes that the segments of all topics may take. Above it, the "
+                "largest topics get no new records; see `ottla.size.cap.policy`. -1 means no cap. A cluster uses "
+                "`ottla.cluster.max.total.bytes` instead."),
     Setting("ottla.log.scrub.bytes.per.second", INT, 1_048_576, at_least(0), LOW, READ_ONLY,
             doc="The rate at which a single broker checks its segments for corruption, after startup and then weekly. "
                 "0 disables the check."),
@@ -954,11 +954,10 @@ OTTLA_SETTINGS: Final = table(
     Setting("ottla.scram.initial.users", PASSWORD, None, None, MEDIUM, READ_ONLY,
             doc="SCRAM users to create at startup if there are none, such as "
                 "`SCRAM-SHA-512=[name=admin,password=secret]`."),
-    Setting("ottla.size.cap.policy", STRING, "delete", one_of("delete", "block"), MEDIUM, CLUSTER_WIDE,
-            doc="What the size cap of a single broker or a cluster does with kept records: those that a required group "
-                "has not finished, and those of topics with `retention.ms=-1`. `delete` spares them as long as they "
-                "take at most half of the cap. `block` never deletes them; if they fill the cap, the producers of the "
-                "topics that keep most get KAFKA_STORAGE_ERROR, and retry."),
+    Setting("ottla.size.cap.policy", STRING, "block", one_of("block", "delete"), MEDIUM, CLUSTER_WIDE,
+            doc="What a single broker or a cluster does at its size cap. `block` deletes nothing: the producers of the "
+                "largest topics get KAFKA_STORAGE_ERROR, and retry. `delete` first deletes the oldest records, except "
+                "those that a required group has not finished, and those of topics with `retention.ms=-1`."),
     Setting("ottla.topics", STRING, None, None, MEDIUM, READ_ONLY,
             doc="Topics to create at startup, each as `NAME[:PARTITIONS][:REPLICAS][:POLICY][:KEY=VALUE]...`, such as "
                 "`orders:3,prices:1:1:compact`. `--topic` and `KAFKA_CREATE_TOPICS` add to it. Write a list of "

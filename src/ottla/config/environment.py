@@ -98,7 +98,8 @@ def environment_warnings(environment: Mapping[str, str], *, is_container: bool) 
         if not text or _is_from_kubernetes(variable, text):
             continue
         if not variable.startswith(APACHE_PREFIX):
-            yield from _misnamed_variable(variable, is_container=is_container)
+            for meant in _meant_variables(variable, is_container=is_container):
+                yield f"the variable {variable} is not read as a setting; did you mean {meant}?"
             continue
         if (name := _bitnami_name(variable)) and bitnami_properties(environment)[name] != text:
             yield f"{variable} has no effect, because another variable sets {name}"
@@ -129,14 +130,29 @@ def _is_from_kubernetes(variable: str, text: str) -> bool:
     return re.fullmatch(_KUBERNETES_LINK, variable) is not None
 
 
-def _misnamed_variable(variable: str, *, is_container: bool) -> Iterator[str]:
+def unread_names(environment: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """Yield each `KAFKA_*` variable that names no setting, with the name that it spells."""
+    for variable, text in environment.items():
+        is_for_kafka = text and variable.startswith(APACHE_PREFIX) and not _is_from_kubernetes(variable, text)
+        if is_for_kafka and _is_unread(variable) and _without_prefix(variable) not in _REMEDIES:
+            yield variable, _dotted(variable).removeprefix("cfg.")
+
+
+def misnamed_settings(environment: Mapping[str, str], *, is_container: bool) -> Iterator[tuple[str, str, str]]:
+    """Yield each variable that has the name of a setting but is not read, that setting, and its right variable."""
+    for variable, text in environment.items():
+        if text and not variable.startswith(APACHE_PREFIX):
+            for meant in _meant_variables(variable, is_container=is_container):
+                yield variable, _dotted(meant), meant
+
+
+def _meant_variables(variable: str, *, is_container: bool) -> Iterator[str]:
     """Recognize a setting that is written with dots, in lower case, with our prefix or, in the image, without any."""
     spelled = variable.upper().replace(".", "_")
     lacks_prefix = is_container and variable != "LOG_DIR"  # that is where Kafka's scripts write their logs
     if lacks_prefix or "." in variable or spelled.startswith(("OTTLA_", APACHE_PREFIX)):
         candidates = {spelled, APACHE_PREFIX + spelled, APACHE_PREFIX + spelled.removeprefix("OTTLA_")}
-        for meant in filter(_apache_name, candidates):
-            yield f"the variable {variable} is not read as a setting; did you mean {meant}?"
+        yield from filter(_apache_name, candidates)
 
 
 def _is_unread(variable: str) -> bool:
@@ -169,7 +185,7 @@ def _unused_outside_container(variable: str) -> Iterator[str]:
     elif _is_unread(variable) and _without_prefix(variable) != "ZOOKEEPER_CONNECT":  # it has a warning of its own
         is_for_broker = variable.startswith(BITNAMI_PREFIX) or re.search(_SECURITY_WORDS, variable)
         name, advice = _dotted(variable), _advice(variable)
-        # KAFKA_LOG_RETENTION_MILLIS is too far from any setting for a suggestion, but was surely meant as one.
+        # KAFKA_LOG_SEGMENT_SIZE is too far from any setting for a suggestion, but was surely meant as one.
         if is_for_broker or ("." in name and (advice or similar_setting(name, _EVIDENT_SIMILARITY))):
             yield advice or f"{variable} {_NO_SETTING}"
 

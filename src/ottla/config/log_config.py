@@ -51,6 +51,8 @@ class LogConfig(NamedTuple):
     ottla_mirror: str = ""
     ottla_mirror_eager_compaction: bool = False
     ottla_required_groups: tuple[str, ...] = ()
+    inherits_retention_bytes: bool = False
+    """Whether `retention_bytes` is a limit of the broker, to which a required group's records do not give way."""
 
     @property
     def is_jafka(self) -> bool:
@@ -78,12 +80,14 @@ class LogConfig(NamedTuple):
         A stored value that is no longer valid counts as unset.
         """
         values: dict[str, Any] = {}
-        for field in cls._fields:
+        for field in SETTING_FIELDS:
             setting = TOPIC_SETTINGS[field.replace("_", ".")]
             text = overrides.get(setting.name)
             value = None if text is None else setting.parse_stored(text)
             if value is None:
                 value = _inherited(setting, broker, dynamic)
+                if field == "retention_bytes":
+                    values["inherits_retention_bytes"] = isinstance(value, int) and value >= 0
             values[field] = value
         values["cleanup_policy"] = frozenset(values["cleanup_policy"])
         values["ottla_required_groups"] = GroupIds(values["ottla_required_groups"])
@@ -94,6 +98,10 @@ class LogConfig(NamedTuple):
         if config.is_compacted_eagerly:
             return config._replace(min_compaction_lag_ms=0, min_cleanable_dirty_ratio=0.0)
         return config
+
+
+SETTING_FIELDS: Final = tuple(field for field in LogConfig._fields if field != "inherits_retention_bytes")
+"""The fields that are named after a topic setting."""
 
 
 def _inherited(setting: Setting, broker: BrokerConfig, dynamic: Mapping[str, str]) -> Value:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from ottla.config.values import ConfigError, Value
+
 if TYPE_CHECKING:  # the client imports the names of the settings, and must not load the broker's tables for that
     from ottla.config.broker_config import BrokerConfig
     from ottla.config.log_config import LogConfig
@@ -12,41 +14,69 @@ if TYPE_CHECKING:  # the client imports the names of the settings, and must not 
 SINGLE_CAP: Final = "ottla.log.max.total.bytes"
 CLUSTER_CAP: Final = "ottla.cluster.max.total.bytes"
 POLICY_SETTING: Final = "ottla.size.cap.policy"
+PLAUSIBLE_LIMIT_BYTES = 2**20  # not `Final`: the simulation lowers it
+"""A lower limit on stored bytes is smaller than one large record, so it was meant as "off" or in another unit."""
 MIN_SEGMENT_BYTES: Final = 256 * 1024
 """A tiny cap must not make every batch a segment."""
 _SEGMENTS_PER_CAP: Final = 20
 
 
+class CapRange:
+    """The `Validator` of a cap."""
+
+    def check(self, name: str, value: Value) -> Value:
+        if isinstance(value, int) and (value == -1 or value >= PLAUSIBLE_LIMIT_BYTES):
+            return value
+        raise ConfigError(f"{name}: {value} is less than 1 MiB; give the cap in bytes, or -1 for no cap")
+
+    def __str__(self) -> str:
+        return f"-1 or [{PLAUSIBLE_LIMIT_BYTES},...]"
+
+
 class CapSettings(NamedTuple):
     limit_bytes: int = -1
     """-1 if there is no cap."""
-    blocks: bool = False
-    """Whether the cap refuses producers instead of deleting kept records."""
+    deletes: bool = False
+    """Whether the cap deletes unprotected records before it refuses producers, as the policy `delete` asks."""
 
     @classmethod
     def read(cls, settings: BrokerConfig, limit_setting: str) -> CapSettings:
         limit_bytes = settings.integer(limit_setting)
-        return cls(limit_bytes, blocks=limit_bytes >= 0 and settings.text(POLICY_SETTING) == "block")
+        return cls(limit_bytes, deletes=limit_bytes >= 0 and settings.text(POLICY_SETTING) == "delete")
+
+    @property
+    def is_set(self) -> bool:
+        return self.limit_bytes >= 0
 
     @property
     def step_bytes(self) -> int:
-        """A small part of the cap. Under `block`, the cap is checked whenever producers have written this much."""
+        """A small part of the cap. The cap is checked whenever producers have written this much."""
         return max(self.limit_bytes // _SEGMENTS_PER_CAP, MIN_SEGMENT_BYTES)
 
-    def segment_bytes(self, partition: TopicPartition, config: LogConfig) -> int:
-        """Return the size at which a log rolls, which the cap may lower.
+    def may_refuse(self, partition: TopicPartition, config: LogConfig) -> bool:
+        """Return whether a log can have kept records, for which its producers may have to wait."""
+        if may_be_protected(partition, config):
+            return True
+        return not self.deletes and not (config.ottla_mirror or config.is_jafka or partition.topic.startswith("__"))
 
-        The cap deletes whole segments. If a segment could be as large as the cap, one unfinished record would keep all
-        the finished records before it. And a topic that outgrows the room beside a backlog would lose all its records
-        at once. A cap that is smaller than the smallest segment gains nothing from this.
+    def needs_small_segments(self, partition: TopicPartition, config: LogConfig) -> bool:
+        """Return whether the cap relies on a log's getting smaller, which happens in whole, inactive segments.
+
+        If a segment could be as large as the cap, a refused topic would never get below it by retention or compaction.
+        Under `delete`, one unfinished record would keep all the finished records before it, and a topic that outgrows
+        the room beside a backlog would lose all its records at once.
         """
-        if self.step_bytes < self.limit_bytes and may_delete_early(partition, config):
+        return may_delete_early(partition, config) if self.deletes else self.may_refuse(partition, config)
+
+    def segment_bytes(self, partition: TopicPartition, config: LogConfig) -> int:
+        """Return the size at which a log rolls, which the cap may lower."""
+        if self.step_bytes < self.limit_bytes and self.needs_small_segments(partition, config):
             return min(config.max_segment_bytes, self.step_bytes)
         return config.max_segment_bytes
 
 
 def may_delete_early(partition: TopicPartition, config: LogConfig) -> bool:
-    """Return whether the cap may delete records of a log before their retention ends."""
+    """Return whether the policy `delete` may delete records of a log before their retention ends."""
     return config.cleanup_policy == {"delete"} and not config.ottla_mirror and not partition.topic.startswith("__")
 
 
@@ -55,6 +85,6 @@ def keeps_for_ever(partition: TopicPartition, config: LogConfig) -> bool:
     return config.retention_ms < 0 and "delete" in config.cleanup_policy and not partition.topic.startswith("__")
 
 
-def may_keep(partition: TopicPartition, config: LogConfig) -> bool:
-    """Return whether a log can have kept records. A mirror has none, because its source decides what it holds."""
+def may_be_protected(partition: TopicPartition, config: LogConfig) -> bool:
+    """Return whether a log can have protected records. A mirror has none, because its source decides what it holds."""
     return (keeps_for_ever(partition, config) or bool(config.ottla_required_groups)) and not config.ottla_mirror

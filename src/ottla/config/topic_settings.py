@@ -145,7 +145,7 @@ OTTLA_TOPIC_SETTINGS: Final = table(
     Setting(REQUIRED_GROUPS, LIST, (), ListOf(may_be_empty=True), MEDIUM, internal=True,
             doc="The groups, of any type, that must get every record. `retention.ms` deletes no record that one of "
                 "them has not finished, their offsets for this topic do not expire, and without a position they start "
-                "at the first record. `retention.bytes`, the size caps, DeleteRecords and compaction still apply."),
+                "at the first record. The topic's own `retention.bytes`, DeleteRecords and compaction still apply."),
 )  # fmt: skip
 """Ottla's topic settings, which are described only when set."""
 

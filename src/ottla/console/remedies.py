@@ -67,7 +67,7 @@ ADVICE: Final[Mapping[str, Advice]] = {
     ProblemKind.SCRUB: Advice("The check for corruption cannot read the logs", _FIX_DISK),
     ProblemKind.SIZE_CAP: Advice(
         "The size cap is reached, so producers may have to wait",
-        "Run the required groups that are behind, or raise the cap. Trimming a topic may delete unread records.",
+        "Raise the cap, or run the required groups that are behind. Trimming a topic may delete unread records.",
     ),
     # The broker
     ProblemKind.CERTIFICATE: Advice(

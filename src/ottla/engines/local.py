@@ -28,15 +28,16 @@ from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.config.resource_type import ResourceType
+from ottla.config.retention_settings import format_retention
 from ottla.engine import Offload, RetentionGuard, StateRecord
 from ottla.engines.base import EngineParts, ObserverFactory, StartError
 from ottla.engines.host_name import local_host_name
+from ottla.engines.protection import check_protection
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.model import TRANSACTION_TOPIC, TopicId, TopicPartition, format_uuid
 from ottla.records.compression import Codec
 from ottla.storage.backup.responder import BackupResponder, BackupStatus
 from ottla.storage.backup.state import (
-    check_retention,
     check_usable,
     forget_restore,
     read_kept_topics,
@@ -131,9 +132,8 @@ class LocalEngine:
             self._metadata_log.check()
             self._metadata.load()
             self._check_directories(self._metadata.view)
-            if not self._is_read_only:
-                stored = read_retention(self._filesystem, self._metadata_log.directory.path)
-                check_retention(stored, self._config, is_restored=self._is_restored)
+            retention = read_retention(self._filesystem, self._metadata_log.directory.path)
+            check_protection(self._metadata, retention, is_read_only=self._is_read_only)
         offsets_codec = Codec.of(self._config.integer("offsets.topic.compression.codec"))
         state = LocalStateStore(self._log, self._clock, offsets_codec)
         return EngineParts(
@@ -185,7 +185,7 @@ class LocalEngine:
                 self._keep_expired_records()
             if self._metadata_log.was_truncated_by_repair or loaded.is_behind(known) or self._is_restored:
                 self._skip_lost_ids(known)
-            store_retention(self._filesystem, self._metadata_log.directory.path, self._config)
+            store_retention(self._filesystem, self._metadata_log.directory.path, format_retention(self._config))
             self._log.metadata_progress = self._find_durable_progress
         if foreign := self._log.foreign_logs():
             self._adopt_jafka_logs(foreign)

@@ -93,8 +93,8 @@ class ProblemKind(StrEnum):
     SIZE_CAP = "size-cap"
     """Warning: the [cap on the total size](../operations/disks.md#cap-the-total-size) cannot be met, or its check
     fails. Ends when the logs fit. In a cluster, [producers wait](../cluster/sizing.md#cap-the-size) meanwhile.
-    Under `ottla.size.cap.policy=block`, also: the producers of a topic wait, because its kept records fill the cap.
-    That ends within ten seconds after the group has caught up."""
+    Also: the producers of a topic wait, because it takes too much of the cap. That ends within ten seconds after there
+    is room again."""
 
     # The broker
     CERTIFICATE = "certificate"

@@ -4,7 +4,7 @@
 | --- | --- |
 | Flush of rolled and journaled segments, then checkpoints | `log.flush.offset.checkpoint.interval.ms` |
 | Retention, and rolls of segments without timestamps | `log.retention.check.interval.ms` |
-| The cap on the total size, if set | Ten seconds, or retention's interval if that is shorter; sooner under `block` |
+| The cap on the total size, if set | Ten seconds, or retention's interval if that is shorter; sooner under load |
 | Producer expiration | `producer.id.expiration.check.interval.ms` |
 | Compaction | `log.cleaner.backoff.ms` |
 | Check for corruption | A week |
@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final
 
 from ottla.clock import Timers
 from ottla.config.broker_config import BrokerConfig
-from ottla.config.size_cap import SINGLE_CAP, CapSettings, may_keep
+from ottla.config.size_cap import SINGLE_CAP, CapSettings
 from ottla.config.values import INT64_MAX
 from ottla.errors import KafkaError, KafkaStorageError
 from ottla.health.health import Problem, ProblemKind
@@ -169,7 +169,7 @@ class LogMaintenance:
             log.configure(log.config)
         if self._size_cap is not None:
             self._size_cap.note_new_settings()
-        if cap.blocks:
+        if cap.is_set:
             self._start_task(ProblemKind.SIZE_CAP, partial(self._check_size, is_startup=is_startup))
 
     @property
@@ -245,9 +245,7 @@ class LogMaintenance:
 
             self._size_cap = SizeCap(self, self._retention_manager(), self._context, self._background)
         if is_startup:
-            locations = self._registry.by_partition.items()
-            keeping_topics = {partition.topic for partition, one in locations if may_keep(partition, one.config)}
-            self._size_cap.blocked.block_until_checked(keeping_topics)
+            self._size_cap.resume_refusals()
         self._size_cap.check()
 
     def _roll_without_timestamps(self) -> None:

@@ -14,6 +14,16 @@ def format_address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
+def is_loopback_host(host: str) -> bool:
+    """Return whether only this machine can reach a host, without looking up a name."""
+    from ipaddress import ip_address  # slow to import at startup
+
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host.lower() == "localhost"
+
+
 def describe_taken_twin(port: int) -> str:
     """Return the warning for a server on `localhost` that got its port at 127.0.0.1, but not at ::1."""
     return f"another program uses [::1]:{port}, so clients of localhost may reach it; give them 127.0.0.1:{port}"

@@ -101,6 +101,8 @@ class BrokerService:
             self._login = Login(setup.client, setup.librdkafka, setup.authority.certificate)
             settings |= setup.server
         settings |= overrides
+        if self._login is not None and settings["authorizer.class.name"] is None:
+            settings["authorizer.class.name"] = ""  # the set-up has super users, which need an explicit choice
         if not settings.get("log.dirs") and not settings.get("log.dir"):
             settings["log.dirs"] = scratch / "data"
         self._properties = to_properties(settings)

@@ -9,9 +9,8 @@ from ottla.broker.unread.starts import RequiredStarts
 from ottla.client import OffsetAndMetadata, TopicPartition, sync
 from ottla.dialects.kafka.handlers.offset_fetch import NOT_COMMITTED
 from ottla.errors import CoordinatorLoadInProgress, InvalidConfig, KafkaStorageError
-from tests.broker.unread.harness import LASTING_OFFSETS, REQUIRED, on_scene
+from tests.broker.unread.harness import REQUIRED, on_scene
 from tests.simulation.loop import DAY, HOUR, MINUTE
-from tests.simulation.size_cap import set_cap, total_bytes
 from tests.support.share import Queue, on_manual_clock
 
 each_type = pytest.mark.parametrize("group", ["g", "share"])
@@ -315,16 +314,9 @@ async def test_retention_bytes_bounds_a_backlog(scene):
     assert scene.missed() == {("g", "retention.bytes"): 30}
 
 
-@pytest.mark.parametrize("policy", ["delete", "compact,delete"])
-@pytest.mark.parametrize(("position", "missed"), [(3, 7), (10, 0)])
-@on_scene(LASTING_OFFSETS | {"log.cleaner.enable": "false", "log.retention.check.interval.ms": DAY * 1000})
-async def test_the_cap_takes_an_expired_backlog_before_older_records_of_other_topics(scene, policy, position, missed):
-    (other,) = (await scene.client.create("other", 1, {"segment.ms": 1})).partitions
-    for _ in range(2):  # so that the backlog takes more than half of the cap
-        await scene.client.append(other, 10)
-        await asyncio.sleep(20)
-    await scene.create("g", {"retention.ms": 1, "cleanup.policy": policy}, segments=8)  # more than half of the cap
-    await scene.move("g", position)
-    await set_cap(scene.client, total_bytes(scene.world) - 1)
-    assert (await scene.start_after(MINUTE), await scene.client.list_offset(other, -2)) == (10, 0)
-    assert scene.missed().get(("g", "ottla.log.max.total.bytes"), 0) == missed
+@on_scene({"log.retention.bytes": 1})
+async def test_the_brokers_limit_spares_a_backlog(scene):
+    await scene.create("g", {"retention.ms": -1})
+    await scene.move("g", 15)
+    assert (await scene.start_after(), scene.missed()) == (10, {})
+    assert [one.group for one in scene.broker.health.problems()] == ["g"]

@@ -6,16 +6,14 @@ import errno
 import pytest
 
 from ottla.errors import KafkaStorageError
-from ottla.storage.cleanup.cap_rules import PATIENCE_SECONDS
 from ottla.testing.clock import ManualClock
-from tests.broker.unread.harness import LASTING_OFFSETS, REQUIRED, on_scene
+from tests.broker.unread.harness import REQUIRED, on_scene
 from tests.simulation.loop import DAY, MINUTE
 from tests.simulation.size_cap import segment_sizes, set_cap, total_bytes
 from tests.support.batches import batch
 from tests.support.wire import on_broker
 
 CAP, POLICY = "ottla.log.max.total.bytes", "ottla.size.cap.policy"
-BLOCK = {POLICY: "block"}
 MIB = 1 << 20
 each_type = pytest.mark.parametrize("group", ["g", "share"])
 
@@ -26,11 +24,6 @@ async def other_topic(scene, segments, settings=None):
         await scene.client.append(other, 10)
         await asyncio.sleep(5)
     return other
-
-
-async def set_policy(scene, policy):
-    resource = {"resource_type": 4, "resource_name": "", "configs": [{"name": POLICY, "value": policy}]}
-    await scene.client.call("INCREMENTAL_ALTER_CONFIGS", resources=[resource])
 
 
 async def is_refused(scene, partition=None):
@@ -45,7 +38,7 @@ def cap_problems(scene):
     return [one for one in scene.broker.health.problems() if one.kind == "size-cap"]
 
 
-async def fill_the_cap(scene, group, policy=None):
+async def fill_the_cap(scene, group, policy="delete"):
     """The topic has twice the cap, and the group has finished its first five records."""
     await scene.create(group, segments=30)
     await scene.move(group, 5)
@@ -71,16 +64,6 @@ async def test_a_busy_topic_costs_a_required_group_only_what_it_has_finished(sce
 
 
 @on_scene()
-async def test_a_forgotten_group_does_not_empty_the_other_topics(scene):
-    await scene.create("g", segments=20)
-    other = await other_topic(scene, 4)
-    await set_cap(scene.client, total_bytes(scene.world) * 2 // 3)
-    assert await scene.start_after(MINUTE) > 0
-    assert await scene.client.list_offset(other, -2) == 0
-    assert not await is_refused(scene)
-
-
-@on_scene()
 async def test_a_topic_that_outgrows_the_room_beside_a_backlog_loses_only_its_oldest_records(scene):
     """The topics have the default `segment.bytes`, which is far above the cap."""
     await set_cap(scene.client, 2 * MIB)
@@ -95,32 +78,16 @@ async def test_a_topic_that_outgrows_the_room_beside_a_backlog_loses_only_its_ol
 
 
 @on_scene()
-async def test_an_unavailable_coordinator_delays_the_deletion_of_kept_records_by_a_minute(scene):
+async def test_an_unavailable_coordinator_protects_all_records_of_its_groups(scene):
     await scene.create("g", segments=10)
     await scene.move("g", 100)
     scene.broker.groups.shards.unload(0)
     await set_cap(scene.client, total_bytes(scene.world) * 2 // 3)
-    await asyncio.sleep(PATIENCE_SECONDS - 10)
-    assert await scene.client.list_offset(scene.partition, -2) == 0
-    assert await scene.start_after(MINUTE) > 0
-
-
-@on_scene(LASTING_OFFSETS | {"log.cleaner.enable": "false"})
-async def test_the_cap_takes_only_the_expired_part_of_a_compacted_backlog(scene):
-    await scene.create("g", {"cleanup.policy": "compact,delete"}, segments=2)
-    await scene.world.loop.leap(8 * DAY)
-    for _ in range(3):
-        await scene.client.append(scene.partition, 10)
-        await asyncio.sleep(5)
-    await set_cap(scene.client, 1)
-    assert await scene.start_after(MINUTE) == 20
-
-
-# -- The policy `block`
+    assert await scene.start_after(5 * MINUTE) == 0
 
 
 @each_type
-@on_scene(BLOCK)
+@on_scene()
 async def test_producers_of_the_full_topic_wait_until_its_group_has_caught_up(scene, group):
     letters = await other_topic(scene, 1, {"retention.ms": -1})
     await fill_the_cap(scene, group)
@@ -136,7 +103,7 @@ async def test_producers_of_the_full_topic_wait_until_its_group_has_caught_up(sc
     assert await scene.client.list_offset(letters, -2) == 0
 
 
-@on_scene(BLOCK)
+@on_scene()
 async def test_the_problem_names_all_groups_that_are_furthest_behind(scene):
     await scene.create("g,audit", segments=30)
     await set_cap(scene.client, sum(segment_sizes(scene.world)["t-0"]) // 2)
@@ -145,13 +112,11 @@ async def test_the_problem_names_all_groups_that_are_furthest_behind(scene):
     assert "because the required groups 'g' and 'audit' have not finished" in problem.message
 
 
-@pytest.mark.parametrize("remedy", ["policy", "higher cap", "no cap", "unlisting", "trim", "deletion"])
-@on_scene(BLOCK)
+@pytest.mark.parametrize("remedy", ["higher cap", "no cap", "unlisting", "trim", "deletion"])
+@on_scene()
 async def test_each_remedy_ends_a_block(scene, remedy):
     await fill_the_cap(scene, "g")
     match remedy:
-        case "policy":
-            await set_policy(scene, "delete")
         case "higher cap":
             await set_cap(scene.client, MIB)
         case "no cap":
@@ -171,12 +136,8 @@ async def test_each_remedy_ends_a_block(scene, remedy):
 
 
 @on_scene()
-async def test_the_policy_can_be_set_at_run_time(scene):
-    await fill_the_cap(scene, "g", "block")
-
-
-@on_scene(BLOCK)
 async def test_a_restart_lifts_no_block_although_the_backlog_is_in_an_unopened_active_segment(scene):
+    scene.world.settings[POLICY] = "delete"
     await scene.create("g", {"segment.ms": DAY * 1000}, segments=30)
     await scene.move("g", 5)
     await scene.world.machine.stop()
@@ -216,7 +177,7 @@ async def restart_with_an_unreadable_log(scene, suffix):
 
 
 @pytest.mark.parametrize("suffix", [".timeindex", ".log"])
-@on_scene(BLOCK)
+@on_scene()
 async def test_a_log_that_cannot_be_read_after_a_restart_lifts_no_block(scene, suffix):
     second = await fill_the_first_partition(scene)
     clicks = await other_topic(scene, 0)
@@ -232,7 +193,7 @@ async def test_a_log_that_cannot_be_read_after_a_restart_lifts_no_block(scene, s
     assert not cap_problems(scene)
 
 
-@on_scene(BLOCK)
+@on_scene()
 async def test_an_unreadable_log_refuses_nobody_while_all_files_fit_under_the_cap(scene):
     second = await fill_the_first_partition(scene)
     await set_cap(scene.client, MIB)
@@ -241,7 +202,7 @@ async def test_an_unreadable_log_refuses_nobody_while_all_files_fit_under_the_ca
 
 
 @pytest.mark.parametrize("suffix", [".timeindex", ".log"])
-@on_scene(BLOCK)
+@on_scene()
 async def test_an_unreadable_backlog_does_not_keep_dead_letters_out(scene, suffix):
     second = await fill_the_first_partition(scene)
     letters = await other_topic(scene, 1, {"retention.ms": -1})
@@ -250,7 +211,7 @@ async def test_an_unreadable_backlog_does_not_keep_dead_letters_out(scene, suffi
     assert not await is_refused(scene, letters)
 
 
-@on_scene(BLOCK)
+@on_scene()
 async def test_an_unreadable_log_lifts_no_block_of_another_topic(scene):
     """Without the unreadable log, the other topic would fit under the cap."""
     await fill_the_first_partition(scene)
@@ -262,7 +223,7 @@ async def test_an_unreadable_log_lifts_no_block_of_another_topic(scene):
 
 
 @pytest.mark.parametrize("fault", ["read-only", "corrupt"])
-@on_scene(BLOCK)
+@on_scene()
 async def test_a_backlog_whose_partition_goes_offline_still_blocks_its_topic(scene, fault):
     second = await fill_the_first_partition(scene)
     partition = scene.broker.partition("t", 0)
@@ -278,7 +239,7 @@ async def test_a_backlog_whose_partition_goes_offline_still_blocks_its_topic(sce
     assert not await is_refused(scene, second)
 
 
-@on_broker(BLOCK | {CAP: str(4 * MIB)}, clock=lambda: ManualClock(1_700_000_000_000))
+@on_broker({CAP: str(4 * MIB), POLICY: "delete"}, clock=lambda: ManualClock(1_700_000_000_000))
 async def test_a_fast_producer_is_refused_without_waiting_for_the_next_regular_check(broker):
     await broker.create("t", configs={REQUIRED: "g"})
 
@@ -301,4 +262,53 @@ async def test_a_burst_is_stored_in_small_segments_so_that_its_finished_part_can
         await broker.append("t", bytes(size_bytes), timestamp_ms=broker.wall_ms())
     partition = broker.running.server.broker.partition("t", 0)
     segments = partition._log.log(partition.topic_partition).segments
-    assert [segment.base_offset for segment in segments] == [0, 2, 3, 4]
+    assert [segment.base_offset for segment in segments if segment.size_bytes] == [0, 2, 3, 4]
+
+
+# -- The default policy, `block`
+
+
+@pytest.mark.parametrize("remedy", ["higher cap", "policy", "retention", "trim"])
+@on_scene()
+async def test_a_busy_topic_is_refused_and_costs_no_topic_a_record(scene, remedy):
+    orders = await other_topic(scene, 2)
+    await scene.create("", segments=30)
+    await set_cap(scene.client, limit_bytes := total_bytes(scene.world) * 2 // 3, None)
+    assert (await scene.start_after(MINUTE), await scene.client.list_offset(orders, -2)) == (0, 0)
+    assert (await is_refused(scene), await is_refused(scene, orders)) == (True, False)
+    (problem,) = cap_problems(scene)
+    assert "producers to t wait, because the cap may not delete its records" in problem.message
+    match remedy:
+        case "higher cap":
+            await set_cap(scene.client, MIB, None)
+        case "policy":
+            await set_cap(scene.client, limit_bytes, "delete")
+        case "retention":
+            await scene.configure("retention.bytes", limit_bytes // 2)
+        case "trim":
+            await scene.client.trim(scene.partition, 290)
+    await asyncio.sleep(20)
+    assert not await is_refused(scene)
+    assert not cap_problems(scene)
+
+
+@on_scene()
+async def test_compaction_ends_the_refusal_of_a_compacted_topic(scene):
+    await scene.create("", {"cleanup.policy": "compact", "segment.ms": DAY * 1000}, segments=30)
+    await set_cap(scene.client, total_bytes(scene.world) * 2 // 3, None)
+    await asyncio.sleep(2)
+    assert await is_refused(scene)
+    await asyncio.sleep(2 * MINUTE)
+    assert not await is_refused(scene)
+
+
+@pytest.mark.parametrize(("factor", "must_wait"), [(2, False), (0.5, True)])
+@on_scene()
+async def test_a_restart_refuses_producers_before_the_first_check_only_above_the_cap(scene, factor, must_wait):
+    await scene.create("", segments=30)
+    await scene.world.machine.stop()
+    scene.world.settings[CAP] = int(total_bytes(scene.world) * factor)
+    scene.world.threads.slowest_seconds = 0.5
+    await scene.world.machine.start()
+    assert bool(scene.broker.partition("t", 0)._log._maintenance._size_cap.blocked.refused) == must_wait
+    assert await scene.client.must(is_refused, scene) == must_wait

@@ -265,15 +265,8 @@ def test_each_restore_of_a_backup_hands_out_new_producer_ids_and_keeps_old_recor
             (producers,) = admin.replicas.producers([TopicPartition("ledger", 0)]).values()
             ids.append(max(one.producer_id for one in producers))
             assert values(broker.address, "ledger") == [b"entry", b"new"]
-            assert ("shorter retention" in broker.output) == (directory == "second")
         assert not Path(directory, "ottla-backup-state").exists()
     assert 1_000_000_000 < ids[0] < ids[1]
-
-
-def test_a_plain_copy_that_loses_its_retention_gets_a_warning(original, tmp_path):
-    shutil.copytree(original, tmp_path / "copy")
-    with started(tmp_path / "copy") as broker:
-        assert f"the last run had {FOREVER}; the default retention now applies" in broker.output
 
 
 def test_all_log_directories_are_needed_and_the_properties_name_them(ottla):

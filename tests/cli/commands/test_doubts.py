@@ -331,10 +331,3 @@ def test_plain_json_lines_are_refused_with_the_remedy(ottla):
     for line in ('{"id":1}', "[1]"):
         refused = ottla("produce orders --input json", line)
         assert (refused.code, "omit --input json" in refused.err) == (1, True)
-
-
-@pytest.mark.parametrize("name", ["ottla.log.max.total.bytes", "ottla.cluster.max.total.bytes"])
-def test_a_cap_that_was_meant_in_gigabytes_is_a_doubt(ottla, name):
-    stopped = ottla(f"configs set broker default {name}=10 --strict")
-    assert (stopped.code, "less than 1 MiB" in stopped.err) == (1, True)
-    assert name not in ottla("configs get broker default").out

@@ -31,8 +31,7 @@ HARMFUL = [
     ("topics trim t --before 4 --partition 0", "up to 1 record of t that the required group 'g' has not read"),
     ("groups delete plain g", REPEATED),
     ("groups forget g", REPEATED),
-    (f"configs set broker default {CAP}=1100000", UNREAD),
-    (f"configs set broker 1 {CAP}=1100000", UNREAD),
+    ("configs set topic t retention.bytes=1100000", "up to 7 records of t that the required group 'g' has not read"),
 ]
 
 
@@ -76,14 +75,6 @@ def test_a_harmful_change_stops_a_strict_command_and_is_one_warning_in_a_script(
 
 
 @pytest.mark.parametrize(
-    "command", ["configs set topic t retention.bytes=1100000", "configs set broker default log.retention.bytes=1100000"]
-)
-def test_a_lower_retention_names_the_group_but_stops_no_strict_script(ottla, admin, command):
-    result = ottla(command, "--strict")
-    assert (result.code, "up to 7 records of t that the required group 'g' has not read" in result.err) == (0, True)
-
-
-@pytest.mark.parametrize(
     "command",
     [
         f"configs set topic t {REQUIRED}=[g,new]",
@@ -94,8 +85,8 @@ def test_a_lower_retention_names_the_group_but_stops_no_strict_script(ottla, adm
         "groups delete g --force",
         "groups forget plain",
         "groups forget g --force",
-        f"configs set broker default {CAP}=9000000",
-        f"configs set broker default {CAP}=1100000 ottla.size.cap.policy=block",
+        "configs set topic t retention.bytes=9000000",
+        f"configs set broker default {CAP}=1100000 ottla.size.cap.policy=delete",
         f"topics create u --config {REQUIRED}=a --config {REQUIRED}=[a]",
     ],
 )
@@ -112,18 +103,6 @@ def test_a_group_that_has_read_everything_can_leave_the_list(ottla, admin):
 def test_a_group_that_reads_only_other_topics_can_join_the_list(ottla_broker, ottla, admin):
     ottla_broker.produce("u", "v")
     assert ottla(f"configs set topic u {REQUIRED}=plain --strict").err == ""
-
-
-def test_a_cap_that_spares_the_backlog_is_silent(ottla_broker, ottla, admin):
-    for _ in range(30):
-        ottla_broker.produce("clicks", "v" * 200_000)
-    assert ottla(f"configs set broker default {CAP}=6000000 --strict").err == ""
-    assert UNREAD in ottla(f"configs set broker default {CAP}=3000000 --strict").err
-
-
-def test_a_cap_that_stops_blocking_counts_as_lower(ottla, admin):
-    ottla(f"configs set broker default {CAP}=1100000 ottla.size.cap.policy=block")
-    assert UNREAD in ottla("configs unset broker default ottla.size.cap.policy --strict").err
 
 
 def test_a_share_groups_jobs_are_counted(ottla, admin):

@@ -7,7 +7,7 @@ import pytest
 
 from ottla.client import sync
 from ottla.client.admin import ConfigResource
-from ottla.config.broker_config import BrokerConfig
+from ottla.config.broker_config import BrokerConfig, ConfigError
 from ottla.config.broker_settings import OTTLA_SETTINGS
 from ottla.config.setting import READ_ONLY
 from tests.cli.harness import Ottla
@@ -155,9 +155,13 @@ def test_a_plugins_setting_draws_no_warning(ottla):
     assert ottla("configs set broker 1 acme.audit.level=1").err == ""
 
 
-@pytest.mark.parametrize(("value", "count"), [("0", 1), ("50", 1), ("1048576", 0), ("-1", 0)])
-def test_a_tiny_cap_in_a_file_draws_a_warning(value, count):
-    assert [CAP in one for one in BrokerConfig.from_properties({CAP: value}).warnings] == [True] * count
+@pytest.mark.parametrize("name", [CAP, "ottla.cluster.max.total.bytes"])
+@pytest.mark.parametrize("value", ["0", "50", "1048575", "-2"])
+def test_a_cap_that_was_meant_as_off_or_in_gigabytes_is_refused_and_a_stored_one_is_ignored(ottla, name, value):
+    with pytest.raises(ConfigError, match="give the cap in bytes, or -1"):
+        BrokerConfig.from_properties({name: value})
+    assert "give the cap in bytes" in ottla(f"configs set broker default {name}={value} --force", code=1).err
+    assert BrokerConfig.from_properties({}).with_changes({name: value}).integer(name) == -1
 
 
 @pytest.mark.parametrize(

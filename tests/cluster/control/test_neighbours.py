@@ -100,17 +100,17 @@ async def test_a_cap_that_is_set_at_run_time_shows_in_health_with_the_usage(node
     await node.wire.create("t")
     await node.wire.append("t", bytes(1000))
     await (await nodes.admin(node)).alter_configs(
-        {ConfigResource.broker(None): {"ottla.cluster.max.total.bytes": "5000"}}
+        {ConfigResource.broker(None): {"ottla.cluster.max.total.bytes": "5000000"}}
     )
     health = await until(health_with_cap)
-    assert health.cap_bytes == 5000
+    assert health.cap_bytes == 5_000_000
     assert 1000 < health.size_bytes < health.occupied_bytes < health.table_bytes
 
 
 @clustered
 async def test_setting_the_single_brokers_cap_names_the_clusters(nodes, caplog):
     node = await nodes.start(1)
-    words = ["configs", "set", "broker", "default", "ottla.log.max.total.bytes=1", "-b", node.server.address]
+    words = ["configs", "set", "broker", "default", "ottla.log.max.total.bytes=5000000", "-b", node.server.address]
     done = await asyncio.to_thread(subprocess.run, [*OTTLA, *words], capture_output=True, text=True, check=False)
     assert done.returncode == 0 and "set ottla.cluster.max.total.bytes" in done.stderr
     assert "set ottla.cluster.max.total.bytes" in caplog.text

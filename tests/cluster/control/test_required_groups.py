@@ -6,8 +6,6 @@ import time
 
 import pytest
 
-from ottla.client.admin.configs import ConfigResource
-from ottla.config.size_cap import CLUSTER_CAP
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC
 from tests.cluster.control.harness import clustered
 from tests.support import share
@@ -109,17 +107,3 @@ async def test_the_coordinator_counts_the_records_after_expired_offsets_on_anoth
     assert not await commit(groups.wire.peer, "g", "t", 0, 3, version=4, retention_time_ms=1)
     await until(lambda: missed(groups))
     assert missed(groups) == {("g", "offsets.retention.minutes"): 38}
-
-
-@clustered
-async def test_the_cap_takes_an_expired_backlog_first_and_reports_it(nodes):
-    queue, groups, leader, _ = await three_owners(nodes, "g")
-    await queue.delete()
-    await groups.wire.create("older", configs={"segment.ms": "1", "retention.ms": "-1"})
-    await nodes.move("older", groups)
-    for timestamp_ms in (1000, 2000):
-        await groups.wire.append("older", os.urandom(10_000), timestamp_ms=timestamp_ms)
-    await (await nodes.admin(groups)).alter_configs({ConfigResource.broker(None): {CLUSTER_CAP: "55000"}})
-    await until(lambda: missed(leader))
-    assert missed(leader) == {("g", CLUSTER_CAP): (await leader.wire.bounds("t"))[0]}
-    assert await groups.wire.bounds("older") == (0, 2)

@@ -15,10 +15,11 @@ from ottla.client.admin.configs import ConfigResource
 from ottla.cluster.tools.health import read_health
 from ottla.config.size_cap import CLUSTER_CAP, POLICY_SETTING
 from ottla.errors import KafkaStorageError
-from ottla.server import StartError
 from tests.cluster.control.harness import clustered, until_reported
 from tests.support.batches import batch
 from tests.support.polling import until
+
+pytestmark = pytest.mark.usefixtures("tiny_caps")
 
 TOPICS = ("orders", "outputs")
 BACKLOG_RECORDS = 24
@@ -41,7 +42,7 @@ async def test_a_cap_of_a_few_bytes_stops_only_producers_and_spares_compacted_to
         open_transaction.produce("t", os.urandom(1000), "before", number)
     assert not await asyncio.to_thread(open_transaction.flush, 60)
 
-    await admin.alter_configs({ConfigResource.broker(None): {CLUSTER_CAP: "10"}})
+    await admin.alter_configs({ConfigResource.broker(None): {CLUSTER_CAP: "10", POLICY_SETTING: "delete"}})
     await until(lambda: all(node.control.leadership.log.backpressure() for node in nodes.running))
     for number in range(2):
         waiting.produce("t", b"", "during", number)
@@ -78,7 +79,7 @@ async def test_a_block_survives_a_handover_and_leaves_room_for_outputs_until_the
         await nodes.move(topic, first)
     for _ in range(BACKLOG_RECORDS):
         await first.wire.append("orders", os.urandom(500_000))
-    cap = {CLUSTER_CAP: "1000000", "ottla.size.cap.policy": "block"}
+    cap = {CLUSTER_CAP: "1000000", POLICY_SETTING: "delete"}
     await admin.alter_configs({ConfigResource.broker(None): cap})
     await until_reported(nodes, "producers to orders wait, because the required group 'g'")
     await until(lambda: any(one.topic == "orders" for one in first.server.broker.health.problems()))
@@ -96,22 +97,13 @@ async def test_a_block_survives_a_handover_and_leaves_room_for_outputs_until_the
 
 
 @clustered
-async def test_a_broker_that_lacks_the_policy_of_its_peers_joins_only_once_it_is_set_for_the_cluster(nodes):
-    cap = {CLUSTER_CAP: "1000000"}
-    first = await nodes.start(1, cap | {POLICY_SETTING: "block"})
-    with pytest.raises(StartError, match=f"broker 1 has {POLICY_SETTING}=block, but this broker lacks that setting"):
-        await nodes.start(2, cap)
-    await (await nodes.admin(first)).alter_configs({ConfigResource.broker(None): {POLICY_SETTING: "block"}})
-    await nodes.start(2, cap)
+async def test_health_names_the_brokers_whose_cap_deletes_although_that_of_others_does_not(nodes):
+    await nodes.start(1, {CLUSTER_CAP: "1000000"})
+    await nodes.start(2, {CLUSTER_CAP: "1000000", POLICY_SETTING: "block"})
     assert (await nodes.tool(read_health)).warnings == []
-
-
-@clustered
-async def test_a_broker_joins_with_the_explicit_policy_delete_and_health_names_it(nodes):
-    await nodes.start(1, {CLUSTER_CAP: "1000000", POLICY_SETTING: "block"})
-    await nodes.start(2, {CLUSTER_CAP: "1000000", POLICY_SETTING: "delete"})
+    await nodes.start(3, {CLUSTER_CAP: "1000000", POLICY_SETTING: "delete"})
     (warning,) = (await nodes.tool(read_health)).warnings
-    assert "can delete protected records on broker 2;" in warning
+    assert "deletes records on broker 3;" in warning
 
 
 @clustered

@@ -9,6 +9,8 @@ from ottla.config.size_cap import CLUSTER_CAP
 from tests.cluster.data.harness import completed, durable, on_loop, topic_id
 from tests.storage.cleanup.model import Model
 
+pytestmark = pytest.mark.usefixtures("tiny_caps")
+
 
 @pytest.fixture
 def store_url():

@@ -88,6 +88,7 @@ async def test_a_fenced_leader_commits_no_record(cluster, value, renewed_at):
     assert (await stored(cluster), node.events) == (before, ["fenced"])
 
 
+@pytest.mark.usefixtures("tiny_caps")
 @pytest.mark.parametrize("change", ["seal", "retention", "compaction", "cap", "DeleteRecords"])
 @on_loop
 async def test_a_fenced_leader_changes_no_segment(cluster, change):
@@ -96,7 +97,7 @@ async def test_a_fenced_leader_changes_no_segment(cluster, change):
         "compaction": LogConfig(cleanup_policy=frozenset({"compact"})),
     }
     cluster.config = configs.get(change, LogConfig())
-    node = await cluster.start(TP, settings={"ottla.cluster.max.total.bytes": "100"})
+    node = await cluster.start(TP, settings={"ottla.cluster.max.total.bytes": "100", "ottla.size.cap.policy": "delete"})
     for _ in range(2):
         await node.write(b"v", key=b"k")
         await node.seal()

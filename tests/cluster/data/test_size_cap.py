@@ -9,11 +9,14 @@ import pytest
 from ottla.cluster.data import size_cap, usage
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
-from ottla.config.size_cap import CLUSTER_CAP
+from ottla.config.size_cap import CLUSTER_CAP, POLICY_SETTING
 from ottla.engine import ALL_FINISHED
+from ottla.errors import OutOfSpace
 from ottla.storage.log.guard_without_broker import GuardWithoutBroker
 from tests.cluster.data.harness import OTHER, TP, completed, durable, on_loop, topic_id, transactional
 from tests.support.polling import until
+
+pytestmark = pytest.mark.usefixtures("tiny_caps")
 
 VALUE = bytes(100_000)
 COMPACTED = LogConfig(cleanup_policy=frozenset({"compact"}))
@@ -30,8 +33,8 @@ def small_headroom(monkeypatch):
     monkeypatch.setattr(size_cap, "MIN_HEADROOM_BYTES", 0)
 
 
-def cap_of(values):
-    return {CLUSTER_CAP: str(int(values * len(VALUE)))}
+def cap_of(values, policy="delete"):
+    return {CLUSTER_CAP: str(int(values * len(VALUE))), POLICY_SETTING: policy}
 
 
 def set_cap(node, values):
@@ -364,3 +367,42 @@ async def test_records_that_are_sealed_during_a_check_count_once(cluster, monkey
     await node.jobs.cap.check()
     assert (await cluster.count("segment"), await node.values()) == (1, [VALUE])
     assert node.log.cap_usage.size_bytes == node.log.size_bytes(TP)
+
+
+def is_refused(node, partition=TP):
+    try:
+        node.log.space.admit(partition, node.cluster.config, 1)
+    except OutOfSpace:
+        return True
+    return False
+
+
+@on_loop
+async def test_by_default_every_broker_refuses_the_largest_topic_and_none_deletes(cluster):
+    small = TP._replace(topic="small")
+    cap = {CLUSTER_CAP: str(4 * len(VALUE))}
+    first, second = await cluster.start(TP, settings=cap), await cluster.start(small, settings=cap)
+    first.log.create(small, topic_id(small), cluster.config)
+    second.log.create(TP, topic_id(TP), cluster.config)
+    await write_segments(second, 1, small)
+    await write_segments(first, 5)
+    for node in (first, second):
+        await node.jobs.collector.collect()
+        await node.jobs.cap.check()
+        assert (is_refused(node), is_refused(node, small)) == (True, False)
+    assert (start_of(first), start_of(second, small)) == (0, 0)
+
+
+@on_loop
+async def test_a_refused_topic_is_compacted_without_waiting_for_its_dirty_ratio(cluster):
+    cluster.config = COMPACTED._replace(min_cleanable_dirty_ratio=0.9)
+    node = await cluster.start(TP, settings=cap_of(3.5, "block"))
+    await write_segments(node, 3, key=b"k")
+    await node.jobs.compact()
+    await node.write(*[VALUE] * 3, key=b"k")
+    await node.jobs.cap.check()
+    assert is_refused(node)
+    await node.jobs.seal()
+    await node.jobs.compact()
+    await node.jobs.cap.check()
+    assert (is_refused(node), await node.values()) == (False, [VALUE])

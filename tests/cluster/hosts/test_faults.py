@@ -55,7 +55,7 @@ def reader_of(*brokers):
 def test_a_broker_that_is_lost_during_a_download_does_not_stop_producers(tmp_path, fate, has_pooler):
     """PostgreSQL keeps the snapshot of a result that it cannot send, so nothing is vacuumed and the cap fills."""
     with running_site(tmp_path, has_pooler=has_pooler) as site, ExitStack() as faults:
-        fill_and_restart(site, **{"ottla.cluster.max.total.bytes": "20000000"})
+        fill_and_restart(site, **{"ottla.cluster.max.total.bytes": "20000000", "ottla.size.cap.policy": "delete"})
         with reader_of("b1") as reader, site.network.dropping(["db1"], ["b1"], "quota over 300 kbytes"):
             reader.assign([TopicPartition("t", 0, 0)])
             wait_until(lambda: site.sql(STALLED))

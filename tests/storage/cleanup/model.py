@@ -46,23 +46,22 @@ class Log:
     def is_unfinished(self, offset):
         return bool(self.config.ottla_required_groups) and offset >= self.finished
 
-    def kept_bytes(self, segment):
-        is_for_ever = self.config.retention_ms == -1 and "delete" in self.config.cleanup_policy
-        kept = [one for one in segment.offsets if one >= self.start and (is_for_ever or self.is_unfinished(one))]
+    def kept_bytes(self, segment, *, keeps_all):
+        keeps_all |= self.config.retention_ms == -1 and "delete" in self.config.cleanup_policy
+        kept = [one for one in segment.offsets if one >= self.start and (keeps_all or self.is_unfinished(one))]
         return ceil(Fraction(segment.size * len(kept), len(segment.offsets)))
-
-    def is_deletable(self, segment):
-        return self.config.cleanup_policy == {"delete"} or self.is_old(segment)
 
     def has_expired_segment(self):
         if not self.segments:
             return False
         first, *rest = self.segments
         is_too_large = 0 <= self.config.retention_bytes <= sum(one.size for one in rest)
+        is_needed = self.is_unfinished(first.offsets[-1])
+        is_spared = is_needed and self.config.inherits_retention_bytes
         return (
             first.offsets.stop <= self.start
-            or (is_too_large and "delete" in self.config.cleanup_policy)
-            or (self.is_old(first) and not self.is_unfinished(first.offsets[-1]))
+            or (is_too_large and "delete" in self.config.cleanup_policy and not is_spared)
+            or (self.is_old(first) and not is_needed)
         )
 
 
@@ -80,6 +79,7 @@ class Model(GuardWithoutBroker):
                 ottla_required_groups=random.choice([(), ("g",)]),
                 segment_ms=10_000 * HOUR_MS,
             )
+            config = config._replace(inherits_retention_bytes=config.retention_bytes >= 0 and random.random() < 0.5)
             for number in range(random.randint(1, 2)):
                 hours = sorted((ages.pop() for _ in range(random.randint(1, 6))), reverse=True)
                 self.logs.append(_random_log(random, TopicPartition(topic, number), config, hours, now_ms))
@@ -103,7 +103,7 @@ class Model(GuardWithoutBroker):
 
     def apply_cap(self):
         while self._size() > self.limit and (logs := self._logs_that_may_lose()):
-            max(logs, key=lambda log: (log.is_old(log.segments[0]), log.segments[0].age_ms)).delete_first()
+            max(logs, key=lambda log: log.segments[0].age_ms).delete_first()
 
     def apply_cap_to(self, partitions):
         """Choose among all logs, but delete only from these partitions, as one broker of a cluster does."""
@@ -114,24 +114,25 @@ class Model(GuardWithoutBroker):
                 log.start, log.segments = start, segments
 
     def _logs_that_may_lose(self):
-        logs = [log for log in self.logs if log.segments and log.is_deletable(log.segments[0])]
-        kept_bytes = sum(log.kept_bytes(one) for log, one in self._segments() if log.is_deletable(one))
-        if not self.blocks and 2 * kept_bytes > self.limit:
-            return logs
-        ordinary_bytes = self._size(lambda log, one: log.is_deletable(one) and not log.kept_bytes(one))
-        if ordinary_bytes <= min(self.limit // 10, self.limit - self._exempt_bytes()):
+        if self._size(self._is_ordinary) <= min(self.limit // 10, self.limit - self._exempt_bytes()):
             return []
-        return [log for log in logs if not log.kept_bytes(log.segments[0])]
+        return [log for log in self.logs if log.segments and self._is_ordinary(log, log.segments[0])]
+
+    def _is_ordinary(self, log, segment):
+        return not self.blocks and log.config.cleanup_policy == {"delete"} and not self._kept_bytes(log, segment)
+
+    def _kept_bytes(self, log, segment):
+        return log.kept_bytes(segment, keeps_all=self.blocks)
 
     def blocked_topics(self):
         """Find the largest size that all topics could keep at once. The topics above it are blocked."""
-        if not self.blocks or self._size() <= self.limit:
+        if self._size() <= self.limit:
             return set()
         tenth = self.limit // 10
         room = max(self.limit - self._exempt_bytes() - tenth, tenth)
         kept = {log.partition.topic: 0 for log in self.logs}
         for log, segment in self._segments():
-            kept[log.partition.topic] += log.kept_bytes(segment)
+            kept[log.partition.topic] += self._kept_bytes(log, segment)
         return {topic for topic, size in kept.items() if sum(min(size, other) for other in kept.values()) > room}
 
     def refused_by(self, space):
@@ -145,7 +146,7 @@ class Model(GuardWithoutBroker):
         return refused
 
     def _exempt_bytes(self):
-        return self._size(lambda log, one: not log.is_deletable(one) and not (self.blocks and log.kept_bytes(one)))
+        return self._size(lambda log, one: not self._is_ordinary(log, one) and not self._kept_bytes(log, one))
 
     def _segments(self):
         return [(log, segment) for log in self.logs for segment in log.segments]

@@ -13,6 +13,8 @@ from ottla.testing.memory import MemoryFileSystem
 from tests.storage.cleanup.model import Model
 from tests.storage.harness import LogHarness, trim
 
+pytestmark = pytest.mark.usefixtures("tiny_caps")
+
 PROPERTIES = {"log.cleaner.enable": "false", "log.retention.check.interval.ms": "10000"}
 
 

@@ -9,10 +9,8 @@ from ottla.config.size_cap import MIN_SEGMENT_BYTES, CapSettings, may_delete_ear
 from ottla.engine import ALL_FINISHED
 from ottla.model import SHARE_GROUP_STATE_TOPIC, TopicPartition
 from ottla.storage.cleanup.cap_rules import (
-    PATIENCE_SECONDS,
     Holder,
     LogFacts,
-    Patience,
     choose_rolls,
     decide,
     deletable_end,
@@ -25,6 +23,7 @@ PLAIN = LogConfig()
 REQUIRED = LogConfig(ottla_required_groups=("g",))
 FOR_EVER = LogConfig(retention_ms=-1)
 COMPACTED = LogConfig(cleanup_policy=frozenset({"compact"}))
+MIRROR = LogConfig(ottla_mirror="a mark")
 each_way_of_keeping = pytest.mark.parametrize("kept", [REQUIRED, FOR_EVER], ids=["required", "for ever"])
 
 
@@ -36,14 +35,44 @@ def log(partition, times_ms, config=PLAIN, *, finished=0, size_bytes=100):
 
 
 def ends(logs, limit_bytes, **options):
-    return decide(logs, CapSettings(limit_bytes), NOW_MS, **options).ends
+    return under_delete(logs, limit_bytes, **options).ends
 
 
-def under_block(logs, limit_bytes, **options):
-    return decide(logs, CapSettings(limit_bytes, blocks=True), NOW_MS, **options)
+def under_delete(logs, limit_bytes, **options):
+    return decide(logs, CapSettings(limit_bytes, deletes=True), NOW_MS, **options)
 
 
-# -- Records that are not kept
+def by_default(logs, limit_bytes):
+    return decide(logs, CapSettings(limit_bytes), NOW_MS)
+
+
+# -- The default policy, `block`
+
+
+@pytest.mark.parametrize("config", [PLAIN, REQUIRED, FOR_EVER, COMPACTED])
+def test_the_largest_topic_is_refused_and_nothing_is_deleted(config):
+    choice = by_default([log(A, [1, 2]), log(B, range(3, 13), config, finished=100)], 1000)
+    assert (choice.ends, choice.holders, choice.overshoot_bytes) == ({}, {"b": Holder(1000, ())}, 200)
+
+
+def test_no_topic_is_refused_while_the_logs_fit_or_retention_makes_room():
+    assert by_default([log(A, range(1, 11))], 1000).holders == {}
+    choice = by_default([log(A, range(1, 10)), log(B, [1, 2], LogConfig(retention_ms=1))], 1000)
+    assert (choice.holders, choice.expired) == ({}, {B})
+
+
+def test_a_group_is_named_only_if_its_progress_would_make_room():
+    assert by_default([log(A, range(1, 13), REQUIRED)], 1000).holders["a"].groups == ()
+    assert by_default([log(A, range(1, 13), REQUIRED._replace(retention_ms=1))], 1000).holders["a"].groups == ("g",)
+
+
+def test_internal_topics_and_mirrors_are_never_refused():
+    logs = [log(TopicPartition(SHARE_GROUP_STATE_TOPIC, 0), range(1, 13)), log(A, range(1, 13), MIRROR)]
+    choice = by_default(logs, 1000)
+    assert (choice.holders, choice.exempt_bytes) == ({}, 2400)
+
+
+# -- The policy `delete`, and records that are not protected
 
 
 def test_the_oldest_segments_of_all_logs_go_first():
@@ -72,93 +101,64 @@ def test_the_largest_active_segments_are_rolled_until_the_rest_take_half_of_the_
 def test_compacted_internal_and_mirrored_data_is_never_deleted():
     assert may_delete_early(A, LogConfig())
     assert not may_delete_early(TopicPartition(SHARE_GROUP_STATE_TOPIC, 0), LogConfig())
-    assert not may_delete_early(A, LogConfig(ottla_mirror="a mark"))
+    assert not may_delete_early(A, MIRROR)
     for policy in ({"compact"}, {"compact", "delete"}, set()):
         assert not may_delete_early(A, LogConfig(cleanup_policy=frozenset(policy)))
 
 
-# -- The policy `delete`
+# -- The policy `delete`, and protected records
 
 
 @each_way_of_keeping
-def test_a_busy_topic_does_not_erase_kept_records_that_take_half_of_the_cap(kept):
+def test_a_busy_topic_does_not_erase_kept_records(kept):
     assert ends([log(A, [1, 2], kept), log(B, [3, 4, 5])], 400) == {B: 10}
-
-
-@each_way_of_keeping
-def test_kept_records_beyond_half_of_the_cap_go_by_age_until_they_take_half(kept):
-    logs = [log(A, [2, 3, 4, 5], kept), log(B, [1, 6, 7, 8])]
-    assert ends(logs, 600) == {B: 10, A: 10}
-    assert ends(logs, 400) == {B: 20, A: 20}
 
 
 def test_finished_records_are_not_kept():
     assert ends([log(A, [1, 2, 3], REQUIRED, finished=19), log(B, [4, 5, 6])], 400) == {A: 10, B: 10}
 
 
-def test_only_the_unfinished_part_of_a_segment_counts_toward_the_half():
-    busy = log(B, [2, 3, 4, 5])
-    assert ends([log(A, [1], REQUIRED, finished=9, size_bytes=700), busy], 1000) == {B: 10}
-    assert ends([log(A, [1], REQUIRED, finished=1, size_bytes=700), busy], 1000) == {A: 10}
-
-
-def test_a_compacted_backlog_loses_only_what_has_outlived_its_retention():
-    config = REQUIRED._replace(cleanup_policy=frozenset({"compact", "delete"}), retention_ms=500)
-    assert ends([log(A, [100, 200, 900, 950, 990], config)], 0) == {A: 20}
-
-
-def test_kept_records_are_spared_for_a_minute_while_a_coordinator_is_unavailable():
-    patience = Patience()
-    checks = [(0, False), (PATIENCE_SECONDS - 1, False), (PATIENCE_SECONDS, False), (100, True), (200, False)]
-    waits = [patience.is_waiting(now, are_positions_known=are_known) for now, are_known in checks]
-    assert waits == [True, True, False, False, True]
-    assert ends([log(A, [1, 2, 3], REQUIRED), log(B, [4, 5])], 400, is_patient=True) == {B: 10}
-
-
-# -- The policy `block`
-
-
 @each_way_of_keeping
-def test_block_refuses_the_topic_that_fills_the_cap_and_deletes_none_of_its_records(kept):
-    choice = under_block([log(A, range(1, 13), kept)], 1000)
+def test_delete_refuses_the_topic_that_fills_the_cap_and_deletes_none_of_its_records(kept):
+    choice = under_delete([log(A, range(1, 13), kept)], 1000)
     assert (choice.ends, choice.overshoot_bytes) == ({}, 200)
     assert choice.holders == {"a": Holder(1200, kept.ottla_required_groups)}
 
 
-def test_block_refuses_nobody_while_other_records_make_room():
-    choice = under_block([log(A, range(1, 10), REQUIRED), log(B, [20, 21, 22])], 1000)
+def test_delete_refuses_nobody_while_other_records_make_room():
+    choice = under_delete([log(A, range(1, 10), REQUIRED), log(B, [20, 21, 22])], 1000)
     assert (choice.ends, choice.holders) == ({B: 20}, {})
 
 
 def test_the_newest_records_of_other_topics_keep_a_tenth_of_the_cap():
     outputs = log(B, range(20, 25), size_bytes=50)
-    assert under_block([log(A, range(1, 13), REQUIRED), outputs], 1000).ends == {B: 30}
+    assert under_delete([log(A, range(1, 13), REQUIRED), outputs], 1000).ends == {B: 30}
 
 
 def test_small_topics_stay_writable_beside_those_that_hold_the_excess():
     letters = log(C, [1], FOR_EVER)
-    assert set(under_block([log(A, range(1, 13), REQUIRED), log(B, [1, 2, 3], REQUIRED), letters], 1000).holders) == {
+    assert set(under_delete([log(A, range(1, 13), REQUIRED), log(B, [1, 2, 3], REQUIRED), letters], 1000).holders) == {
         "a"
     }
     both = [log(A, range(1, 7), REQUIRED), log(B, range(1, 6), REQUIRED), letters]
-    assert set(under_block(both, 1000).holders) == {"a", "b"}
-    assert under_block([log(A, range(1, 13), COMPACTED), letters], 1000).holders == {}
+    assert set(under_delete(both, 1000).holders) == {"a", "b"}
+    assert under_delete([log(A, range(1, 13), COMPACTED), letters], 1000).holders == {}
 
 
 def test_a_group_that_stands_before_a_last_marker_blocks_no_producer():
-    choice = under_block([log(A, [1], REQUIRED, finished=9, size_bytes=1200)], 1000)
+    choice = under_delete([log(A, [1], REQUIRED, finished=9, size_bytes=1200)], 1000)
     assert (choice.ends, choice.holders) == ({}, {})
 
 
 def test_a_trim_within_a_segment_ends_a_block():
     trimmed = log(A, [1], FOR_EVER, size_bytes=1200)._replace(offsets=range(5, 10))
-    assert under_block([trimmed], 1000).holders == {}
+    assert under_delete([trimmed], 1000).holders == {}
 
 
 def test_the_backlog_of_a_compacted_topic_blocks_its_producers():
     config = COMPACTED._replace(ottla_required_groups=("g",))
-    assert set(under_block([log(A, range(1, 13), config)], 1000).holders) == {"a"}
-    assert under_block([log(A, range(1, 13), config, finished=120)], 1000).holders == {}
+    assert set(under_delete([log(A, range(1, 13), config)], 1000).holders) == {"a"}
+    assert under_delete([log(A, range(1, 13), config, finished=120)], 1000).holders == {}
 
 
 # -- Carrying out a choice
@@ -168,16 +168,16 @@ def test_records_that_have_become_kept_since_the_choice_are_not_deleted():
     def end_under(config, finished_offset):
         return deletable_end(choice, A, REQUIRED, config, SimpleNamespace(finished_offset=lambda _: finished_offset))
 
-    choice = under_block([log(A, [1, 2, 3], REQUIRED, finished=30)], 100)
+    choice = under_delete([log(A, [1, 2, 3], REQUIRED, finished=30)], 100)
     assert [end_under(REQUIRED, 30), end_under(REQUIRED, 15), end_under(PLAIN, ALL_FINISHED)] == [20, 15, 20]
     assert [end_under(FOR_EVER, ALL_FINISHED), end_under(COMPACTED, ALL_FINISHED)] == [0, 0]
 
 
-def test_a_cap_makes_segments_small_where_it_can_delete_them():
+def test_a_cap_makes_segments_small_where_it_relies_on_their_deletion():
     limit_bytes = 100 * MIN_SEGMENT_BYTES
-    deleting, blocking = CapSettings(limit_bytes), CapSettings(limit_bytes, blocks=True)
-    for cap, config in [(deleting, REQUIRED), (deleting, PLAIN), (blocking, PLAIN)]:
+    deleting, blocking = CapSettings(limit_bytes, deletes=True), CapSettings(limit_bytes)
+    for cap, config in [(deleting, REQUIRED), (deleting, PLAIN), (blocking, PLAIN), (blocking, COMPACTED)]:
         assert cap.segment_bytes(A, config) == limit_bytes // 20
-    for cap, config in [(CapSettings(), REQUIRED), (CapSettings(0), REQUIRED), (blocking, COMPACTED)]:
+    for cap, config in [(CapSettings(), REQUIRED), (deleting, COMPACTED), (blocking, MIRROR)]:
         assert cap.segment_bytes(A, config) == config.segment_bytes
     assert CapSettings(2 * MIN_SEGMENT_BYTES).segment_bytes(A, REQUIRED) == MIN_SEGMENT_BYTES

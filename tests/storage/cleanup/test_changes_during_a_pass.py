@@ -19,12 +19,14 @@ from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.memory import MemoryFileSystem
 from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch
 
+pytestmark = pytest.mark.usefixtures("tiny_caps")
+
 PASS_SECONDS = 300
 HOUR_MS = 3_600_000
 SEGMENTS = 3
 HOURLY = LogConfig(retention_ms=HOUR_MS, file_delete_delay_ms=0)
 FOR_EVER = HOURLY._replace(retention_ms=-1)
-CAP = {SINGLE_CAP: str(SEGMENTS * len(make_batch()) - 1)}
+CAP = {SINGLE_CAP: str(SEGMENTS * len(make_batch()) - 1), POLICY_SETTING: "delete"}
 """One byte less than the log has, which is within the allowance for a backup."""
 
 opened_or_not = pytest.mark.parametrize("is_opened", [True, False], ids=["opened", "unopened"])
@@ -123,7 +125,7 @@ CHANGES = {
 }
 CHANGES_FOR_RETENTION = CHANGES | {"longer retention": reconfigure(HOURLY._replace(retention_ms=3 * HOUR_MS))}
 CHANGES_FOR_CAP = CHANGES | {
-    "cap raised": change_cap({SINGLE_CAP: str(1 << 30)}),
+    "cap raised": change_cap(CAP | {SINGLE_CAP: str(1 << 30)}),
     "cap removed": change_cap({}),
 }
 
@@ -142,8 +144,8 @@ def test_the_cap_deletes_nothing_that_a_change_has_saved(change, is_opened):
     check_nothing_is_deleted_after(change, passes)
 
 
-def test_the_cap_deletes_no_kept_record_once_its_policy_is_block():
-    passes = interrupted_passes(FOR_EVER, START_WALL_MS, CAP, is_opened=True)
+def test_the_cap_deletes_no_record_once_its_policy_is_block():
+    passes = interrupted_passes(HOURLY, START_WALL_MS, CAP, is_opened=True)
     check_nothing_is_deleted_after(change_cap(CAP | {POLICY_SETTING: "block"}), passes)
 
 
@@ -156,7 +158,6 @@ REMEDIES = {
     "recreated": recreate_empty,
     "cap raised": change_cap({SINGLE_CAP: str(1 << 30), POLICY_SETTING: "block"}),
     "cap removed": change_cap({}),
-    "policy delete": change_cap(CAP),
 }
 
 

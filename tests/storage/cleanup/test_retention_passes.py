@@ -6,13 +6,19 @@ import pytest
 
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
-from ottla.config.size_cap import SINGLE_CAP
+from ottla.config.size_cap import POLICY_SETTING, SINGLE_CAP
 from ottla.testing.clock import START_WALL_MS
 from tests.storage.harness import TOPIC_ID, TP, LogHarness, make_batch, trim
+
+pytestmark = pytest.mark.usefixtures("tiny_caps")
 
 PASS_SECONDS = 300
 HOUR_MS = 3_600_000
 HOURLY = LogConfig(retention_ms=HOUR_MS, file_delete_delay_ms=0)
+
+
+def deleting_cap(limit_bytes):
+    return {SINGLE_CAP: str(limit_bytes), POLICY_SETTING: "delete"}
 
 
 @pytest.fixture
@@ -108,7 +114,7 @@ def test_the_cap_deletes_nothing_from_a_log_until_its_compaction_has_ended(logs,
     harness = logs(HOURLY, START_WALL_MS, START_WALL_MS)
     log = harness.manager.log(TP)
     log.is_compacting = True
-    harness.manager.configure_maintenance(BrokerConfig.from_properties({SINGLE_CAP: str(log.size_bytes - 1)}))
+    harness.manager.configure_maintenance(BrokerConfig.from_properties(deleting_cap(log.size_bytes - 1)))
     harness.advance(PASS_SECONDS)
     assert bases(tmp_path) == [0, 1]
 
@@ -119,14 +125,14 @@ def test_the_cap_deletes_nothing_from_a_log_until_its_compaction_has_ended(logs,
 
 def test_the_caps_usage_falls_by_what_it_deletes(logs, tmp_path):
     batch_bytes = len(make_batch())
-    harness = logs(HOURLY, *[START_WALL_MS] * 30, properties={SINGLE_CAP: str(20 * batch_bytes)})
+    harness = logs(HOURLY, *[START_WALL_MS] * 30, properties=deleting_cap(20 * batch_bytes))
     harness.advance(PASS_SECONDS)
     assert bases(tmp_path) == list(range(10, 30))
     assert harness.manager.cap_usage.size_bytes == 20 * batch_bytes
 
 
 def test_the_cap_waits_for_a_backup_up_to_its_allowance(logs, tmp_path):
-    harness = logs(HOURLY, *[START_WALL_MS] * 21, properties={SINGLE_CAP: str(20 * len(make_batch()))})
+    harness = logs(HOURLY, *[START_WALL_MS] * 21, properties=deleting_cap(20 * len(make_batch())))
     harness.manager.hold.begin()
     harness.advance(PASS_SECONDS)
     assert bases(tmp_path) == list(range(21))
@@ -162,7 +168,7 @@ def test_a_long_run_of_expired_segments_is_removed_in_steps(logs, tmp_path, monk
 
 
 def test_the_cap_takes_whole_segments_from_an_unopened_log_beside_one_without_files(logs, tmp_path):
-    config = HOURLY._replace(retention_ms=-1)
+    config = HOURLY._replace(retention_ms=10**12)
     first = LogHarness(tmp_path, config)
     first.manager.create(TP, TOPIC_ID, config)
     for _ in range(30):
@@ -171,14 +177,14 @@ def test_the_cap_takes_whole_segments_from_an_unopened_log_beside_one_without_fi
         first.offload.run_all()
     first.stop()
 
-    harness = logs(config, properties={SINGLE_CAP: str(20 * len(make_batch(3)))})
+    harness = logs(config, properties=deleting_cap(20 * len(make_batch(3))))
     harness.manager.create(TP._replace(partition=1), TOPIC_ID, config)
     harness.advance(PASS_SECONDS)
     assert bases(tmp_path) == list(range(30, 90, 3))
 
 
 def test_a_cap_that_was_removed_deletes_nothing(logs, tmp_path):
-    harness = logs(HOURLY, *[START_WALL_MS] * 3, properties={SINGLE_CAP: str(1 << 20)})
+    harness = logs(HOURLY, *[START_WALL_MS] * 3, properties=deleting_cap(1 << 20))
     harness.advance(PASS_SECONDS)
     cap = harness.manager._maintenance._size_cap
     harness.manager.configure_maintenance(BrokerConfig.from_properties({}))

@@ -1,4 +1,4 @@
-"""The cap on the total size: what it deletes, what it keeps, and what it reports. `test_cap_rules.py` has its rules."""
+"""What the size cap deletes, keeps and reports under the policy `delete`. `test_cap_rules.py` has its rules."""
 
 import asyncio
 
@@ -9,7 +9,8 @@ from tests.simulation.audit import EARLIEST
 from tests.simulation.scripted import simulated
 from tests.simulation.size_cap import segment_sizes, set_cap, size_cap, total_bytes
 
-SEGMENT_PER_WRITE = {"segment.ms": 1, "retention.ms": -1}
+LASTING = {"retention.ms": 10**12}
+SEGMENT_PER_WRITE = LASTING | {"segment.ms": 1}
 COMPACTED_TOPICS = {"kept": {"cleanup.policy": "compact"}, "rolling": {"cleanup.policy": "compact", "segment.ms": 1}}
 
 
@@ -29,6 +30,7 @@ async def test_unopened_logs_lose_just_enough_and_the_loss_is_reported(world, cl
     limit_bytes = total_bytes(world) - lost_bytes
     await world.machine.stop()
     world.settings["ottla.log.max.total.bytes"], world.has_metrics = limit_bytes, True
+    world.settings["ottla.size.cap.policy"] = "delete"
     await world.machine.start()
     await asyncio.sleep(45)
     assert total_bytes(world) == limit_bytes
@@ -45,9 +47,9 @@ async def test_an_active_segment_is_rolled_before_a_later_check_deletes_it(world
     await filled(client, "t", 3, {})
     size_bytes = total_bytes(world)
     await client.must(set_cap, client, size_bytes - 1)
-    await asyncio.sleep(15)
+    await asyncio.sleep(1)
     assert segment_sizes(world)["t-0"] == [size_bytes, 0]
-    await asyncio.sleep(10)
+    await asyncio.sleep(15)
     assert segment_sizes(world)["t-0"] == [0]
 
 
@@ -75,15 +77,15 @@ async def test_an_active_segment_that_cannot_roll_on_a_full_disk_is_deleted_at_o
 async def test_a_failed_roll_deletes_nothing_below_the_cap(world, client):
     await filled(client, "t", 3, {})
     size_bytes = total_bytes(world)
-    await client.must(set_cap, client, size_bytes)
     world.device.capacity_bytes = 0
+    await client.must(set_cap, client, size_bytes)
     await asyncio.sleep(55)
     assert segment_sizes(world)["t-0"] == [size_bytes]
 
 
 @simulated()
 async def test_many_even_partitions_lose_old_records_and_not_their_newest(world, client):
-    partitions = (await client.must(client.create, "even", 16, {"retention.ms": -1})).partitions
+    partitions = (await client.must(client.create, "even", 16, LASTING)).partitions
     for _ in range(3):
         await client.check_writes(partitions)
     await client.must(set_cap, client, 3 * total_bytes(world))

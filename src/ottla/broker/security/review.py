@@ -63,10 +63,8 @@ def configured_findings(config: BrokerConfig) -> Iterator[str]:
 
 
 def _authorizer_findings(view: MetadataView, config: BrokerConfig) -> Iterator[str]:
-    if not config.text("authorizer.class.name"):
-        if len(view.access_rules):
-            yield "the stored ACLs are not enforced, because authorizer.class.name is not set: all access is allowed"
-    elif config.boolean(_ALLOW_EVERYONE) and all(one.resource_type != Resource.CLUSTER for one in view.access_rules):
+    is_permissive = config.text("authorizer.class.name") and config.boolean(_ALLOW_EVERYONE)
+    if is_permissive and all(one.resource_type != Resource.CLUSTER for one in view.access_rules):
         yield f"{_ALLOW_EVERYONE}: until the cluster resource has an ACL, anyone can change ACLs and delete any topic"
 
 

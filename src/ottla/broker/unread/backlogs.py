@@ -63,8 +63,8 @@ class Backlogs:
             subject = f"{topic}:{group_id}"
             if any(self._still_exists(group_id, partition, backlog) for partition, backlog in backlogs.items()):
                 message = (
-                    f"the required group {group_id!r} keeps records of {topic} beyond retention.ms, because it has not "
-                    f"finished them; run its consumers, or remove it from the topic's {REQUIRED_GROUPS}"
+                    f"the required group {group_id!r} keeps records of {topic} beyond its retention, because it has "
+                    f"not finished them; run its consumers, or remove it from the topic's {REQUIRED_GROUPS}"
                 )
                 problem = Problem(ProblemKind.BACKLOG, subject, message, topic=topic, group=group_id)
                 self._health.report(problem, _log)
@@ -80,7 +80,8 @@ class Backlogs:
         deletes_by_age = "delete" in config.cleanup_policy and config.retention_ms >= 0  # -1 keeps records for ever
         # The records had expired under the retention of that time, so they have also expired under a shorter one.
         is_still_expired = deletes_by_age and config.retention_ms <= backlog.retention_ms
-        if is_topic_deleted or not is_required or not is_still_expired:
+        is_limited_by_broker = "delete" in config.cleanup_policy and config.inherits_retention_bytes
+        if is_topic_deleted or not is_required or not (is_still_expired or is_limited_by_broker):
             return False
         try:
             return partition.offsets().log_start_offset < backlog.offsets.stop

@@ -154,9 +154,6 @@ class GroupReview:
         required = partition.config.ottla_required_groups
         return [group_id for group_id in required if self._finished_by(group_id, partition) == finished_offset]
 
-    def is_complete(self) -> bool:
-        return self._positions.is_complete
-
     def note_deleted(self, name: TopicPartition, offsets: range, cause: str) -> None:
         partition = self._partitions.get(name)
         if partition is None or not offsets:

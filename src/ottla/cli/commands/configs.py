@@ -8,6 +8,7 @@ from typing import Final
 
 import click
 
+from ottla.cli.common.cluster_services import STORE
 from ottla.cli.common.options import (
     bootstrap_option,
     cluster_settings,
@@ -39,7 +40,6 @@ from ottla.client.admin.rules import (
     check_topic_settings,
     collect_settings,
 )
-from ottla.client.admin.size_limits import CLUSTER_STORE
 from ottla.clock import SystemClock
 from ottla.config.effects import (
     is_known_setting,
@@ -295,7 +295,7 @@ async def _warn_of_ignored_cap(admin: Admin, changes: Mapping[str, str | None]) 
 
     with suppress(KafkaError, Refused):  # the change was made, and the user may not be allowed to read settings
         for broker in (await admin.describe_cluster()).brokers[:1]:
-            store = (await describe(admin, ConfigResource.broker(broker.node_id), [CLUSTER_STORE])).get(CLUSTER_STORE)
+            store = (await describe(admin, ConfigResource.broker(broker.node_id), [STORE])).get(STORE)
             is_cluster = store is not None and bool(store.value)
             if (SINGLE_CAP if is_cluster else CLUSTER_CAP) in caps:
                 warn(SINGLE_CAP_IN_CLUSTER if is_cluster else CLUSTER_CAP_ON_SINGLE)

@@ -29,6 +29,7 @@ from ottla.config.environment import (
 )
 from ottla.config.jafka_properties import from_jafka, is_jafka
 from ottla.config.listen_flag import listen_properties
+from ottla.config.near_misses import check_near_misses
 from ottla.config.properties import read_properties, syntax_warnings
 from ottla.config.sources import SettingsSource, merge_sources
 from ottla.config.values import ConfigError
@@ -72,6 +73,7 @@ def read_config(options: argparse.Namespace) -> BrokerConfig:
         config = _configure_on_host(properties, options, warnings.append)
     else:
         config = _configure_in_container(properties, options, warnings.append)
+    check_near_misses(config.raw, os.environ, is_container=options.container is not None)
     if bitnami_properties(os.environ):
         warnings += _missing_client_auth(config)
     if options.read_only is None and not config.is_clustered:

@@ -26,7 +26,7 @@ from typing import Final, NamedTuple, TypeVar
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource, ResourceType
 from ottla.client.admin.controller import only
-from ottla.client.admin.size_limits import SizeLimits, find_lower_limits
+from ottla.client.admin.size_limits import SizeLimit, find_lower_limit
 from ottla.client.admin.sizes import partitions_of
 from ottla.client.admin.standing import Standing, count_unread, find_standing
 from ottla.client.admin.topic_settings import required_groups, required_in, topic_settings
@@ -158,8 +158,8 @@ async def impact_of_settings(admin: Admin, resource: ConfigResource, changes: Ma
     harms = []
     if resource.type is ResourceType.TOPIC and REQUIRED_GROUPS in changes:
         harms += await _harms_of_list(inquiry, resource.name, changes[REQUIRED_GROUPS] or "")
-    if limits := await inquiry.ask(partial(find_lower_limits, admin, resource, changes)):
-        harms += await _harms_of_limits(inquiry, limits)
+    if limit := await inquiry.ask(partial(find_lower_limit, admin, resource, changes)):
+        harms += await _harms_of_limit(inquiry, resource.name, limit)
     return Impact(harms)
 
 
@@ -195,15 +195,10 @@ async def _find_replay(admin: Admin, group_id: str, topic: str) -> Harm | None:
     )
 
 
-async def _harms_of_limits(inquiry: _Inquiry, limits: SizeLimits) -> list[Harm]:
+async def _harms_of_limit(inquiry: _Inquiry, topic: str, limit: SizeLimit) -> list[Harm]:
     """A size limit endangers a group's records only if the backlog is too large for it."""
-    readers = [(group_id, topic) for topic, groups in limits.required.items() for group_id in groups]
-    standings = await asyncio.gather(*(inquiry.standing(*reader) for reader in readers))
-    endangered = limits.find_endangered([standing for standing in standings if standing is not None])
+    standings = await asyncio.gather(*(inquiry.standing(group_id, topic) for group_id in limit.required_groups))
+    endangered = limit.find_endangered([standing for standing in standings if standing is not None])
     whole = dict.fromkeys(endangered, INT64_MAX)
-    harms = await _gather(inquiry.loss(*reader, "the new size limit may delete", whole) for reader in readers)
-    if limits.cap is not None and limits.has_sizes:
-        return harms
-    # Two cases are only warnings. Without a lower cap, the change lowers `retention.bytes`, which strict scripts do in
-    # order to delete records. Without the logs' sizes, the harms are a guess: every backlog has counted as too large.
-    return [harm._replace(may_stop=False) for harm in harms]
+    event = "the new size limit may delete"
+    return await _gather(inquiry.loss(group_id, topic, event, whole) for group_id in limit.required_groups)

@@ -55,8 +55,8 @@ class Retention(NamedTuple):
         return cls(age_ms, size_bytes, "compact" in policy, frozenset(required_groups))
 
     @property
-    def has_no_time_limit(self) -> bool:
-        return self.age_ms == _UNLIMITED
+    def has_size_limit(self) -> bool:
+        return self.size_bytes != _UNLIMITED
 
 
 async def topics_losing_records(

@@ -16,9 +16,8 @@ from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.controller import only
 from ottla.client.admin.topic_settings import required_groups, source_in, topic_settings
 from ottla.client.network.metadata import TopicInfo
-from ottla.config.broker_config import PLAUSIBLE_LIMIT_BYTES
 from ottla.config.required_groups import describe_misspelling, looks_misspelled, parse_groups, stored_form
-from ottla.config.size_cap import CLUSTER_CAP, SINGLE_CAP
+from ottla.config.size_cap import PLAUSIBLE_LIMIT_BYTES
 from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.errors import InvalidTopicException, InvalidTxnState, KafkaError, PolicyViolation
 from ottla.inputs.doubts import Refusal, doubt, one_value_each
@@ -178,8 +177,7 @@ def check_retention(settings: Mapping[str, str | None]) -> bool:
         is_round = number and number % (1000 if number < 60_000 else 60_000) == 0  # whole seconds or minutes
         if what == "retention.ms" and number < 3_600_000 and not is_round:
             problems.append(f"{name}={text} deletes records after {number / 1000:g} seconds")
-        is_size = what in ("retention.bytes", SINGLE_CAP, CLUSTER_CAP)
-        if is_size and number < PLAUSIBLE_LIMIT_BYTES:
+        if what == "retention.bytes" and number < PLAUSIBLE_LIMIT_BYTES:
             problems.append(f"{name}={text} keeps less than 1 MiB")
     for problem in problems:
         doubt(problem, option="if that is meant, add --force")

@@ -1,40 +1,31 @@
-"""Brokers must agree on the policy of the size cap, because each applies its own to the partitions that it leads.
-
-Suppose that the cap is full of records that `block` protects, and a broker is replaced by one whose properties lack the
-setting. The default policy is `delete`, so that broker would delete those records within seconds of joining.
-"""
+"""Brokers should agree on the size cap, because each applies its own settings to the partitions that it leads."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from ottla.cluster.control.reports import Report
-from ottla.cluster.errors import ClusterError
 from ottla.config.broker_config import BrokerConfig
-from ottla.config.size_cap import POLICY_SETTING
+from ottla.config.size_cap import CLUSTER_CAP, POLICY_SETTING
 
 
-def check_cap_policy(settings: BrokerConfig, peers: Mapping[int, Report]) -> None:
-    """Raise `ClusterError` if a peer has the policy `block`, and `settings` with their dynamic values name no policy.
+def reported_policy(settings: BrokerConfig) -> str | None:
+    """Return None if there is no cap.
 
-    An explicit `delete` is accepted, so that the policy can be changed by restarting the brokers one by one.
+    A broker of 0.14.0 without the setting deletes protected records, so it refuses to start beside a peer that reports
+    `block`. Without a cap, that would only prevent a harmless rollback.
     """
-    if settings.explicit(POLICY_SETTING) is not None:
-        return
-    for node_id, report in peers.items():
-        if report.cap_policy == "block":
-            raise ClusterError(
-                f"broker {node_id} has {POLICY_SETTING}=block, but this broker lacks that setting, and its size cap "
-                f"would delete protected records; set {POLICY_SETTING} on every broker"
-            )
+    return settings.text(POLICY_SETTING) if settings.integer(CLUSTER_CAP) >= 0 else None
 
 
-def describe_policy_difference(reports: Mapping[int, Report]) -> str | None:
-    """Return a warning if only some of the brokers have the policy `block`."""
-    deleting = [str(node_id) for node_id, report in reports.items() if report.cap_policy != "block"]
-    if len(deleting) in (0, len(reports)):
-        return None
-    return (
-        f"the brokers differ in {POLICY_SETTING}, so the size cap can delete protected records on broker "
-        f"{', '.join(deleting)}; give all the same value"
-    )
+def describe_cap_differences(reports: Mapping[int, Report]) -> Iterator[str]:
+    """Yield a warning for each setting of the cap in which the brokers differ."""
+    if len({report.cap_bytes for report in reports.values()}) > 1:
+        yield f"the brokers differ in {CLUSTER_CAP}, so they do not keep to it; give all the same value"
+    policies = {node_id: report.cap_policy for node_id, report in reports.items() if report.cap_bytes is not None}
+    deleting = [str(node_id) for node_id, policy in policies.items() if policy != "block"]
+    if 0 < len(deleting) < len(policies):
+        yield (
+            f"the brokers differ in {POLICY_SETTING}, so the size cap deletes records on broker "
+            f"{', '.join(deleting)}; give all the same value"
+        )

@@ -29,7 +29,7 @@ from ottla.broker.metadata.state import TopicChanges
 from ottla.broker.runtime.lease import Lease
 from ottla.cluster.control.access_settings import check_enforces_acls, check_matches_peers
 from ottla.cluster.control.addresses import describe_shared_addresses
-from ottla.cluster.control.cap_policy import check_cap_policy
+from ottla.cluster.control.cap_policy import reported_policy
 from ottla.cluster.control.controller import SharedController
 from ottla.cluster.control.halt import check_active, halt
 from ottla.cluster.control.leadership import ClusterLeadership
@@ -48,7 +48,7 @@ from ottla.cluster.leased_log import LeasedLog
 from ottla.cluster.services import Services
 from ottla.cluster.store_owner import rule_out_stale_promotion
 from ottla.config.broker_config import BrokerConfig
-from ottla.config.size_cap import CLUSTER_CAP, POLICY_SETTING
+from ottla.config.size_cap import CLUSTER_CAP
 from ottla.engine import Offload
 from ottla.errors import DuplicateBrokerRegistration
 from ottla.health.health import Health, Problem, ProblemKind
@@ -135,7 +135,7 @@ class ControlPlane:
 
     @property
     def cap_policy(self) -> str | None:
-        return self.metadata.settings.values.text(POLICY_SETTING)
+        return reported_policy(self.metadata.settings.values)
 
     def problems(self) -> list[str]:
         """Return why this broker cannot serve; an empty list if it can."""
@@ -170,7 +170,6 @@ class ControlPlane:
         await rule_out_copy(self._services, self._session)
         await rule_out_store_copy(self._services, self._session, trusts_address=True)
         await self.metadata.load()
-        check_cap_policy(self.metadata.settings.values, peers)
         check_search_path(self._services, self._view)
         async with self._session.use() as connection:
             for warning in await describe_publications(connection):

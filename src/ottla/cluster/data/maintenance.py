@@ -161,7 +161,8 @@ class Maintenance:
 
     async def compact(self) -> None:
         if self._resources.settings.boolean("log.cleaner.enable"):
-            await self._compactor.compact(self._partitions, self._resources.settings, is_urgent=self.cap.is_exceeded)
+            is_urgent = self.cap.needs_compaction
+            await self._compactor.compact(self._partitions, self._resources.settings, is_urgent=is_urgent)
 
     async def expire_producers(self) -> None:
         for partition in list(self._partitions):

@@ -1,8 +1,8 @@
-"""The cap on a cluster's size: deletes the oldest segments by a single broker's rules, and makes producers wait.
+"""The cap on a cluster's size: refuses producers and deletes segments by a single broker's rules.
 
 Every broker measures the whole cluster, chooses by the same rules, and carries out the part that concerns its own
 partitions. Brokers need no agreement, because each measurement shows what the other brokers have already deleted.
-Under `block`, every broker refuses the same topics, also those that it does not lead, so a handover lifts no block.
+Every broker refuses the same topics, also those that it does not lead, so a handover lifts no block.
 When a broker joins, all its producers wait for its first check.
 
 A check has four phases, as on a single broker (`storage/cleanup/size_cap.py`):
@@ -18,9 +18,9 @@ A check has four phases, as on a single broker (`storage/cleanup/size_cap.py`):
 
 For example, take a cap of 100 MB and two brokers. The *headroom* is as large as the cap, so 200 MB may be occupied. If
 120 MB are, the room is 80 MB. Each record is written twice, to the WAL and then to its segment, so each broker gets a
-share of 20 MB. Its next check is due after `CHECK_SECONDS`, or when its producers have used half of the share. Under
-`block`, a twentieth of the cap is enough. Once more than 150 MB are occupied, which leaves less than half of the
-headroom, the brokers collect and vacuum without a pause.
+share of 20 MB. Its next check is due after `CHECK_SECONDS`, or when its producers have used half of the share or a
+twentieth of the cap. Once more than 150 MB are occupied, which leaves less than half of the headroom, the brokers
+collect and vacuum without a pause.
 
 Kept records above the cap add to the room. Otherwise a cap that is set below an existing backlog would make all
 producers wait, including the worker that drains the backlog and has to write its outputs.
@@ -29,7 +29,7 @@ If the database fails, the check raises, and `maintenance.py` repeats it. The re
 successful measurement stay in force meanwhile, so a failed check lets no producer in. If the cap's settings change
 during a check, phase 4 deletes nothing more, and the next check begins at once.
 
-Unlike a single broker's cap, this one can delete the records of a transaction that is still open.
+Unlike a single broker's cap, this one's policy `delete` can delete the records of a transaction that is still open.
 """
 
 from __future__ import annotations
@@ -60,7 +60,6 @@ from ottla.storage.remote import (
     BlockedTopics,
     Choice,
     LogFacts,
-    Patience,
     SegmentInfo,
     choose_rolls,
     decide,
@@ -125,7 +124,9 @@ class ClusterCap:
         self.needs_space = False
         """Whether deleted data should be collected and vacuumed at once."""
         self.is_exceeded = False
-        """Whether undeletable data alone exceeds the cap. Producers then wait, so no dirty ratio can rise."""
+        """Whether exempt data alone exceeds the cap. All producers then wait."""
+        self.needs_compaction = False
+        """Whether the producers of a compacted topic wait, so that its dirty ratio cannot rise."""
         self._resources = resources
         self._clock = resources.context.clock
         self._usage = resources.cap_usage
@@ -135,8 +136,7 @@ class ClusterCap:
         self._pager = pager
         self._partitions = partitions
         self._health = Health()
-        self._blocked = BlockedTopics(resources.context.space, self._health, CLUSTER_CAP, _log)
-        self._patience = Patience()
+        self._blocked = BlockedTopics(resources.context, self._health, CLUSTER_CAP, _log)
         self._checked_cap: CapSettings | None = None
         self._checked_at = self._paused_until = -math.inf
         self._share = _NO_SHARE
@@ -149,7 +149,7 @@ class ClusterCap:
 
     def hold_until_checked(self) -> None:
         """Call this when the checks begin. Producers that have been waiting for a leader could overrun a full cap."""
-        if self._resources.context.cap.limit_bytes >= 0:
+        if self._resources.context.cap.is_set:
             self._committer.accept_up_to(0)
 
     def problems(self) -> Iterator[Problem]:
@@ -162,7 +162,7 @@ class ClusterCap:
             self.needs_space
             or now - self._checked_at >= CHECK_SECONDS
             or 2 * used_bytes >= share.size_bytes
-            or (cap.blocks and used_bytes >= cap.step_bytes)
+            or used_bytes >= cap.step_bytes
         )
         has_run_out = share.size_bytes > 0 and used_bytes >= share.size_bytes
         has_changed = cap != self._checked_cap
@@ -171,16 +171,14 @@ class ClusterCap:
 
     async def check(self) -> None:
         cap = self._resources.context.cap
-        if not cap.blocks:  # this needs no measurement, so it also works while the database is failing
-            self._blocked.update({})
-        if cap.limit_bytes < 0:
+        if not cap.is_set:  # this needs no measurement, so it also works while the database is failing
             self._admit_everything(cap)
             return
         measured = await self._measure(cap)
         choice = await self._choose(measured)
-        was_exceeded = self.is_exceeded
+        needed_compaction = self.needs_compaction
         self._admit(measured, choice)
-        await self._delete(measured, choice, rolls_compacted=self.is_exceeded and not was_exceeded)
+        await self._delete(measured, choice, rolls_compacted=self.needs_compaction and not needed_compaction)
 
     # -- 1. measure
 
@@ -220,7 +218,6 @@ class ClusterCap:
 
     async def _choose(self, measured: _Measurement) -> Choice:
         if measured.usage.size_bytes <= measured.cap.limit_bytes:
-            self._patience.reset()
             return NOTHING_TO_DO
         required = {name: NO_DELETION for name, config in measured.configs.items() if config.ottla_required_groups}
         review = await review_deletions(self._resources.context.retention_guard(), required)
@@ -228,8 +225,7 @@ class ClusterCap:
             describe_log(name, measured.configs[name], measured.usage.logs[key], measured.oldest[key], review)
             for name, key in measured.keys.items()
         ]
-        is_patient = self._patience.is_waiting(self._clock.monotonic(), are_positions_known=review.is_complete())
-        return decide(logs, measured.cap, self._clock.wall_ms(), to_roll=measured.to_roll, is_patient=is_patient)
+        return decide(logs, measured.cap, self._clock.wall_ms(), to_roll=measured.to_roll)
 
     # -- 3. admit
 
@@ -241,6 +237,9 @@ class ClusterCap:
         room_bytes = limit_bytes + choice.overshoot_bytes + headroom_bytes - usage.occupied_bytes
         self.needs_space = 2 * room_bytes < headroom_bytes
         self.is_exceeded = choice.exempt_bytes > limit_bytes
+        self.needs_compaction = self.is_exceeded or any(
+            config.is_compacted for name, config in measured.configs.items() if name.topic in choice.holders
+        )
         share_bytes = 0 if self.is_exceeded else max(room_bytes, 0) // (COPIES * max(usage.brokers, 1))
         # Records that were accepted but not yet committed are missing from the measurement, so they use up the share.
         self._share = _Share(measured.committed_bytes, share_bytes)
@@ -252,7 +251,8 @@ class ClusterCap:
         self._checked_cap = no_cap
         self._usage.limit_bytes = no_cap.limit_bytes
         self._share = _NO_SHARE
-        self.needs_space = self.is_exceeded = False
+        self.needs_space = self.is_exceeded = self.needs_compaction = False
+        self._blocked.update({})
         self._committer.accept_up_to(math.inf)
         self._report(None)
 
@@ -260,9 +260,10 @@ class ClusterCap:
         """Return why all producers wait, or None if they do not, or have waited only briefly."""
         limit_bytes = measured.cap.limit_bytes
         if self.is_exceeded:
+            kinds = "compacted, internal or mirrored" if measured.cap.deletes else "internal or mirrored"
             return (
                 f"producers wait, because {choice.exempt_bytes} bytes cannot be deleted, which exceeds the cap of "
-                f"{limit_bytes}; raise it, or shrink compacted, internal or mirrored topics"
+                f"{limit_bytes}; raise it, or shrink {kinds} topics"
             )
         if self._clock.monotonic() - self._full_since < REPORT_AFTER_SECONDS:
             return None
@@ -281,8 +282,8 @@ class ClusterCap:
     async def _delete(self, measured: _Measurement, choice: Choice, *, rolls_compacted: bool) -> None:
         """Carry out the choice on the partitions that this broker leads.
 
-        Pass `rolls_compacted` when undeletable data has just begun to exceed the cap. Only compaction can then make
-        room, and compaction skips active segments.
+        Pass `rolls_compacted` when the producers of a compacted topic have just begun to wait. Only compaction can then
+        make room, and compaction skips active segments.
         """
         guard = self._resources.context.retention_guard()
         led = {one.log.partition: one for one in self._partitions if measured.keys.get(one.log.partition) == one.key}

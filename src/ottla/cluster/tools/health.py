@@ -11,7 +11,7 @@ from uuid import UUID
 
 from ottla.broker.metadata.image import BrokerImage, MetadataView
 from ottla.cluster.control.addresses import describe_shared_addresses
-from ottla.cluster.control.cap_policy import describe_policy_difference
+from ottla.cluster.control.cap_policy import describe_cap_differences
 from ottla.cluster.control.halt import check_active
 from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.metadata_log import load_state
@@ -28,7 +28,6 @@ from ottla.cluster.services import Services
 from ottla.cluster.store_owner import is_known, not_owner, read_claim
 from ottla.cluster.tools.catalog import SCAN_SECONDS
 from ottla.cluster.tools.missing_reports import Finding, watch_reports
-from ottla.config.size_cap import CLUSTER_CAP
 
 _TOTALS: Final = """select
     current_setting('synchronous_standby_names') <> '' as has_synchronous_standby,
@@ -110,10 +109,7 @@ async def read_health(services: Services) -> ClusterHealth:
     for node_id, report in reports.items():
         warnings += [f"broker {node_id}: {one}" for one in (report.clock_warning, *report.warnings) if one]
     caps = [report.cap_bytes for report in reports.values() if report.cap_bytes is not None]
-    if len({report.cap_bytes for report in reports.values()}) > 1:
-        warnings.append(f"the brokers differ in {CLUSTER_CAP}, so they do not keep to it; give all the same value")
-    if policy_difference := describe_policy_difference(reports):
-        warnings.append(policy_difference)
+    warnings += describe_cap_differences(reports)
     return ClusterHealth(
         *(services.cluster_id, services.state, brokers, led.total(), problems),
         **totals,

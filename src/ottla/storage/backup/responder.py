@@ -25,6 +25,7 @@ from typing import Final, NamedTuple
 
 from ottla.clock import Clock, Timer, Timers
 from ottla.config.broker_config import BrokerConfig
+from ottla.config.retention_settings import format_retention
 from ottla.engine import Offload
 from ottla.storage.backup.cut import Survey, directory_key, find_unsettled
 from ottla.storage.backup.messages import (
@@ -38,7 +39,7 @@ from ottla.storage.backup.messages import (
     Request,
     Step,
 )
-from ottla.storage.backup.state import RETENTION_FILE, format_retention
+from ottla.storage.backup.state import RETENTION_FILE
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.storage.manager import LogManager

@@ -1,4 +1,4 @@
-"""`BlockedTopics`: refuses the producers that the cap has chosen under `ottla.size.cap.policy=block`, and says why.
+"""`BlockedTopics`: refuses the producers that the cap has chosen, and says why.
 
 Commits are never refused, and neither are records for mirrors or for topics in Jafka's format. Jafka's protocol cannot
 report a refusal, so a Jafka client that writes to any other refused topic loses both the record and its connection.
@@ -10,26 +10,27 @@ import logging
 from collections.abc import Mapping, Set
 
 from ottla.config.log_config import LogConfig
-from ottla.config.size_cap import POLICY_SETTING, may_keep
 from ottla.config.topic_settings import REQUIRED_GROUPS
-from ottla.engine import UNLIMITED_BYTES, Space
+from ottla.engine import UNLIMITED_BYTES
 from ottla.errors import OutOfSpace
 from ottla.health.health import Health, Problem, ProblemKind, problem_of_topic
 from ottla.model import TopicPartition
 from ottla.storage.cleanup.cap_rules import Holder
+from ottla.storage.log.context import LogContext
 
 
 class BlockedTopics:
     """A guard of `Space`. It stores nothing, because each check of the cap finds the topics again."""
 
-    def __init__(self, space: Space, health: Health, setting: str, log: logging.Logger) -> None:
+    def __init__(self, context: LogContext, health: Health, setting: str, log: logging.Logger) -> None:
         """`setting` is the name of the cap."""
-        self._space = space
+        self._context = context
+        self._space = context.space
         self._health = health
         self._setting = setting
         self._log = log
         self.refused: Set[str] = frozenset()
-        space.add_guard(self._admit)
+        self._space.add_guard(self._admit)
 
     def close(self) -> None:
         self._space.remove_guard(self._admit)
@@ -58,27 +59,24 @@ class BlockedTopics:
         self.refused = self.refused - topics
 
     def _admit(self, partition: TopicPartition, config: LogConfig, size_bytes: int) -> int:
-        if partition.topic in self.refused and may_keep(partition, config):
-            raise OutOfSpace(f"{self._setting} leaves no room for more records that {partition.topic} must keep")
+        if partition.topic in self.refused and self._context.cap.may_refuse(partition, config):
+            raise OutOfSpace(f"{self._setting} leaves no room for more records in {partition.topic}")
         return 0 if self.refused else UNLIMITED_BYTES
 
     def _describe(self, topic: str, holder: Holder) -> Problem:
-        if len(holder.groups) > 1:
+        if holder.groups:
             names = " and ".join(map(repr, holder.groups))
-            reason = f"the required groups {names} have not finished"
-            remedy = "run the groups' consumers or raise the cap"
-            release = f"remove the groups from the topic's {REQUIRED_GROUPS}"
-        elif holder.groups:
-            reason = f"the required group {holder.groups[0]!r} has not finished"
-            remedy = "run the group's consumers or raise the cap"
-            release = f"remove the group from the topic's {REQUIRED_GROUPS}"
+            who = f"groups {names} have" if len(holder.groups) > 1 else f"group {names} has"
+            reason = f"the required {who} not finished its oldest records"
+            remedy = "run the consumers or raise the cap"
+            release = f"shorten its {REQUIRED_GROUPS}"
         else:
-            reason = "retention.ms=-1 keeps"
+            reason = "the cap may not delete its records"
             remedy = "raise the cap"
-            release = "give it a retention.ms"
+            release = "lower its retention.ms or retention.bytes"
         message = (
-            f"{self._setting}: producers to {topic} wait, because {reason} {holder.kept_bytes} bytes of its records, "
-            f"and {POLICY_SETTING} is block; {remedy}; if the records may be lost, trim the topic or {release}"
+            f"{self._setting}: producers to {topic} wait, because {reason}, and it takes {holder.kept_bytes} bytes; "
+            f"{remedy}; if the records may be lost, trim the topic or {release}"
         )
         return problem_of_topic(ProblemKind.SIZE_CAP, _subject(topic), message, topic, holder.groups)
 

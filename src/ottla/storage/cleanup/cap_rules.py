@@ -1,56 +1,44 @@
-"""Decides what the cap on the total size deletes, and whose producers it refuses. Both engines use `decide`.
+"""Decides whose producers the cap on the total size refuses, and what it deletes. Both engines use `decide`.
 
-A record is *kept* if a required group has not finished it, or if its topic has `retention.ms=-1`. A kept record may be
-the only copy of an order or of a dead letter. If the cap simply deleted the oldest records, one busy topic would erase
-a small backlog of another. If the cap always spared kept records, one forgotten group would push out all other topics.
+Any record may be the only copy of an order, so by default, under the policy `block`, the cap deletes none. Under the
+policy `delete`, it still deletes no *protected* record: one that a required group has not finished, or one in a topic
+with `retention.ms=-1`. A position that cannot be found out counts as 0, so that all records are protected.
 
-So `decide` divides the segments into four kinds:
+`decide` divides the segments into four kinds:
 
-* *Expired* segments count as free, because retention is about to delete them. A segment that is older than its
-  retention, but that a required group still needs, is not expired. It is kept, and called *overdue*.
-* *Exempt* segments count toward the total, but the cap cannot delete them: those of compacted and internal topics, of
-  mirrors, and in Jafka's format.
-* *Kept* segments have at least one kept record. A position that cannot be found out counts as 0, so all is kept.
-* All other segments are *ordinary*.
+* *Expired* segments count as free, because retention is about to delete them.
+* *Kept* segments have a record that the cap must not delete, and their topic's producers can be refused.
+* *Ordinary* segments may be deleted. They exist only under `delete`.
+* *Exempt* segments count toward the total, but the cap can do nothing about them: those of internal topics, of
+  mirrors, and in Jafka's format. Under `delete`, so are the unprotected segments of compacted topics.
 
-In two cases, a segment of a topic that is otherwise exempt is not:
+If the logs exceed the cap, `decide` takes two steps:
 
-* It is overdue, as it can be under `cleanup.policy=compact,delete`. Its retention has ended, so its loss is not early.
-* It has kept records, and the policy is `block`. That policy deletes no kept segment. But the topic's producers must
-  wait for its required groups like any others, and only kept segments make them wait.
-
-If the logs exceed the cap, `decide` deletes segments of all logs, oldest first, until the rest fits. It takes three
-steps:
-
-1. `_choose_refusals`, only under the policy `block`. The room for kept records is nine tenths of the cap, minus the
-   exempt segments. If kept records take more, that room is divided evenly among the topics that want it, and the topics
-   that exceed their part are refused. A small topic is never among them. A refused topic keeps what it has, so the logs
-   can exceed the cap. `decide` remembers nothing, so a refusal ends as soon as the logs fit under the cap again.
-2. `_delete_any`, only under the policy `delete`. While kept records take more than half of the cap, kept segments are
-   deleted like ordinary ones. Overdue segments go first, or other topics would pay for one group's backlog.
-3. `_delete_ordinary`, under both policies. Only ordinary segments are deleted, and only while they take more than a
-   tenth of the cap, the *floor*. Without the floor, kept records could take the whole cap, and a worker's outputs would
-   be deleted as soon as they were written.
+1. `_choose_refusals`. The room for kept records is nine tenths of the cap, minus the exempt segments. If kept records
+   take more, that room is divided evenly among the topics that want it, and the topics that exceed their part are
+   refused. A small topic is never among them. A refused topic keeps what it has, so the logs can exceed the cap.
+   `decide` remembers nothing, so a refusal ends as soon as the logs fit under the cap again.
+2. `_delete_ordinary`. The ordinary segments of all logs are deleted, oldest first, until the rest fits, but only while
+   they take more than a tenth of the cap, the *floor*. Without the floor, kept records could take the whole cap, and a
+   worker's outputs would be deleted as soon as they were written.
 
 For example, take a cap of 100 MB, segments of 5 MB, and nothing exempt. The logs take 130 MB:
 
-    orders     90 MB   kept, and older than all other records
-    letters    10 MB   kept
-    clicks     30 MB   ordinary
+    orders     90 MB   protected
+    letters    10 MB   protected
+    clicks     30 MB
 
-* Under `delete`, the kept records take 100 MB, which is more than half of the cap. So step 2 deletes the oldest 30 MB,
-  which are all orders. The rest then fits, and step 3 has nothing to do.
-* Under `block`, step 1 offers each of the two topics 45 of the 90 MB. `letters` needs only 10 MB and leaves 80 MB to
-  `orders`, which has more and is refused. Step 3 deletes 20 MB of clicks and stops at the floor, so 110 MB remain.
+* Under `block`, step 1 offers each topic 30 of the 90 MB. `letters` and `clicks` fit, and leave 50 MB to `orders`,
+  which has more and is refused. The two other topics may grow to 30 MB each, and further while one of them needs less.
+* Under `delete`, step 1 offers each protected topic 45 MB. `letters` leaves 80 MB to `orders`, which is refused. Step 2
+  deletes 20 MB of clicks and stops at the floor, so 110 MB remain.
 
-Under `block`, the worst case is that n topics fill up one after the other. The first takes the whole cap, the second
-then gets half of the nine tenths, the third a third, and so on. Each topic can also write a twentieth of the cap before
-the next check begins. These are the last two terms of the bound in `docs/reference/broker-limits.md`. We measured 114%,
-155%, 188% and 234% of the cap for 1, 2, 3 and 5 topics. For that, we filled topics of one partition in turn under a cap
-of 20 MB, and also wrote to a topic without kept records.
+The worst case is that n topics fill up one after the other. The first takes the whole cap, the second then gets half of
+the nine tenths, the third a third, and so on. Each topic can also write a twentieth of the cap before the next check
+begins. These are the last two terms of the bound in `docs/reference/broker-limits.md`.
 
-A segment can begin with finished records and end with kept ones. It is spared as a whole, but only its kept part counts
-toward the half and the nine tenths. Consider a group that has read everything and stands before a last transaction
+A segment can begin with trimmed or finished records and end with kept ones. It is spared as a whole, but only its kept
+part counts toward the nine tenths. Consider a group that has read everything and stands before a last transaction
 marker. If the whole segment counted, producers would wait for the group, and the group for a new record. The kept part
 is estimated from the offsets, as if the segment's records were equally large.
 
@@ -67,14 +55,13 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from ottla.config.log_config import LogConfig
-from ottla.config.size_cap import CapSettings, keeps_for_ever, may_delete_early, may_keep
+from ottla.config.size_cap import CapSettings, keeps_for_ever, may_be_protected, may_delete_early
 from ottla.engine import ALL_FINISHED, DeletionReview
 from ottla.model import TopicPartition
 from ottla.storage.cleanup.retention import SegmentInfo, age_ms, find_expired
 
 MIN_SEGMENTS: Final = 10
 """An active segment is rolled at this fraction of the cap, so that one deletion does not take most of the data."""
-PATIENCE_SECONDS: Final = 60.0
 _FLOOR_DIVISOR: Final = 10
 
 
@@ -98,32 +85,29 @@ class Holder(NamedTuple):
 
     kept_bytes: int
     groups: Sequence[str]
-    """The required groups that are furthest behind. Empty if `retention.ms=-1` keeps the records."""
+    """The required groups that are furthest behind, if their progress would make room."""
 
 
 class Choice(NamedTuple):
     ends: Mapping[TopicPartition, int]
     """For each log that loses records, the offset below which it loses them."""
-    unprotected: Collection[TopicPartition]
-    """The logs that lose kept records."""
     expired: Collection[TopicPartition]
     """The logs in which retention frees space."""
     holders: Mapping[str, Holder]
     """By topic."""
     exempt_bytes: int
     spared_bytes: int
-    """The size of the kept segments that stay."""
+    """The size of the kept segments."""
     overshoot_bytes: int
     """How far the logs will exceed the cap because kept segments stay."""
 
 
-NOTHING_TO_DO: Final = Choice({}, (), (), {}, 0, 0, 0)
+NOTHING_TO_DO: Final = Choice({}, (), {}, 0, 0, 0)
 
 
 class _Segment(NamedTuple):
     """An ordinary or kept segment. These sort in the order of their deletion."""
 
-    is_within_retention: bool
     negative_age_ms: int
     partition: TopicPartition
     end_offset: int
@@ -137,53 +121,8 @@ class _Log(NamedTuple):
     has_expired: bool
     exempt_bytes: int
     segments: Sequence[_Segment]
-
-
-class _Rest:
-    """The sizes of the ordinary and kept segments that have not been chosen for deletion."""
-
-    __slots__ = ("kept_bytes", "ordinary_bytes", "room_bytes", "spared_bytes")
-
-    def __init__(self, logs: Sequence[_Log], room_bytes: int) -> None:
-        segments = [segment for log in logs for segment in log.segments]
-        self.room_bytes = room_bytes
-        """What the exempt segments leave of the cap. It is negative if they alone exceed the cap."""
-        self.ordinary_bytes = sum(segment.size_bytes for segment in segments if not segment.kept_bytes)
-        self.spared_bytes = sum(segment.size_bytes for segment in segments if segment.kept_bytes)
-        """The whole size of the kept segments."""
-        self.kept_bytes = sum(segment.kept_bytes for segment in segments)
-        """The part of `spared_bytes` that is kept records."""
-
-    def excess_bytes(self) -> int:
-        """Return how far the rest exceeds its room. The rest fits if this is 0 or less."""
-        return self.ordinary_bytes + self.spared_bytes - self.room_bytes
-
-    def remove(self, segment: _Segment) -> None:
-        if segment.kept_bytes:
-            self.spared_bytes -= segment.size_bytes
-            self.kept_bytes -= segment.kept_bytes
-        else:
-            self.ordinary_bytes -= segment.size_bytes
-
-
-class Patience:
-    """Gives an unavailable coordinator a minute before the cap deletes kept records.
-
-    While its groups' positions are unknown, finished records count as kept. That could take the kept records above half
-    of the cap during a mere failover, and so cost a small backlog its protection.
-    """
-
-    def __init__(self) -> None:
-        self._ends_at = math.inf
-
-    def reset(self) -> None:
-        """Note a check that needed no positions."""
-        self._ends_at = math.inf
-
-    def is_waiting(self, now: float, *, are_positions_known: bool) -> bool:
-        """Note a check that has asked for the positions, and return whether it must spare all kept records."""
-        self._ends_at = math.inf if are_positions_known else min(self._ends_at, now + PATIENCE_SECONDS)
-        return not are_positions_known and now < self._ends_at
+    awaited_groups: Sequence[str]
+    """The required groups whose progress would make room."""
 
 
 def decide(
@@ -193,43 +132,54 @@ def decide(
     *,
     other_bytes: int = 0,
     to_roll: Collection[TopicPartition] = (),
-    is_patient: bool = False,
 ) -> Choice:
     """Apply the rules at the top of this module.
 
     Args:
         other_bytes: What counts toward the cap besides `logs`. It is exempt.
         to_roll: The logs whose active segments are about to become inactive.
-        is_patient: Whether to spare all kept records, as `Patience` may demand.
     """
     divided = [_divide(log, cap, now_ms) for log in logs]
+    segments = [segment for log in divided for segment in log.segments]
     exempt_bytes = other_bytes + sum(log.exempt_bytes for log in divided)
-    rest = _Rest(divided, room_bytes=cap.limit_bytes - exempt_bytes)
+    spared_bytes = sum(segment.size_bytes for segment in segments if segment.kept_bytes)
+    ordinary_bytes = sum(segment.size_bytes for segment in segments) - spared_bytes
+    room_bytes = cap.limit_bytes - exempt_bytes  # negative if the exempt segments alone exceed the cap
+    excess_bytes = spared_bytes + ordinary_bytes - room_bytes
     floor_bytes = cap.limit_bytes // _FLOOR_DIVISOR
 
-    holders = _choose_refusals(divided, rest, floor_bytes) if cap.blocks else {}
+    holders = {}
+    if excess_bytes > 0:  # kept records get at least a tenth of the cap, however much is exempt
+        holders = _choose_refusals(divided, max(room_bytes - floor_bytes, floor_bytes))
 
-    candidates = _oldest_first(divided, rest.room_bytes, to_roll)  # step 3 goes on where step 2 has stopped
-    spares_kept = cap.blocks or is_patient
-    doomed = [] if spares_kept else _delete_any(candidates, rest, max_kept_bytes=cap.limit_bytes // 2)
-    doomed += _delete_ordinary(candidates, rest, floor_bytes)
+    above_floor_bytes = ordinary_bytes - min(floor_bytes, room_bytes)  # exempt segments may leave less than the floor
+    doomed = _delete_ordinary(_oldest_first(divided, room_bytes, to_roll), min(excess_bytes, above_floor_bytes))
+    excess_bytes -= sum(segment.size_bytes for segment in doomed)
 
     return Choice(
         ends={segment.partition: segment.end_offset for segment in doomed},  # a log's last doomed segment counts
-        unprotected={segment.partition for segment in doomed if segment.kept_bytes},
         expired={log.facts.partition for log in divided if log.has_expired},
         holders=holders,
         exempt_bytes=exempt_bytes,
-        spared_bytes=rest.spared_bytes,
-        overshoot_bytes=min(max(rest.excess_bytes(), 0), rest.spared_bytes),
+        spared_bytes=spared_bytes,
+        overshoot_bytes=min(max(excess_bytes, 0), spared_bytes),
     )
 
 
-def _choose_refusals(logs: Sequence[_Log], rest: _Rest, floor_bytes: int) -> dict[str, Holder]:
-    """Return the topics to refuse. Kept records get at least a tenth of the cap, however much is exempt."""
-    if rest.excess_bytes() <= 0:
-        return {}
-    return _find_holders(logs, max(rest.room_bytes - floor_bytes, floor_bytes))
+def _choose_refusals(logs: Sequence[_Log], room_bytes: int) -> dict[str, Holder]:
+    """Return the topics whose kept records exceed an even part of the room. What a topic leaves goes to the others."""
+    by_log = [(sum(segment.kept_bytes for segment in log.segments), log) for log in logs]
+    by_topic: Counter[str] = Counter()
+    groups: dict[str, Sequence[str]] = {}
+    for kept_bytes, log in sorted(by_log, key=lambda entry: entry[0]):  # the largest backlog names the groups
+        by_topic[log.facts.partition.topic] += kept_bytes
+        groups[log.facts.partition.topic] = log.awaited_groups
+
+    largest_first = by_topic.most_common()
+    while largest_first and largest_first[-1][1] <= room_bytes // len(largest_first):
+        _, kept_bytes = largest_first.pop()
+        room_bytes -= kept_bytes
+    return {topic: Holder(kept_bytes, groups[topic]) for topic, kept_bytes in largest_first}
 
 
 def _oldest_first(logs: Sequence[_Log], room_bytes: int, to_roll: Collection[TopicPartition]) -> Iterator[_Segment]:
@@ -241,28 +191,12 @@ def _oldest_first(logs: Sequence[_Log], room_bytes: int, to_roll: Collection[Top
     return (segment for segment in merged if not segment.is_active or segment.partition in to_roll)
 
 
-def _delete_any(candidates: Iterator[_Segment], rest: _Rest, max_kept_bytes: int) -> list[_Segment]:
-    """Choose kept and ordinary segments alike, until the rest fits or its kept records are few enough."""
-    doomed = []
-    while rest.excess_bytes() > 0 and rest.kept_bytes > max_kept_bytes:
-        segment = next(candidates, None)
-        if segment is None:
-            break
-        rest.remove(segment)
-        doomed.append(segment)
-    return doomed
-
-
-def _delete_ordinary(candidates: Iterator[_Segment], rest: _Rest, floor_bytes: int) -> list[_Segment]:
-    """Choose ordinary segments, until the rest fits or they are down to the floor."""
+def _delete_ordinary(candidates: Iterator[_Segment], wanted_bytes: int) -> list[_Segment]:
+    """Choose the first ordinary segments, until they have the wanted size."""
     ordinary = (segment for segment in candidates if not segment.kept_bytes)
-    min_ordinary_bytes = min(floor_bytes, rest.room_bytes)  # exempt segments may have left less than the floor
     doomed = []
-    while rest.excess_bytes() > 0 and rest.ordinary_bytes > min_ordinary_bytes:
-        segment = next(ordinary, None)
-        if segment is None:
-            break
-        rest.remove(segment)
+    while wanted_bytes > 0 and (segment := next(ordinary, None)) is not None:
+        wanted_bytes -= segment.size_bytes
         doomed.append(segment)
     return doomed
 
@@ -272,14 +206,12 @@ def deletable_end(
 ) -> int:
     """Return the offset below which to delete now, or 0.
 
-    Since the choice, the topic may have become compacted or kept, and a required group may have been reset.
+    Since the choice, the topic may have become compacted or protected, and a required group may have been reset.
     """
     if config != chosen_under and not may_delete_early(partition, config):
         return 0
     end_offset = choice.ends.get(partition, 0)
-    if partition in choice.unprotected:
-        return end_offset
-    return min(end_offset, _first_kept_offset(partition, config, review.finished_offset(partition)))
+    return min(end_offset, _first_protected_offset(partition, config, review.finished_offset(partition)))
 
 
 def describe_unreadable(partition: TopicPartition, config: LogConfig, size_bytes: int, now_ms: int) -> LogFacts:
@@ -302,8 +234,8 @@ def choose_rolls(active_bytes: Mapping[TopicPartition, int], limit_bytes: int) -
     return chosen
 
 
-def _first_kept_offset(partition: TopicPartition, config: LogConfig, finished_offset: int) -> int:
-    if not may_keep(partition, config):
+def _first_protected_offset(partition: TopicPartition, config: LogConfig, finished_offset: int) -> int:
+    if not may_be_protected(partition, config):
         return ALL_FINISHED
     return 0 if keeps_for_ever(partition, config) else finished_offset
 
@@ -312,21 +244,22 @@ def _divide(log: LogFacts, cap: CapSettings, now_ms: int) -> _Log:
     """Sort a log's segments into the four kinds."""
     start, end = log.offsets.start, log.offsets.stop
     find = partial(find_expired, log.segments, log.config, log_start_offset=start, high_watermark=end, now_ms=now_ms)
-    expired_count = old_count = find(finished_offset=ALL_FINISHED).segments
-    if old_count and log.config.ottla_required_groups:
-        expired_count = find(finished_offset=log.finished_offset).segments
-    is_deletable = may_delete_early(log.partition, log.config)
+    expired_count = find(finished_offset=log.finished_offset).segments
+    if cap.deletes:
+        first_kept = _first_protected_offset(log.partition, log.config, log.finished_offset)
+        awaits_groups = not keeps_for_ever(log.partition, log.config)
+    else:
+        first_kept = 0 if cap.may_refuse(log.partition, log.config) else ALL_FINISHED
+        awaits_groups = bool(log.slowest_groups) and find(finished_offset=ALL_FINISHED).segments > expired_count
+    is_deletable = cap.deletes and may_delete_early(log.partition, log.config)
 
     exempt_bytes, segments = 0, []
-    for index, (segment, kept_bytes) in enumerate(zip(log.segments, _kept_bytes(log), strict=True)):
+    for index, (segment, kept_bytes) in enumerate(zip(log.segments, _kept_bytes(log, first_kept), strict=True)):
         if index < expired_count or not segment.size_bytes:
             continue
-        is_overdue = index < old_count
-        can_block_producers = cap.blocks and kept_bytes > 0
-        if is_deletable or is_overdue or can_block_producers:  # the top of the module explains the last two
+        if kept_bytes or is_deletable:
             segments.append(
                 _Segment(
-                    is_within_retention=not is_overdue,
                     negative_age_ms=-age_ms(segment, now_ms),
                     partition=log.partition,
                     end_offset=segment.end_offset,
@@ -337,12 +270,12 @@ def _divide(log: LogFacts, cap: CapSettings, now_ms: int) -> _Log:
             )
         else:
             exempt_bytes += segment.size_bytes
-    return _Log(log, expired_count > 0, exempt_bytes, segments)
+    return _Log(log, expired_count > 0, exempt_bytes, segments, log.slowest_groups if awaits_groups else ())
 
 
-def _kept_bytes(log: LogFacts) -> Iterator[int]:
+def _kept_bytes(log: LogFacts, first_kept: int) -> Iterator[int]:
     """Yield the size of each segment's kept records, as if all records of a segment were equally large."""
-    first_kept = max(_first_kept_offset(log.partition, log.config, log.finished_offset), log.offsets.start)
+    first_kept = max(first_kept, log.offsets.start)
     base_offset = log.base_offset
     for segment in log.segments:
         if first_kept >= segment.end_offset:
@@ -353,19 +286,3 @@ def _kept_bytes(log: LogFacts) -> Iterator[int]:
             kept_part = (segment.end_offset - first_kept) / (segment.end_offset - base_offset)
             yield math.ceil(segment.size_bytes * kept_part)
         base_offset = segment.end_offset
-
-
-def _find_holders(logs: Sequence[_Log], room_bytes: int) -> dict[str, Holder]:
-    """Return the topics whose kept records exceed an even part of the room. What a topic leaves goes to the others."""
-    by_log = [(sum(segment.kept_bytes for segment in log.segments), log.facts) for log in logs]
-    by_topic: Counter[str] = Counter()
-    groups: dict[str, Sequence[str]] = {}
-    for kept_bytes, facts in sorted(by_log, key=lambda entry: entry[0]):  # the largest backlog names the groups
-        by_topic[facts.partition.topic] += kept_bytes
-        groups[facts.partition.topic] = () if keeps_for_ever(facts.partition, facts.config) else facts.slowest_groups
-
-    largest_first = by_topic.most_common()
-    while largest_first and largest_first[-1][1] <= room_bytes // len(largest_first):
-        _, kept_bytes = largest_first.pop()
-        room_bytes -= kept_bytes
-    return {topic: Holder(kept_bytes, groups[topic]) for topic, kept_bytes in largest_first}

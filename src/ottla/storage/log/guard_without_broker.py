@@ -22,9 +22,6 @@ class GuardWithoutBroker:
     def slowest_groups(self, name: TopicPartition) -> Sequence[str]:
         return ()
 
-    def is_complete(self) -> bool:
-        return True
-
     def note_deleted(self, name: TopicPartition, offsets: range, cause: str) -> None:
         """There is no group to count a loss for."""
 

@@ -1,0 +1,30 @@
+"""A single broker does not start with less protection than its data had. `cluster/control/` does so for a cluster."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ottla.broker.metadata.controller import MetadataController
+from ottla.config.broker_config import STANDARD_AUTHORIZER
+from ottla.config.retention_settings import describe_vanished_retention
+from ottla.engines.base import StartError
+from ottla.system.addresses import is_loopback_host
+
+_AUTHORIZER: Final = "authorizer.class.name"
+
+
+def check_protection(metadata: MetadataController, retention: str, *, is_read_only: bool) -> None:
+    """Raise `StartError` if the broker would ignore its ACLs, or lacks a setting of the `retention` of its last run.
+
+    A restore drill serves a backup read-only, without its properties file. Such a broker deletes nothing, and on
+    loopback no other host can reach it.
+    """
+    config = metadata.settings.values
+    if not is_read_only and (reason := describe_vanished_retention(retention, config)):
+        raise StartError(reason)
+    ignores_acls = len(metadata.view.access_rules) > 0 and _AUTHORIZER not in config.raw
+    if ignores_acls and not (is_read_only and all(is_loopback_host(one.host) for one in config.listeners)):
+        raise StartError(
+            f"the data has ACLs, which this broker would ignore; set {_AUTHORIZER}={STANDARD_AUTHORIZER}, or give "
+            "that setting an empty value to allow everyone everything"
+        )
