@@ -161,6 +161,9 @@ class Server:
             await self.create_declared_topics()
             for listener in self.listeners:
                 await self._listen(listener)
+            if self.control is not None:
+                pairs = zip(self.config.listeners, self.listeners, strict=True)
+                self.control.watch_addresses([configured._replace(port=one.port) for configured, one in pairs])
             if self.config.explicit("listeners") is None:
                 await self._listen_at_ipv6_loopback()
         except (ConfigError, KafkaStorageError, MetadataRefused, OSError) as error:

@@ -276,7 +276,7 @@ def test_an_ignored_variable_is_reported_with_the_nearest_setting(configure, wor
     assert warning.startswith(f"{variable} names no setting and has no effect; did you mean {meant}")
 
 
-@pytest.mark.parametrize("variable", ["KAFKA_LOG_SEGMENT_SIZE", "KAFKA_TOPIC_RETENTION_HOURS"])
+@pytest.mark.parametrize("variable", ["KAFKA_LOG_RETENTION_SIZE", "KAFKA_TOPIC_RETENTION_HOURS"])
 def test_a_variable_that_only_resembles_a_setting_is_reported_without_a_suggestion(configure, variable):
     assert configure(**{variable: "1"}).warnings == [f"{variable} names no setting and has no effect"]
 

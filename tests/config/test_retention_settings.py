@@ -1,5 +1,7 @@
 """The record of the retention settings, which keeps a default from deleting what the last broker has kept."""
 
+import sys
+
 import pytest
 
 from ottla.config.broker_config import BrokerConfig
@@ -70,3 +72,13 @@ def test_a_record_is_extended_by_the_valid_settings_that_keep_more():
     assert (
         extend_retention("log.retention.hours=-1\n", layers) == "log.retention.hours=-1\nlog.cleanup.policy=compact\n"
     )
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="there is no cluster mode")
+def test_the_delete_delay_is_needed_only_with_a_bucket():
+    database, delay = "ottla.cluster.database=postgresql:///ottla", "ottla.cluster.delete.delay.ms=172800001"
+    bucket = "ottla.cluster.store=s3://bucket"
+    stored = format_retention(config(database, bucket, delay))
+    assert delay in describe_vanished_retention(stored, config(database, bucket))
+    assert describe_vanished_retention(stored, config(database, "ottla.cluster.store=database")) is None
+    assert describe_vanished_retention(stored, config()) is None

@@ -851,10 +851,10 @@ OTTLA_SETTINGS: Final = table(
             doc="Disk space for old data that a cluster broker has read from the store."),
     Setting("ottla.cluster.database", PASSWORD, None, None, HIGH, READ_ONLY,
             doc="Makes the broker part of a cluster: `postgresql://USER:PASSWORD@HOST:PORT/DATABASE`."),
-    Setting("ottla.cluster.delete.delay.ms", LONG, 900_000, at_least(0), MEDIUM, READ_ONLY,
-            doc="How long unreferenced objects stay in a cluster's store. Set it on all brokers to at least the age "
-                "of the oldest database backup that you may restore. With `ottla.cluster.store=database`, backups do "
-                "not depend on it, and the default is one minute."),
+    Setting("ottla.cluster.delete.delay.ms", LONG, 172_800_000, at_least(0), MEDIUM, READ_ONLY,
+            doc="How long replaced and deleted objects stay in a cluster's bucket. A backup of the database is "
+                "complete for that long. With `ottla.cluster.store=database`, backups do not depend on it, and the "
+                "default is one minute."),
     Setting("ottla.cluster.id", STRING, None, None, LOW, READ_ONLY,
             doc="The cluster id for new log directories, random by default; also set by `CLUSTER_ID`. Startup fails "
                 "if the directories belong to another cluster."),

@@ -185,7 +185,7 @@ def _unused_outside_container(variable: str) -> Iterator[str]:
     elif _is_unread(variable) and _without_prefix(variable) != "ZOOKEEPER_CONNECT":  # it has a warning of its own
         is_for_broker = variable.startswith(BITNAMI_PREFIX) or re.search(_SECURITY_WORDS, variable)
         name, advice = _dotted(variable), _advice(variable)
-        # KAFKA_LOG_SEGMENT_SIZE is too far from any setting for a suggestion, but was surely meant as one.
+        # KAFKA_TOPIC_RETENTION_HOURS is too far from any setting for a suggestion, but was surely meant as one.
         if is_for_broker or ("." in name and (advice or similar_setting(name, _EVIDENT_SIMILARITY))):
             yield advice or f"{variable} {_NO_SETTING}"
 

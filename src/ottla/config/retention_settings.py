@@ -18,6 +18,7 @@ from ottla.config.values import Value
 
 _SHORTER: Final = "# shorter: "
 """Begins a line with a setting that keeps less than its default. Losing it is harmless, so no start needs it."""
+_BUCKET_DELAY: Final = "ottla.cluster.delete.delay.ms"
 _RETENTION_SETTINGS: Final = (
     {"log.retention.ms": 1, "log.retention.minutes": 60_000, "log.retention.hours": 3_600_000},
     {"log.cleanup.policy": 1},
@@ -25,6 +26,7 @@ _RETENTION_SETTINGS: Final = (
     {"log.cleaner.delete.retention.ms": 1},
     {"log.cleaner.min.compaction.lag.ms": 1},
     {"offsets.retention.minutes": 1},
+    {_BUCKET_DELAY: 1},
 )
 """Each with its synonyms in order of precedence, and their units. The last one has the default."""
 
@@ -32,7 +34,7 @@ _RETENTION_SETTINGS: Final = (
 def format_retention(config: BrokerConfig) -> str:
     """Return a `name=value` line for each setting that keeps more data than its default, and a comment if less."""
     lines = []
-    for synonyms in _RETENTION_SETTINGS:
+    for synonyms in _applicable(config):
         name = _find_explicit(config, synonyms)
         if name is None:
             continue
@@ -71,7 +73,7 @@ def describe_vanished_retention(stored: str, config: BrokerConfig) -> str | None
     vanished = [
         line
         for line in required_settings(stored)
-        for synonyms in _RETENTION_SETTINGS
+        for synonyms in _applicable(config)
         if line.partition("=")[0] in synonyms and _find_explicit(config, synonyms) is None
     ]
     if not vanished:
@@ -80,6 +82,11 @@ def describe_vanished_retention(stored: str, config: BrokerConfig) -> str | None
         "the last broker of this data had retention settings that this one lacks, and the defaults would delete "
         f"records; start with that broker's properties file, or with -o {' -o '.join(vanished)} (any value is accepted)"
     )
+
+
+def _applicable(config: BrokerConfig) -> list[dict[str, int]]:
+    has_bucket = config.is_clustered and config.text("ottla.cluster.store") != "database"
+    return [synonyms for synonyms in _RETENTION_SETTINGS if has_bucket or _BUCKET_DELAY not in synonyms]
 
 
 def _find_explicit(config: BrokerConfig, synonyms: Iterable[str]) -> str | None:

@@ -105,7 +105,8 @@ ADVICE: Final[Mapping[str, Advice]] = {
     # Only in a cluster
     ProblemKind.ACCESS: Advice("The brokers authorize differently", "Give all brokers the same security settings."),
     ProblemKind.ADDRESS: Advice(
-        "Brokers advertise the same address", "Give each broker its own `advertised.listeners`, and restart it."
+        "A broker advertises a wrong address",
+        "Correct `advertised.listeners` on each such broker, and restart it.",
     ),
     ProblemKind.CACHE: Advice("The cache disk fails", "Check the broker's disk and its free space."),
     ProblemKind.CLOCK: Advice("A clock is wrong", "Synchronize the clocks of the broker and the database."),

@@ -5,14 +5,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.image import ListenerImage
 from ottla.clock import Clock
 from ottla.cluster.control.plane import ControlPlane
 from ottla.cluster.data.cache_directory import CacheDirectory
-from ottla.cluster.data.collector import DELETE_DELAY
 from ottla.cluster.data.log import ClusterLog, ClusterStateStore
 from ottla.cluster.database.failover import naming_missing_standby
 from ottla.cluster.database.schema import IMPORTING
@@ -30,9 +29,6 @@ from ottla.records.compression import Codec
 if TYPE_CHECKING:
     from ottla.broker.adapters.jafka_topics import ByteLogs
     from ottla.storage.remote import CapUsage
-
-SHORT_DELAY_MS: Final = 86_400_000
-"""With a shorter delete delay, even the latest of daily backups can lack objects."""
 
 _log = logging.getLogger(__name__)
 
@@ -83,8 +79,6 @@ class ClusterEngine:
             self._cleanup.push_async_callback(self.control.close)
             async with naming_missing_standby(services.database), ending_stalled_sessions(services.database):
                 await self.control.open()
-        if not services.store.is_in_database:
-            _log_backup_limit(config.integer(DELETE_DELAY))
         offsets_codec = Codec.of(config.integer("offsets.topic.compression.codec"))
         return EngineParts(
             log=self.log,
@@ -136,15 +130,6 @@ class ClusterEngine:
 
     async def close(self) -> None:
         await self._cleanup.aclose()
-
-
-def _log_backup_limit(delay_ms: int) -> None:
-    _log.log(
-        logging.WARNING if delay_ms < SHORT_DELAY_MS else logging.INFO,
-        "a database backup that is older than %s (%s minutes) can lack objects; raise the delay to the age of your "
-        "oldest backup, or use ottla.cluster.store=database",
-        *(DELETE_DELAY, f"{delay_ms // 60_000:,}"),
-    )
 
 
 @contextmanager

@@ -11,13 +11,15 @@ from ottla.clock import SystemClock
 from ottla.cluster.tools.import_source import ImportSource
 from ottla.config.broker_config import BrokerConfig
 from ottla.engines.local import LocalEngine
+from ottla.storage.backup.state import read_retention
 
 
 class _SourceEngine(LocalEngine):
     def source(self) -> ImportSource:
         metadata = self._metadata
+        retention = read_retention(self._filesystem, self._metadata_log.directory.path)
         return ImportSource(
-            metadata.state, self._metadata_log.next_offset, metadata.settings, self._log, self._filesystem
+            metadata.state, self._metadata_log.next_offset, metadata.settings, self._log, self._filesystem, retention
         )
 
 

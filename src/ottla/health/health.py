@@ -138,8 +138,9 @@ class ProblemKind(StrEnum):
     ACCESS = "access"
     """Warning in a cluster: the broker's authorization settings differ from another broker's. Ends when they agree."""
     ADDRESS = "address"
-    """Warning in a cluster: several live brokers advertise the same address, so clients cannot reach the partitions of
-    some of them. Ends when you restart them with [addresses of their own](../cluster/README.md#set-up-with-tls)."""
+    """Warning in a cluster: several live brokers advertise the same address, or one advertises a port of its machine at
+    which nothing listens, so clients cannot reach some partitions. Ends when you restart them with
+    [the right addresses](../cluster/README.md#set-up-with-tls)."""
     CACHE = "cache"
     """Outage in a cluster: the cache disk keeps failing."""
     CLOCK = "clock"

@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-import logging
 import socket
 import threading
 from contextlib import closing
@@ -222,18 +221,6 @@ async def join_a_group_in_each_shard(node):
 
 async def newest_epoch(nodes):
     return int(await nodes.sql("select max(leader_epoch) from ottla.partition"))
-
-
-@pytest.mark.parametrize(
-    ("settings", "is_warned"),
-    [({}, True), ({"ottla.cluster.delete.delay.ms": "86400000"}, False), ({"ottla.cluster.store": "database"}, False)],
-)
-@clustered
-async def test_a_short_delete_delay_draws_a_warning(nodes, seaweedfs, caplog, settings, is_warned):
-    await nodes.start(1, settings)
-    warnings = "".join(text for _, level, text in caplog.record_tuples if level == logging.WARNING)
-    assert ("older than ottla.cluster.delete.delay.ms (15 minutes)" in warnings) is is_warned
-    assert ("backup" in warnings) is is_warned
 
 
 async def restore_after_a_crash(nodes):

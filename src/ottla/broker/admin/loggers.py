@@ -50,6 +50,7 @@ MODULES: Final = (
     "ottla.broker.unread.backlogs",
     "ottla.broker.unread.losses",
     "ottla.broker.unread.searches",
+    "ottla.cluster.control.advertised_ports",
     "ottla.cluster.control.leadership",
     "ottla.cluster.control.leases",
     "ottla.cluster.control.monitor",

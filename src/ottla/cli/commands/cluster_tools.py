@@ -38,8 +38,8 @@ _SOURCE_SETTINGS: Final = ("metadata.log.dir", "num.recovery.threads.per.data.di
 async def health(settings: Mapping[str, str], as_json: bool) -> int:
     """Show the state of an Ottla cluster and its brokers.
 
-    Waits for each broker's next report. Exits with 1 if a partition has no live leader, if two brokers advertise the
-    same address, or if a broker reports a problem or does not report.
+    Waits for each broker's next report. Exits with 1 if a partition has no live leader, if a broker advertises a wrong
+    port or another broker's address, or if a broker reports a problem or does not report.
     """
     from ottla.cluster.tools.health import read_health
 
@@ -143,7 +143,7 @@ async def export(settings: Mapping[str, str], directory: str, node_id: int, as_j
 
     async with existing_cluster(settings) as services:
         with transfer_progress() as start_progress:
-            result = await export_cluster(services, directory, node_id, start_progress)
+            result = await export_cluster(services, directory, node_id, start_progress, settings=settings)
     return _report("exported", result, as_json=as_json)
 
 

@@ -324,11 +324,12 @@ class Monitor:
     def _problems_to_report(self) -> list[str]:
         """A failed probe of the database comes first, because it is the likely cause of the others."""
         # The failure of an earlier report is left out, because it is over once this one arrives.
-        problems = [one for one in self._health.problems() if (one.kind, one.subject) != _NO_REPORT]
+        # `ottla cluster health` finds shared addresses by itself.
+        left_out = (_NO_REPORT, (ProblemKind.ADDRESS, "cluster"))
+        problems = [one for one in self._health.problems() if (one.kind, one.subject) not in left_out]
         causes = [one.message for one in problems if (one.kind, one.subject) == _PROBLEMS[Check.DATABASE_PROBE]]
         outages = [message for message in self._health.outages() if message not in causes]
-        # `ottla cluster health` finds shared addresses by itself.
-        reported_separately = (ProblemKind.CLOCK, ProblemKind.ADDRESS, *_ADVISORY_KINDS)
+        reported_separately = (ProblemKind.CLOCK, *_ADVISORY_KINDS)
         warnings = [one.message for one in problems if not one.is_outage and one.kind not in reported_separately]
         return causes + outages + warnings[:MAX_LISTED]
 

@@ -29,9 +29,11 @@ from ottla.broker.metadata.state import TopicChanges
 from ottla.broker.runtime.lease import Lease
 from ottla.cluster.control.access_settings import check_enforces_acls, check_matches_peers
 from ottla.cluster.control.addresses import describe_shared_addresses
+from ottla.cluster.control.advertised_ports import watch_advertised_ports
 from ottla.cluster.control.cap_policy import reported_policy
 from ottla.cluster.control.controller import SharedController
 from ottla.cluster.control.halt import check_active, halt
+from ottla.cluster.control.last_retention import check_last_retention, store_last_retention
 from ottla.cluster.control.leadership import ClusterLeadership
 from ottla.cluster.control.leases import LeaseKeeper, read_beat
 from ottla.cluster.control.membership import ClusterMembership
@@ -48,6 +50,8 @@ from ottla.cluster.leased_log import LeasedLog
 from ottla.cluster.services import Services
 from ottla.cluster.store_owner import rule_out_stale_promotion
 from ottla.config.broker_config import BrokerConfig
+from ottla.config.listeners import Listener
+from ottla.config.retention_settings import format_retention
 from ottla.config.size_cap import CLUSTER_CAP
 from ottla.engine import Offload
 from ottla.errors import DuplicateBrokerRegistration
@@ -86,6 +90,7 @@ class ControlPlane:
         self._services = services
         self._limits = services.database.limits
         self._log = log
+        self._health = health
         self._identity = BrokerIdentity(services.cluster_id, config.node_id, NO_DIRECTORY, b"", (), config.rack)
         self._lease = Lease()
         polling = services.database.session()
@@ -172,6 +177,7 @@ class ControlPlane:
         await self.metadata.load()
         check_search_path(self._services, self._view)
         async with self._session.use() as connection:
+            await check_last_retention(connection, self.metadata.settings.values)
             for warning in await describe_publications(connection):
                 _log.warning("%s", warning)
 
@@ -190,6 +196,8 @@ class ControlPlane:
         if self.failure.done():
             raise ClusterError(self.failure.result())
         self._joining.result()
+        async with self._session.use() as connection:
+            await store_last_retention(connection, format_retention(self._config))
         await self._monitor.report()
         self._tasks.spawn(self._watch_for_successor())
         self._tasks.spawn(self._monitor.run_database_probes())
@@ -198,6 +206,10 @@ class ControlPlane:
         self._tasks.spawn(self._monitor.run_cache_probes())
         self._tasks.spawn(self._monitor.run_peer_probes())
         self._tasks.spawn(self._monitor.run_reports())
+
+    def watch_addresses(self, bound: Sequence[Listener]) -> None:
+        """Call this once the listeners accept connections, with their actual ports."""
+        self._tasks.spawn(watch_advertised_ports(bound, self._identity.listeners, self._health))
 
     async def hand_over(self) -> None:
         """Pass all partitions to other brokers, while clients are still connected and can be redirected."""

@@ -133,9 +133,9 @@ class Loader:
             if manifest is None or manifest.lease != self._writer.lease:
                 if load.is_pending:
                     self.cancel(load.partition, NotLeaderOrFollower())
-            elif load.is_internal and (manifest.tail or manifest.segments):
+            elif load.is_internal and (manifest.tail or manifest.segments or manifest.damaged_rows):
                 internal[load] = manifest
-            elif manifest.tail:
+            elif manifest.tail or manifest.damaged_rows:
                 others[load] = manifest
             else:
                 self._finish(load, self._open(load, manifest))

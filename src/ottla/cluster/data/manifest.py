@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Mapping
+from collections import defaultdict
+from collections.abc import Collection, Container, Iterable, Mapping
 from typing import NamedTuple
 from uuid import UUID
 
+from ottla.cluster.data.damaged_rows import LOST_CHECKSUM, describe_damage, read_remains
 from ottla.cluster.data.history import RESIDENT_ROWS
 from ottla.cluster.data.segments import COLUMNS
-from ottla.cluster.data.wal import PAGE_ROWS, PartitionKey, Run, decode_directory
+from ottla.cluster.data.wal import PAGE_ROWS, RUN_BYTES, PartitionKey, Run, decode_directory
 from ottla.cluster.database.sessions import Connection
 from ottla.cluster.errors import CorruptData
 from ottla.storage.remote import SealedSegment
@@ -43,6 +45,8 @@ class Manifest(NamedTuple):
     checkpoint: bytes | None
     segments: list[SealedSegment]
     tail: list[StoredRun]
+    damaged_rows: list[WalRow]
+    """The rows that may hold further records of this partition, although no readable entry says so."""
     history_end: int = 0
 
     @property
@@ -51,8 +55,12 @@ class Manifest(NamedTuple):
 
     def check(self) -> None:
         """Raise `CorruptData` unless the tail continues the sealed segments without a gap."""
+        if self.damaged_rows:
+            raise CorruptData(describe_damage(self.damaged_rows[0].lease, self.damaged_rows[0].seq))
         offset, segment_base, position = self.sealed_end, self.sealed_end, 0
         for run, row, _ in self.tail:
+            if run.checksum == LOST_CHECKSUM:
+                raise CorruptData(describe_damage(row.lease, row.seq))
             continues = (run.segment_base, run.position) in ((segment_base, position), (offset, 0))
             if run.base_offset != offset or not continues:
                 raise CorruptData(
@@ -77,18 +85,19 @@ async def read_manifests(
     wanted = "join unnest($1::bytea[], $2::integer[]) as wanted (topic_id, number) using (topic_id, number)"
     columns = [key[0] for key in keys], [key[1] for key in keys]
     manifests: dict[PartitionKey, Manifest] = {}
-    leases: set[UUID] = set()
+    keys_by_lease: defaultdict[UUID, list[PartitionKey]] = defaultdict(list)
     for topic_id, number, tail_leases, *fields in await connection.fetch(
         f"""select topic_id, number, tail_leases, lease, log_start, sealed_end, cleaned_to, delete_horizon, checkpoint
             from partition {wanted}""",
         *columns,
     ):
-        manifests[topic_id, number] = Manifest._make([(topic_id, number), *fields, [], [], 0])
-        leases.update(tail_leases)
+        manifests[topic_id, number] = Manifest._make([(topic_id, number), *fields, [], [], [], 0])
+        for lease in tail_leases:
+            keys_by_lease[lease].append((topic_id, number))
     await _read_segments(connection, manifests, paged)
-    for lease in leases:
+    for lease, led_keys in keys_by_lease.items():
         if lease != unused_lease:
-            await _read_tails(connection, lease, manifests)
+            await _read_tails(connection, lease, manifests, led_keys)
     for manifest in manifests.values():
         manifest.tail.sort(key=lambda stored: stored.run.base_offset)
     return manifests
@@ -111,11 +120,21 @@ async def _read_segments(
             manifests[key] = manifest._replace(history_end=manifest.segments.pop(0).end_offset)
 
 
-async def _read_tails(connection: Connection, lease: UUID, manifests: Mapping[PartitionKey, Manifest]) -> None:
+async def _read_tails(
+    connection: Connection, lease: UUID, manifests: Mapping[PartitionKey, Manifest], led_keys: Collection[PartitionKey]
+) -> None:
     query = "select seq, object_key, length(inline_bytes), directory from wal where lease = $1"
     async for seq, object_key, inline_size, directory in connection.cursor(query, lease, prefetch=PAGE_ROWS):
         row, position = WalRow(lease, seq, object_key, inline_size), 0
-        for run in decode_directory(directory):
+        runs: Iterable[Run]
+        if len(directory) % RUN_BYTES:
+            remains = read_remains(directory, inline_size)
+            runs = filter(None, [*remains.intact_runs, remains.cut_run])
+            for key in filter(remains.may_hide_records_of, led_keys):
+                manifests[key].damaged_rows.append(row)
+        else:
+            runs = decode_directory(directory)
+        for run in runs:
             manifest = manifests.get(run.key)
             if manifest is not None and run.end_offset > manifest.sealed_end:
                 manifest.tail.append(StoredRun(run, row, position))

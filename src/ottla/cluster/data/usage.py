@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Final, NamedTuple
 
-from ottla.cluster.data.wal import RUN_BYTES, PartitionKey
+from ottla.cluster.data.wal import IS_DAMAGED, RUN_BYTES, PartitionKey
 from ottla.cluster.database.sessions import Connection
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.storage.remote import SegmentInfo
@@ -26,7 +26,8 @@ def _field(position: int, size_bytes: int) -> str:
 # Concatenation and `offset 0` make the server load each directory once, and not once for each of its runs.
 _RUNS: Final = f"""select substr(run, 1, 16) as topic_id, {_field(16, 4)} as number, {_field(20, 8)} as segment_base,
         {_field(32, 4)} as size_bytes, {_field(44, 8)} as end_offset, {_field(52, 8)} as appended_ms, is_inline
-    from (select directory || '', object_key is null from wal offset 0) as loaded (runs, is_inline),
+    from (select directory || '', object_key is null from wal where not {IS_DAMAGED} offset 0)
+             as loaded (runs, is_inline),
          generate_series(1, length(runs), {RUN_BYTES}) as start, substr(runs, start, {RUN_BYTES}) as run"""
 _WAL: Final = f"""select topic_id, number, segment_base, max(end_offset), sum(size_bytes), max(appended_ms),
         coalesce(sum(size_bytes) filter (where is_inline), 0),

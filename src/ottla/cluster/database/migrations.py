@@ -104,6 +104,8 @@ MIGRATIONS: Final[dict[str, str]] = {
         create trigger stay_empty before insert on reserve for each row execute function end_reserve();
         create trigger end_with_space after update on reserve_state for each row execute function end_reserve()
     """,
+    # See `control/last_retention.py`.
+    "last-retention": "alter table cluster add column retention text not null default ''",
 }
 """The statements of each migration by name, in order. The table `migration` lists those that were applied."""
 

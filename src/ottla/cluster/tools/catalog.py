@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.metadata.state import MetadataState
 from ottla.cluster.control.metadata_log import load_state
+from ottla.cluster.data.damaged_rows import find_damaged_rows
 from ottla.cluster.data.manifest import Manifest, read_manifests
 from ottla.cluster.data.wal import PartitionKey
 from ottla.cluster.database.schema import IMPORTING
@@ -29,6 +30,8 @@ class Catalog(NamedTuple):
     metadata: MetadataState
     metadata_end: int
     manifests: dict[PartitionKey, Manifest]
+    damaged_rows: list[str]
+    """A description of each WAL row whose directory has an invalid length."""
 
 
 async def read_catalog(services: Services, session: DatabaseSession) -> Catalog:
@@ -40,7 +43,9 @@ async def read_catalog(services: Services, session: DatabaseSession) -> Catalog:
         metadata_end = await connection.fetchval("select metadata_end from cluster")
         metadata = await load_state(connection, services.cluster_id)
         keys = await connection.fetch("select topic_id, number from partition")
-        return Catalog(metadata, metadata_end, await read_manifests(connection, keys))
+        return Catalog(
+            metadata, metadata_end, await read_manifests(connection, keys), await find_damaged_rows(connection)
+        )
 
 
 def named_partitions(view: MetadataView) -> Iterator[tuple[PartitionKey, TopicPartition]]:

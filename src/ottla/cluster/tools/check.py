@@ -43,6 +43,10 @@ class Inspection(NamedTuple):
     problems: list[tuple[PartitionKey, str]]
     corrupt_segments: set[str]
 
+    @property
+    def is_intact(self) -> bool:
+        return not self.problems and not self.catalog.damaged_rows
+
 
 async def check_cluster(services: Services, start_progress: StartProgress, *, is_deep: bool) -> ClusterCheckResult:
     """Check that all logs are continuous and their objects exist. With `is_deep`, also verify all checksums.
@@ -52,6 +56,8 @@ async def check_cluster(services: Services, start_progress: StartProgress, *, is
     session = services.database.session()
     found = await inspect_cluster(services, session, start_progress, reads_wal=is_deep, reads_segments=is_deep)
     findings = name_findings(found.catalog, found.problems)
+    named = {finding.problem for finding in findings}
+    findings += [ClusterFinding("no partition", row) for row in found.catalog.damaged_rows if row not in named]
     return ClusterCheckResult(
         len(found.catalog.manifests), len(found.object_sizes), found.unreferenced_objects, findings
     )

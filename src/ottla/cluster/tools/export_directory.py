@@ -11,7 +11,7 @@ from ottla.broker.metadata import control
 from ottla.broker.metadata.quorum import QuorumListener, Voter
 from ottla.cluster.errors import ClusterError
 from ottla.cluster.tools.catalog import Catalog, named_partitions
-from ottla.cluster.tools.migration import relocated_snapshot
+from ottla.cluster.tools.migration import moved_retention, relocated_snapshot
 from ottla.records.control import ControlType
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.logdir.directory import (
@@ -21,7 +21,7 @@ from ottla.storage.logdir.directory import (
     MetaProperties,
     is_system_name,
 )
-from ottla.storage.remote import ControlBodies, ExportedMetadata, finish_exported_directory
+from ottla.storage.remote import RETENTION_FILE, ControlBodies, ExportedMetadata, finish_exported_directory
 from ottla.system.random_ids import random_uuid
 
 
@@ -54,8 +54,9 @@ def exporting_to(path: str, origin: str) -> Iterator[None]:
         lock.release()
 
 
-def write_broker_files(path: str, catalog: Catalog, node_id: int, now_ms: int) -> None:
+def write_broker_files(path: str, catalog: Catalog, node_id: int, now_ms: int, retention: str) -> None:
     """Write all but the partitions' files, as a cleanly stopped broker leaves them. Raises `OSError`."""
+    LocalFileSystem().replace(f"{path}/{RETENTION_FILE}", moved_retention(retention, catalog.metadata).encode())
     directory_id = random_uuid()
     bodies = ControlBodies(
         control.leader_change_body(node_id), control.snapshot_header_body, control.snapshot_footer_body()

@@ -6,10 +6,12 @@ The cluster is not locked, so an abandoned export leaves it usable; see `stopped
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 from contextlib import closing
 
 from ottla.broker.runtime.loop import LoopOffload
 from ottla.clock import SystemClock
+from ottla.cluster.control.last_retention import read_last_retention
 from ottla.cluster.data.manifest import Manifest
 from ottla.cluster.data.restore import download_tails, open_log
 from ottla.cluster.data.segments import download_segment, matches_files
@@ -24,6 +26,7 @@ from ottla.cluster.tools.export_directory import exporting_to, write_broker_file
 from ottla.cluster.tools.migration import Migrated
 from ottla.cluster.tools.stopped import fence_stopped_brokers
 from ottla.config.log_config import LogConfig
+from ottla.config.retention_settings import extend_retention
 from ottla.engine import Offload
 from ottla.model import TopicPartition
 from ottla.storage.byte_progress import StartProgress
@@ -31,8 +34,12 @@ from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.remote import SealedSegment, cache_context, finish_exported_log, segment_stem
 
 
-async def export_cluster(services: Services, path: str, node_id: int, start_progress: StartProgress) -> Migrated:
+async def export_cluster(
+    services: Services, path: str, node_id: int, start_progress: StartProgress, *, settings: Mapping[str, str]
+) -> Migrated:
     """Export into a new directory, or continue an interrupted export.
+
+    `settings` are those of a broker. They tell the retention even if no broker has recorded it in the database.
 
     Raises:
         ClusterError: A broker is running, the directory has other content, data is corrupt, or a service failed.
@@ -48,7 +55,9 @@ async def export_cluster(services: Services, path: str, node_id: int, start_prog
     with exporting_to(path, f"{services.store_id} {version}\n"):
         download = _ExportDownload(services, catalog, path, start_progress)
         await download.run(session)
-        write_broker_files(path, catalog, node_id, SystemClock().wall_ms())
+        async with session.use() as connection:
+            retention = extend_retention(await read_last_retention(connection), [settings])
+        write_broker_files(path, catalog, node_id, SystemClock().wall_ms(), retention)
         async with session.use() as connection:
             if await connection.fetchval("select metadata_end from cluster") != version:
                 raise ClusterError(f"a broker started during the export; stop it, remove {path} and export again")

@@ -16,6 +16,7 @@ from ottla.cluster.control.halt import check_active
 from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.control.metadata_log import load_state
 from ottla.cluster.control.reports import Report, read_reports, wait_for_new_reports
+from ottla.cluster.data.damaged_rows import find_damaged_rows
 from ottla.cluster.data.usage import read_usage
 from ottla.cluster.database.connector import UNAVAILABLE_FUNCTION
 from ottla.cluster.database.failover import explain_silent_leases, find_missing_standby
@@ -83,6 +84,7 @@ async def read_health(services: Services) -> ClusterHealth:
         # A report can expire during a slow commit, or while the command waits for another broker.
         reporting = [node_id for node_id in found if found[node_id] is Finding.REPORTS]
         reports = await read_reports(connection, even_if_expired=reporting)
+        damaged_rows = await find_damaged_rows(connection)
         totals = await connection.fetchrow(_TOTALS)
         warnings = await describe_publications(connection)
         warnings += await _describe_old_snapshot(connection, OLD_LEASE_VERSIONS * max(len(live), 1))
@@ -99,6 +101,7 @@ async def read_health(services: Services) -> ClusterHealth:
     ]
     if problems and services.state == ACTIVE:
         problems = await explain_silent_leases(services.database, session, problems)
+    problems += [f"{row}; `ottla cluster check` names its partitions" for row in damaged_rows]
     problems += describe_shared_addresses(one for one in metadata.brokers() if one.node_id in found)
     problems += [f"broker {node_id}: {problem}" for node_id, report in reports.items() for problem in report.problems]
     if (claim := await read_claim(services)) is not None and not await is_known(session, claim):

@@ -21,6 +21,8 @@ class ImportSource(NamedTuple):
     settings: CurrentConfig
     logs: LogManager
     filesystem: FileSystem
+    retention: str
+    """The record of the last run's retention settings. Kafka leaves none."""
 
     def open_logs(self, *, converts_jafka: bool) -> dict[TopicPartition, SourceLog]:
         """Raises `ClusterError` or `KafkaStorageError` unless every partition can be imported."""

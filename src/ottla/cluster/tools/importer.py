@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager, closing
 from uuid import uuid4
 
 from ottla.broker.metadata.quorum import NO_DIRECTORY
+from ottla.cluster.control.last_retention import store_last_retention
 from ottla.cluster.control.metadata_log import write_snapshot
 from ottla.cluster.data.segments import COLUMNS, delete_segments, insert_segment, matches_files, upload_segment
 from ottla.cluster.data.tasks import for_each
@@ -23,7 +24,7 @@ from ottla.cluster.errors import ClusterError
 from ottla.cluster.services import Services, open_services
 from ottla.cluster.tools.catalog import CONCURRENT_TRANSFERS, SCAN_SECONDS, named_partitions
 from ottla.cluster.tools.import_source import ImportSource
-from ottla.cluster.tools.migration import Migrated, relocated_snapshot
+from ottla.cluster.tools.migration import Migrated, moved_retention, relocated_snapshot
 from ottla.storage.byte_progress import Advance, StartProgress
 from ottla.storage.remote import SealedSegment, SourceLog, SourceSegment
 
@@ -116,6 +117,7 @@ class _Import:
                    values ($1, $2, $3, $4, $5, $6)""",
                 rows,
             )
+            await store_last_retention(connection, moved_retention(source.retention, source.metadata))
             await write_snapshot(connection, source.metadata_end, values)
             await connection.execute("update lease set fenced = true")
             await connection.execute("update cluster set state = $1, metadata_end = $2", ACTIVE, source.metadata_end)

@@ -16,6 +16,7 @@ from ottla.broker.metadata.records import (
 )
 from ottla.broker.metadata.state import MetadataState
 from ottla.config.resource_type import ResourceType
+from ottla.config.retention_settings import extend_retention
 from ottla.config.topic_settings import FORMAT, JAFKA_FORMAT
 
 
@@ -26,6 +27,15 @@ class Migrated(NamedTuple):
     partitions: int
     total_bytes: int
     reused_bytes: int
+
+
+def moved_retention(stored: str, state: MetadataState) -> str:
+    """Return the record of retention settings for the new brokers.
+
+    They have other node ids, so the dynamic settings of single brokers do not move with the data either.
+    """
+    node_ids = {state.node_id, *(broker.node_id for broker in state.brokers())}
+    return extend_retention(stored, (state.configs(ResourceType.BROKER, str(one)) for one in sorted(node_ids)))
 
 
 def relocated_snapshot(state: MetadataState, node_id: int, directory_id: bytes, *, is_leader: bool) -> Iterator[bytes]:

@@ -56,7 +56,8 @@ async def accept_loss(
     if claim is not None and not is_owner:
         await _rule_out_other_brokers(services, session, claim)
     losses, held_objects = [], 0
-    if not is_owner or services.state == HALTED or (await inspect()).problems:  # a healthy cluster keeps its brokers
+    # A healthy cluster keeps its brokers.
+    if not is_owner or services.state == HALTED or not (await inspect()).is_intact:
         await halt(session)
         if not is_owner:
             await reprieve_inherited_objects(session)

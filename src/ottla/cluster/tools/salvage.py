@@ -5,9 +5,10 @@ from __future__ import annotations
 import itertools
 from collections.abc import AsyncIterator, Callable
 from typing import Final, NamedTuple
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 from ottla.clock import SystemClock
+from ottla.cluster.data.damaged_rows import cut_damaged_rows
 from ottla.cluster.data.manifest import Manifest, StoredRun
 from ottla.cluster.data.orphans import REPRIEVE
 from ottla.cluster.data.segments import delete_segments, insert_segment, upload_segment
@@ -47,11 +48,18 @@ async def salvage_cluster(services: Services, session: DatabaseSession, inspecti
         except CorruptStoredLog as error:
             raise CorruptData(f"{name} cannot be salvaged: {error}") from None
         async with session.transaction(SCAN_SECONDS) as connection:
-            if not await connection.fetchval("select not fenced from lease where id = $1 for update", lease):
-                raise ClusterError("another accept-loss has replaced this one")
+            await _hold_lease(connection, lease)
             await salvage.commit(connection)
         for offsets, effect in salvage.losses:
             yield Loss(str(name), offsets[0], offsets[-1], effect)
+    async with session.transaction(SCAN_SECONDS) as connection:
+        await _hold_lease(connection, lease)
+        await cut_damaged_rows(connection)
+
+
+async def _hold_lease(connection: Connection, lease: UUID) -> None:
+    if not await connection.fetchval("select not fenced from lease where id = $1 for update", lease):
+        raise ClusterError("another accept-loss has replaced this one")
 
 
 class _Salvage:
@@ -126,6 +134,9 @@ class _Salvage:
         for offsets in itertools.starmap(range, itertools.pairwise(sorted(bounds))):
             data = b"".join([await self._read_run(one) for one in manifest.tail if one.run.base_offset in offsets])
             self._added.append(await self._upload(tail.salvage(data, offsets), now_ms))
+        for row in manifest.damaged_rows:
+            effect = f"and any later ones may be lost with WAL row {row.seq} of lease {row.lease}"
+            self.losses.append((range(end, end + 1), effect))
         if markers := range(end, end + len(tail.aborts.undecided)):
             self._added.append(await self._upload(tail.salvage(b"", markers), now_ms))
         for offset, (producer, first_offset) in tail.aborts.aborted.items():

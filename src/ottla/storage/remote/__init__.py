@@ -10,6 +10,7 @@ The engine moves bytes; this package knows how they become a log:
 `PartitionLog`, `Segment` and `LogContext` are exported as the types of handles. Only storage constructs them.
 """
 
+from ottla.storage.backup.state import RETENTION_FILE
 from ottla.storage.cleanup.blocked_topics import BlockedTopics
 from ottla.storage.cleanup.cap_rules import (
     NOTHING_TO_DO,
@@ -41,6 +42,7 @@ from ottla.storage.worker import Worker
 
 __all__ = [
     "NOTHING_TO_DO",
+    "RETENTION_FILE",
     "BlockedTopics",
     "CapUsage",
     "Choice",

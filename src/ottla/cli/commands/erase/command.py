@@ -152,7 +152,8 @@ def _remaining_copies(erasure: Erasure) -> list[str]:
         copies.append("records before a partition's beginning offset, until their segment is deleted")
     if erasure.is_ottla:
         copies.append("a single broker's journal, until a clean stop, and the files that recovery or repair set aside")
-        copies.append("a cluster's database and object store, until they have freed the space")
+        copies.append("a cluster's database, until it has reused the space")
+        copies.append("a cluster's bucket, for ottla.cluster.delete.delay.ms (two days by default) and some hours more")
     if erasure.source is not None:
         copies.append(f"the source, {erasure.source}: run this command there too")
     copies.append("standbys and other mirrors: run this command on each")
