@@ -22,7 +22,7 @@ def create_app(bootstrap: str = "localhost:9092", registry_url: str = "http://lo
 
     @app.post("/orders", status_code=202)
     async def place(order: Order) -> dict[str, int]:
-        stored = await producer.send_and_wait("orders", order, key=order.customer)
+        stored = await producer.send("orders", order, key=order.customer)
         return {"offset": stored.offset}
 
     return app

@@ -45,7 +45,7 @@ def test_a_bad_order_does_not_hold_up_the_next(
 def test_old_and_new_orders_are_shipped(ottla_broker: EmbeddedBroker, capsys: pytest.CaptureFixture[str]) -> None:
     serializer = RegistrySerializer(RegistryClient(ottla_broker.registry_url), FirstOrder)
     with sync.Producer(ottla_broker.address, value_serializer=serializer) as producer:
-        producer.send_and_wait("orders", FirstOrder(customer="ann", item="coffee", price=Decimal(2)), key="ann")
+        producer.send("orders", FirstOrder(customer="ann", item="coffee", price=Decimal(2)), key="ann")
     place(ottla_broker, "tea")
     ship_all(ottla_broker)
     assert capsys.readouterr().out.splitlines() == [

@@ -22,7 +22,7 @@ async def ship(record: ConsumerRecord[bytes, Order]) -> None:
 
 def create_consumer(bootstrap: str, registry_url: str) -> Consumer[bytes, Order]:
     deserializer = RegistryDeserializer(RegistryClient(registry_url), into=Order)
-    return Consumer(bootstrap, group="shipping", auto_offset_reset="earliest", value_deserializer=deserializer)
+    return Consumer(bootstrap, group="shipping", value_deserializer=deserializer)
 
 
 async def work(consumer: Consumer[bytes, Order], *, until_end: bool = False) -> None:
