@@ -36,7 +36,7 @@ from ottla.system.timeouts import timeout_after
 GRACE_SECONDS: Final = 1.0
 """How long a call may outlast `api_timeout_ms`. Retries that get responses then end first, with a precise error."""
 CLEANUP_SECONDS: Final = 10.0
-"""How long a flush or abort that makes no progress may delay an exception or the exit of the process."""
+"""How long an abort that makes no progress may delay an exception, or such a flush the exit of the process."""
 SHORT_BACKOFF_MS: Final = 2
 """The first retry delay for conditions that normally pass within milliseconds, such as a topic being created."""
 STEPS: Final = 5

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from types import MappingProxyType, TracebackType
@@ -49,7 +49,7 @@ from ottla.client.runtime.logs import client_logger, records_text
 from ottla.client.runtime.type_variables import SentKeyT, SentValueT
 from ottla.client.serializers import AnySerializer
 from ottla.clock import Clock, SystemClock
-from ottla.errors import KafkaError, RequestTimedOut, RetriableError
+from ottla.errors import KafkaError, RequestTimedOut
 from ottla.model import TopicPartition
 from ottla.records.compression import Codec, deflate
 from ottla.system.timeouts import timeout_after, timeout_at
@@ -124,6 +124,9 @@ class ProducerSettings:
 @checked_arguments
 class Producer(Generic[SentKeyT, SentValueT]):
     """Sends records to any Kafka-compatible cluster. Tasks on one event loop may share it.
+
+    Leaving an `async with` block calls `close`, also after an exception or a cancellation. In an outage that can take
+    `delivery_timeout_ms`; a further cancellation ends the wait.
 
     Type checkers infer the types of keys and values from the serializers, as in `Producer[str, Order]`.
 
@@ -287,35 +290,13 @@ class Producer(Generic[SentKeyT, SentValueT]):
             await self.close()
             return
         failed_before = self.failed_count
-        if self._stops_at_once(error):
-            await self.abandon()
-        else:
+        try:
             with self._wait_notice.in_cleanup(error):
-                await self._within_cleanup_time(self.close())
+                await self.close()
+        except KafkaError as failure:  # it must not replace the exception that has ended the block
+            _log.warning("not all records were delivered: %s", failure)
         if self.failed_count > failed_before:
             add_note(error, f"the producer closed with {self.failed_count - failed_before} undelivered records")
-
-    def _stops_at_once(self, error: BaseException) -> bool:
-        """Return whether `error` ends a `with` block without a flush.
-
-        After a cancellation or Ctrl-C the caller wants to stop now. A retriable error shows that the caller has already
-        waited for the cluster in vain.
-        """
-        return isinstance(error, asyncio.CancelledError | KeyboardInterrupt | RetriableError)
-
-    async def _within_cleanup_time(self, flushing: Awaitable[None]) -> bool:
-        """Await a flush for as long as it makes progress, and return False if it timed out.
-
-        A delivery error is logged, because no caller could handle it.
-        """
-        try:
-            async with self._cluster.limits.patience(CLEANUP_SECONDS, self._cluster.progress):
-                await flushing
-        except TimeoutError:
-            return False
-        except KafkaError as error:
-            _log.warning("not all records were delivered: %s", error)
-        return True
 
     def __del__(self) -> None:
         if (at_exit := getattr(self, "_at_exit", None)) is not None:  # unless the constructor has raised

@@ -17,15 +17,19 @@ from typing import Any, Final
 
 from ottla.client.arguments.forms import HeadersLike
 from ottla.client.errors import ClientClosed, DeliveryExpired, TransactionAborted
+from ottla.client.network.time_limits import CLEANUP_SECONDS
 from ottla.client.producer.batching import ProducerBatch
 from ottla.client.producer.delivery import Delivery, RecordMetadata
 from ottla.client.producer.inbox import Inbox, size_of
 from ottla.client.producer.producer import Producer
 from ottla.client.producer.router import OutgoingRecord
+from ottla.client.runtime.logs import client_logger
 from ottla.errors import InvalidTopicException, KafkaError, UnknownServerError
 from ottla.system.timeouts import timeout_after
 
 NO_TRANSACTION: Final = -1
+
+_log = client_logger(__name__)
 
 Backlog = deque[tuple[OutgoingRecord, float]]
 """A topic's waiting records, each with its delivery deadline."""
@@ -136,15 +140,18 @@ class QueueingProducer(Producer):
         self._fail_backlogs(error)
         await super()._discard(error)
 
-    def _stops_at_once(self, error: BaseException) -> bool:
-        """Always try to flush, because the callers of `enqueue` rely on it. A second Ctrl-C ends the wait."""
-        return False
-
     async def _flush_at_exit(self) -> str | None:
+        """Flush for as long as that makes progress. If it times out, return what was in its way."""
         uncaught = getattr(sys, "last_exc", None) or getattr(sys, "last_value", None)  # the latter in Python 3.11
-        with self._wait_notice.in_cleanup(uncaught):
-            has_ended = await self._within_cleanup_time(self.flush())
-        return None if has_ended else self._obstacle()
+        try:
+            with self._wait_notice.in_cleanup(uncaught):
+                async with self._cluster.limits.patience(CLEANUP_SECONDS, self._cluster.progress):
+                    await self.flush()
+        except TimeoutError:
+            return self._obstacle()
+        except KafkaError as error:
+            _log.warning("not all records were delivered: %s", error)
+        return None
 
     def _delaying_error(self) -> KafkaError | None:
         lookup_errors = filter(None, map(self._cluster.topic_errors.get, self._backlogs))

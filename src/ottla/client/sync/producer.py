@@ -386,7 +386,7 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
     ) -> None:
         if error is None:
             self.close()
-        elif self._loop.is_alive:  # a failed flush must not replace the exception, or delay it for long
+        elif self._loop.is_alive:  # a failed flush must not replace the exception
             self._loop.run(self._target.__aexit__(kind, error, traceback))
 
 
