@@ -10,6 +10,8 @@ from contextlib import aclosing
 
 import pytest
 
+from ottla.client import ProducerSettings, sync
+from ottla.client.consumer import open_transactions
 from ottla.client.registry import RegistryClient, Schema
 from ottla.console.app import Console
 from ottla.console.pages import export
@@ -58,6 +60,26 @@ def test_produce_reads_an_export_back(ottla_broker):
 def test_no_cell_is_a_formula_with_any_separator(cell, separator):
     for row in csv.reader(io.StringIO(csv_line(["0", cell]), newline=""), delimiter=separator):
         assert not [one for one in row if re.match(r"\s*[-+=@\uff1d]", one)]
+
+
+def test_an_export_has_only_committed_records_and_names_an_open_transaction(ottla_broker, monkeypatch):
+    monkeypatch.setattr(open_transactions, "END_WAIT_SECONDS", 0)
+
+    async def download():
+        async with visiting(ottla_broker.address) as client:
+            return [json.loads(line) for line in (await client.get("/topics/t/export")).text.splitlines()]
+
+    with sync.Producer(ottla_broker.address, settings=ProducerSettings(transactional_id="x")) as producer:
+        producer.begin_transaction()
+        producer.send("t", b"aborted", partition=0)
+        producer.abort_transaction()
+        with producer.transaction():
+            producer.send("t", b"committed", partition=0)
+        with producer.transaction():
+            producer.send("t", b"open", partition=0)
+            record, last = asyncio.run(download())
+    assert record["value"] == "committed"
+    assert last["error"].startswith("The export is incomplete: t-0 has an open transaction at offset 4")
 
 
 def test_csv_has_the_chosen_columns(ottla_broker):

@@ -384,24 +384,24 @@ def test_an_interrupted_consume_prints_its_positions(ottla: Ottla, address: str)
 
 def test_a_committed_read_says_that_an_open_transaction_ends_it_early(ottla: Ottla, address: str) -> None:
     ottla("topics", "create", "blocked", "-p", "1")
-    words = ("consume", "blocked", "--until", "end", "--committed")
+    words = ("consume", "blocked", "--until", "end", "--quiet")
     with sync.Producer(address, settings=ProducerSettings(transactional_id="slow")) as producer:
         with producer.transaction():
             producer.send("blocked", "open")
             ottla("produce", "blocked", stdin=b"behind\n")
             code, out, err = ottla(*words)
-            assert "transaction" not in ottla(*words[:-1]).err
+            assert ottla(*words, "-X", "isolation.level=read_uncommitted") == (0, "open\nbehind\n", "")
         assert (code, out) == (0, "")
-        assert err.startswith("blocked-0 has an open transaction at offset 0")
+        assert "blocked-0 has an open transaction at offset 0" in err
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("isolation", [(), ("--committed",)])
+@pytest.mark.parametrize("isolation", [("-X", "isolation.level=read_uncommitted"), ()])
 def test_until_end_stops_when_only_transaction_markers_remain(tmp_path: Path, isolation: tuple[str, ...]) -> None:
     """Nothing that a consumer gets stands between the last records and the end of these partitions."""
     (directory,) = unpack("transactions", tmp_path)
     partitions = expectation("transactions")["topics"]["pay"]["partitions"]
-    seen = "read_committed_offsets" if isolation else "records"
+    seen = "records" if isolation else "read_committed_offsets"
     expected = sum(len(partition[seen]) for partition in partitions.values())
     settings = {"log.dirs": str(directory), "log.retention.ms": "-1"} | KEEP_TRANSACTIONS_OPEN
     words = ("consume", "pay", "-u", "end", "-q", "--format", r"%p\n", *isolation)
@@ -410,7 +410,8 @@ def test_until_end_stops_when_only_transaction_markers_remain(tmp_path: Path, is
             out, err = process.communicate(timeout=TIMEOUT_SECONDS)
         finally:
             process.kill()
-    assert (len(out.splitlines()), err, process.returncode) == (expected, b"", 0)
+    assert (len(out.splitlines()), process.returncode) == (expected, 0)
+    assert [b"has an open transaction" in line for line in err.splitlines()] == ([] if isolation else [True])
 
 
 @pytest.mark.slow

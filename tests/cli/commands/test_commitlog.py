@@ -82,9 +82,10 @@ def test_export_warns_of_records_that_it_cannot_read(run: Run, file: str, addres
     with sync.Producer(address, settings=ProducerSettings(transactional_id="slow")) as producer, producer.transaction():
         producer.send("blocked", "open", partition=0)
 
-        assert "open transaction at offset 0" in run(*words, "-X", "isolation.level=read_committed")[2]
-        assert "reading cannot begin at 2" in run(*words, "--from", "2")[2]
-        assert run(*words, "--from", "1") == (0, "", f"0 records written to {file}\n")
+        assert "open transaction at offset 0" in run(*words)[2]
+        uncommitted = (*words, "-X", "isolation.level=read_uncommitted")
+        assert "reading cannot begin at 2" in run(*uncommitted, "--from", "2")[2]
+        assert run(*uncommitted, "--from", "1") == (0, "", f"0 records written to {file}\n")
 
 
 def test_import_and_export_round_trip_a_file(run: Run, file: str, tmp_path: Path, address: str) -> None:

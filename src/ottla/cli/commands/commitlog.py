@@ -266,15 +266,12 @@ def export(topic: str, file: str, partition: int, start_offset: int, as_json: bo
 
 
 async def _export(consumer: Consumer, partition: TopicPartition, start_offset: int, log: CommitLog) -> int:
-    from ottla.client.consumer.consumer import open_transactions
-    from ottla.client.requests.positions import describe_open_transaction
+    from ottla.client.consumer.consumer import core_of
 
     await consumer.assign([partition])
-    blocked = await open_transactions(consumer)
+    await core_of(consumer).fetcher.open_transactions.wait_before_end([partition], None)
     beginning = (await consumer.beginning_offsets([partition]))[partition]
     end = (await consumer.end_offsets([partition]))[partition]
-    if blocked.get(partition) == end:
-        warn(describe_open_transaction(partition, end))
     if start_offset and not beginning <= start_offset <= end:
         warn(f"{partition} has offsets {beginning} to {end}, so reading cannot begin at {start_offset}")
     position = max(start_offset, beginning)

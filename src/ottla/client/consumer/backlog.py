@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 from ottla.client.arguments.forms import Partitions
 from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetcher import STALLED_FETCHES, describe_stall
+from ottla.client.consumer.open_transactions import OpenTransactions
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.group.offsets import topic_id_of
@@ -65,6 +66,7 @@ class Backlog:
         cluster: Cluster,
         subscription: Subscription,
         collector: FetchCollector,
+        open_transactions: OpenTransactions,
         *,
         poll: Poll,
         is_settled: Callable[[Sequence[TopicPartition]], Awaitable[bool]],
@@ -80,6 +82,7 @@ class Backlog:
         self._cluster = cluster
         self._subscription = subscription
         self._collector = collector
+        self._open_transactions = open_transactions
         self._poll = poll
         self._is_settled = is_settled
         self._until_ms = until_ms
@@ -158,6 +161,7 @@ class Backlog:
         return LogVersion(topic_id_of(self._cluster, partition.topic), self._cluster.leader_epoch_of(partition))
 
     async def _find_ends(self, partitions: Sequence[TopicPartition]) -> Mapping[TopicPartition, int]:
+        await self._open_transactions.wait_before_end(partitions, self._until_ms)
         ends = dict(await self._consumer.end_offsets(partitions))
         if self._until_ms is not None:
             found = await self._consumer.offsets_for_times(dict.fromkeys(partitions, self._until_ms))

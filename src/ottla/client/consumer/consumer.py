@@ -717,6 +717,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             cluster=replace(core.cluster.settings, allow_auto_create_topics=False),
             clock=core.clock,
         )
+        consumer._core.fetcher.open_transactions.is_watching = False  # a replay reads behind them, or waits itself
         return Reader(consumer, consumer._running_call)
 
     # ---- polls
@@ -805,7 +806,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
 
         Args:
             until_end: Read only the records that are waiting, then auto-commit if enabled and stop. A member first
-                waits for its assignment, and raises if joining keeps failing. Paused partitions are left out.
+                waits for its assignment, and raises if joining keeps failing. Paused partitions are left out. A
+                transaction that stays open for 2 s ends its partition early, with a warning.
 
         Returns:
             The iterator.
@@ -840,18 +842,6 @@ async def partitions_of_topics(consumer: Consumer, topics: Iterable[Topics]) -> 
     names = flatten_topics(topics)
     await core_of(consumer).cluster.load_topics(names)
     return [partition for topic in names for partition in await consumer.partitions_of(topic)]
-
-
-async def open_transactions(consumer: Consumer) -> dict[TopicPartition, int]:
-    """Return the offsets at which open transactions keep the consumer from reading on in its partitions."""
-    core = core_of(consumer)
-    if core.settings.isolation_level is not IsolationLevel.READ_COMMITTED:
-        return {}
-    latest = dict.fromkeys(consumer.assignment, LATEST_TIMESTAMP)
-    # In this order, a record that is written between the lookups is not taken for a transaction.
-    written = await require_offsets(core.cluster, latest, IsolationLevel.READ_UNCOMMITTED)
-    stable = await consumer.end_offsets(list(latest))
-    return {partition: offset for partition, offset in stable.items() if offset < written[partition].offset}
 
 
 def core_of(consumer: Consumer) -> ConsumerCore:

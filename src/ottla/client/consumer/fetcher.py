@@ -31,6 +31,7 @@ from ottla.client.consumer.fetch_session import (
 )
 from ottla.client.consumer.fetch_settings import FetchSettings
 from ottla.client.consumer.offset_fetcher import OffsetFetcher
+from ottla.client.consumer.open_transactions import OpenTransactions
 from ottla.client.consumer.subscription import PartitionState, Subscription
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.connection import Connection
@@ -129,6 +130,7 @@ class Fetcher:
         self._buffer = buffer
         self._errors = FetchErrors(cluster, reset, buffer, on_retry)
         self.offsets = OffsetFetcher(cluster, subscription, settings.isolation_level, reset, buffer, self._errors)
+        self.open_transactions = OpenTransactions(cluster, settings.isolation_level)
         self._sessions: defaultdict[int, tuple[Connection | None, FetchSessionHandler]] = defaultdict(
             lambda: (None, FetchSessionHandler())
         )
@@ -473,6 +475,8 @@ class Fetcher:
         is_committed = self._settings.isolation_level is IsolationLevel.READ_COMMITTED
         end = state.last_stable_offset if is_committed and state.last_stable_offset >= 0 else state.high_watermark
         attempt.is_idle = offset == state.high_watermark
+        if not attempt.is_idle:
+            self.open_transactions.note_no_records(state)
         if is_response_empty and offset < end:
             if not state.empty_fetches:
                 state.empty_since = self._loop_guard.now()

@@ -192,6 +192,7 @@ class Poller:
             self._cluster,
             self._subscription,
             self._collector,
+            self._fetcher.open_transactions,
             poll=self.poll,
             is_settled=self._is_settled,
             is_busy=is_busy,

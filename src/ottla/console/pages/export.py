@@ -9,6 +9,7 @@ import logging
 import time
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing, suppress
+from dataclasses import replace
 from typing import Final
 from urllib.parse import quote
 
@@ -16,6 +17,7 @@ from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
+from ottla.client.consumer.open_transactions import describe_blocked, lasting_transactions
 from ottla.client.registry.decoder import RecordDecoder
 from ottla.client.registry.decoder import explain as explain_record
 from ottla.console.pages import selection
@@ -24,7 +26,7 @@ from ottla.console.queries.browsing import Search, examine_all
 from ottla.console.visit import Visit
 from ottla.inputs.json_lines import json_line
 from ottla.inputs.times import format_time
-from ottla.model import TopicPartition
+from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Record
 from ottla.search.decoding import BoundedDecoder, Decoder
 from ottla.search.errors import Unexaminable
@@ -102,11 +104,15 @@ def _as_cell(data: bytes | None) -> str:
 
 async def download(visit: Visit) -> Response:
     topic = await visit.admin.describe_topic(visit.text("topic"))
-    search = selection.search_of(visit)
+    search = replace(
+        selection.search_of(visit), isolation=IsolationLevel.READ_COMMITTED
+    )  # a file has no "aborted" mark
     unexamined = Unexamined()
     output = _output(visit, search, unexamined)
-    ranges = await selection.selected_ranges(visit, selection.chosen_partitions(visit, topic), search.isolation)
-    chunks = _chunks(visit, ranges, search, output, unexamined)
+    partitions = selection.chosen_partitions(visit, topic)
+    blocked = await lasting_transactions(visit.admin.cluster, partitions)
+    ranges = await selection.selected_ranges(visit, partitions, search.isolation)
+    chunks = _chunks(visit, ranges, search, output, unexamined, blocked)
     first = await anext(chunks)  # up to here, a failure such as a missing ACL still gets its page
     return _RecordDownload(visit, f"{topic.name}.{output.extension}", output, first, chunks)
 
@@ -123,12 +129,17 @@ def _output(visit: Visit, search: Search, unexamined: Unexamined) -> _JsonLines 
 
 
 async def _chunks(
-    visit: Visit, ranges: Ranges, search: Search, output: _JsonLines | _Csv, unexamined: Unexamined
+    visit: Visit,
+    ranges: Ranges,
+    search: Search,
+    output: _JsonLines | _Csv,
+    unexamined: Unexamined,
+    blocked: dict[TopicPartition, int],
 ) -> AsyncGenerator[str]:
     """Yield a first chunk as soon as one record has been read.
 
-    The last line reports unexamined records. They fail the download only if another attempt may do better, because a
-    browser discards a failed one.
+    The last lines report unexamined records, and the partitions that open transactions have `blocked`. The download
+    fails only if the registry was down, because a browser discards a failed one.
     """
     needs_fields = search.filter or isinstance(output, _Csv)
     decoder = selection.decoder_of(visit) if needs_fields else Decoder()
@@ -145,6 +156,8 @@ async def _chunks(
         raise Rejected(f"{unexamined}. Some records could not be decoded: {decoder.outage}")
     if unexamined:
         yield output.failure(_INCOMPLETE.format(unexamined))
+    if blocked:
+        yield output.failure(_INCOMPLETE.format(describe_blocked(blocked)))
 
 
 class _RecordDownload(Response):

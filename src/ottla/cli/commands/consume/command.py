@@ -88,7 +88,7 @@ _UNTIL: Final = Use((Anchor.END, Anchor.TIME))
     "--null", default="NULL", show_default=True, metavar="TEXT", help="Text to print for a null key or value."
 )
 @delimiter_option
-@click.option("--committed", is_flag=True, help="Skip records of open and aborted transactions.")
+@click.option("--committed", is_flag=True, help="Read only committed records, even if the properties say otherwise.")
 @click.option("-g", "--group", metavar="GROUP", help="Read as a member of this group, and commit offsets.")
 @click.option(
     "--protocol",

@@ -129,11 +129,13 @@ class GroupReader(RebalanceListener):
 
     async def _read(self) -> None:
         committed_at = time.monotonic()
+        has_received = False
         while self._limit is None or self._printer.count < self._limit:
-            is_idle = self._pending is None and not self._received
+            # Looking for the end visits every partition, so it waits until a poll has found no batch in the buffer.
+            is_idle = not has_received and self._pending is None and not self._received
             if is_idle and self._backlog is not None and await self._outages.attempt(self._backlog.is_finished()):
                 return
-            await self._poll()
+            has_received = await self._poll(0 if has_received else POLL_MS)
             await self._print()
             if time.monotonic() - committed_at >= self._group.auto_commit_interval_ms / 1000:
                 await self._try_commit()
@@ -162,10 +164,11 @@ class GroupReader(RebalanceListener):
         if position is not None and self._positions.get(partition) != position:
             self._uncommitted[partition] = self._positions[partition] = position
 
-    async def _poll(self) -> None:
+    async def _poll(self, timeout_ms: int) -> bool:
+        """Return whether a batch was received."""
         source = self._backlog or self._consumer
         if self._pending is None and not self._received:
-            batch = await self._outages.next_batch(source, POLL_MS)
+            batch = await self._outages.next_batch(source, timeout_ms)
         else:
             # The reader is slow. Polling while paused lets rebalances proceed and satisfies max.poll.interval.ms.
             self._consumer.pause()
@@ -175,6 +178,7 @@ class GroupReader(RebalanceListener):
             self._printer.check_reader()
         else:
             self._received.append(batch)
+        return batch is not None
 
     async def _print(self) -> None:
         if self._pending is None and self._received:

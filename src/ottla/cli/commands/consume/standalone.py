@@ -16,7 +16,7 @@ from ottla.cli.common.formats import Writer
 from ottla.cli.common.output import DONE, count_text, no_topic, say
 from ottla.cli.common.progress import Progress, no_progress, progress_bar
 from ottla.client.consumer.backlog import Backlog
-from ottla.client.consumer.consumer import Consumer, core_of, open_transactions, partitions_of_topics
+from ottla.client.consumer.consumer import Consumer, core_of, partitions_of_topics
 from ottla.client.consumer.fetch_settings import FetchSettings
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.requests.positions import (
@@ -24,7 +24,6 @@ from ottla.client.requests.positions import (
     Anchor,
     Position,
     check_order,
-    describe_open_transaction,
     missed_starts,
     resolve,
 )
@@ -149,12 +148,9 @@ class StandaloneReader:
     async def _open_backlog(self, starts: Mapping[TopicPartition, int]) -> Backlog:
         """Find where a bounded read stops, and pause the partitions with nothing to read."""
         backlog = core_of(self._consumer).poller.open_backlog(self._consumer, self._range.until_ms)
-        blocked = {} if self._is_quiet else await open_transactions(self._consumer)
         stops, total = await backlog.ends(), 0
         check_order(self._range.start, self._range.until or END, [stop - starts[tp] for tp, stop in stops.items()])
         for tp, stop in stops.items():
-            if blocked.get(tp) == stop:
-                say(describe_open_transaction(tp, stop))
             if stop > starts[tp]:
                 total += stop - starts[tp]
             else:
