@@ -86,7 +86,7 @@ def test_a_worker_whose_group_is_younger_than_the_backup_handles_every_new_recor
         await ottla("backup", "restore", backup, "--in-place")
         with started(backup, *settings) as unseen:
             await write(unseen, [b"new"] * 5)
-        async with Consumer(original.address, group="g") as consumer:
+        async with Consumer(original.address, group="g", auto_offset_reset="latest") as consumer:
             await consumer.subscribe("t")
             worker = asyncio.create_task(consumer.process(handle))
             while not handled:

@@ -394,7 +394,7 @@ import atexit, sys
 from ottla.client import sync
 
 address, topic = sys.argv[1:]
-consumer = sync.Consumer(address, group=topic, auto_offset_reset="earliest")
+consumer = sync.Consumer(address, group=topic, enable_auto_commit=True)
 atexit.register(consumer.close)
 consumer.subscribe(topic)
 for record in consumer:

@@ -123,7 +123,7 @@ async def test_a_record_that_keeps_failing_is_a_problem_but_one_that_waits_is_no
 @staged
 async def test_the_status_follows_a_consumer_from_its_start_to_its_end(script):
     await fill(script, distinct(2))
-    consumer = member()
+    consumer = member(enable_auto_commit=True)
     assert "no subscription" in consumer.status().problems["stopped"]
     await script.world.machine.stop()
     await consumer.subscribe("t")

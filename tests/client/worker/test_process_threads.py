@@ -46,7 +46,7 @@ def topic(address):
 @pytest.fixture
 def consumer(address, topic):
     group = GroupSettings(group_id=topic, heartbeat_interval_ms=100)
-    with sync.Consumer(address, group=group, auto_offset_reset="earliest", value_deserializer=int) as consumer:
+    with sync.Consumer(address, group=group, enable_auto_commit=True, value_deserializer=int) as consumer:
         consumer.subscribe(topic)
         yield consumer
     wait_until(lambda: not any(thread.name.startswith("ottla-handler") for thread in threading.enumerate()))
