@@ -21,6 +21,10 @@ class VarintError(ValueError):
     """A number with more bytes than its type can have."""
 
 
+_SMALL: Final[list[bytes]] = [bytes([number << 1]) for number in range(64)]
+"""The numbers that take one byte."""
+
+
 def read_varint(data: bytes, position: i64) -> tuple[i64, i64]:
     """Return the zigzag-coded signed 32-bit number at `position`, and the position after it."""
     value: i64 = data[position]
@@ -93,6 +97,20 @@ def write_unsigned_varint(out: BytesWriter, value: i64) -> None:
         out.append(int((value & 0x7F) | 0x80))
         value >>= 7
     out.append(int(value))
+
+
+def varints(values: list[int]) -> list[bytes]:
+    """Return the bytes of each signed 64-bit number, zigzag-coded."""
+    out = BytesWriter()
+    encoded: list[bytes] = []
+    for value in values:
+        if 0 <= value < len(_SMALL):
+            encoded.append(_SMALL[value])
+        else:
+            write_varint(out, value)
+            encoded.append(out.getvalue())
+            out.truncate(0)
+    return encoded
 
 
 def write_varint(out: BytesWriter, value: i64) -> None:

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Self
+from typing import Any, Final, Self
+
+ABSENT: Final = object()
+"""In a column of values, a record that leaves the field out."""
 
 
 class SchemaType(StrEnum):
@@ -86,6 +90,13 @@ class ParsedSchema(ABC):
     @abstractmethod
     def encode(self, value: Any, *, from_json: bool = False, message: str | None = None) -> bytes:
         """Invert `decode`. `message` selects a Protobuf message other than the first. Raises `InvalidValue`."""
+
+    def encode_columns(self, columns: Mapping[str, Sequence[Any]]) -> list[bytes] | None:
+        """Encode many records at once, as `encode` does with `from_json`. There is a column for each given field.
+
+        Return None if they must be encoded one by one, as they must if one of them is invalid.
+        """
+        return None
 
     def message_names(self, *, nested: bool = True) -> list[str]:
         """Return the full names of a Protobuf schema's messages, in their order. Other formats have none."""

@@ -41,6 +41,7 @@ class Shape:
         fields: The record's declared fields.
         is_open: Whether it may have further fields.
         branches: The names by which JSON may select a branch of an Avro union, if it has several besides null.
+        format: What the schema says about a field's text without checking it, such as "date" or "uuid".
     """
 
     kinds: Kind
@@ -49,6 +50,7 @@ class Shape:
     fields: Mapping[str, Shape] = field(default_factory=dict)
     is_open: bool = False
     branches: frozenset[str] = frozenset()
+    format: str | None = None
 
 
 _AVRO_KINDS: Final = {
@@ -94,7 +96,9 @@ def shape_of(source: Source, parsed: ParsedSchema, message: str | None = None) -
 def _avro_shape(root: Any) -> Shape:
     records = [branch for branch in _branches(root) if branch.type in ("record", "error")]
     fields = {
-        each.name: Shape(_avro_kinds(each.type), each.has_default, branches=_branch_names(each.type))
+        each.name: Shape(
+            _avro_kinds(each.type), each.has_default, branches=_branch_names(each.type), format=_avro_format(each.type)
+        )
         for each in (records[0].fields if len(records) == 1 else ())
     }
     name = root.fullname if "name" in root.props else None
@@ -114,6 +118,11 @@ def _avro_kinds(type_: Any) -> Kind:
         return _AVRO_KINDS[logical_type(branch) or branch.type]
 
     return _union(map(kind, _branches(type_)))
+
+
+def _avro_format(type_: Any) -> str | None:
+    branches = [(each.type, each.props.get("logicalType")) for each in _branches(type_) if each.type != "null"]
+    return "uuid" if branches == [("string", "uuid")] else None
 
 
 def _branch_names(type_: Any) -> frozenset[str]:
@@ -136,8 +145,15 @@ def _json_shape(root: Any, title: str | None) -> Shape:
     for part in found:
         for name, node in part.get("properties", {}).items():
             earlier = fields[name].kinds if name in fields else Kind(0)
-            fields[name] = Shape(earlier | json_kinds(node), name not in required)
+            format_ = None if name in fields else _json_format(node)
+            fields[name] = Shape(earlier | json_kinds(node), name not in required, format=format_)
     return Shape(json_kinds(root), name=title, fields=fields, is_open=True)
+
+
+def _json_format(node: Any) -> str | None:
+    """Return the format, if every string that the node allows has the same."""
+    formats = {getattr(part, "format", None) for part in json_parts(node) if "string" in _json_types(part)}
+    return formats.pop() if len(formats) == 1 else None
 
 
 def json_parts(node: Any) -> Iterator[dict[str, Any]]:

@@ -8,9 +8,7 @@ import uuid
 
 import pytest
 
-from ottla.cli.commands.produce import json_objects
 from ottla.cli.common import input_lines
-from ottla.inputs.doubts import Doubts
 from tests.support.process import OTTLA
 
 PLAIN = 'id,name,note\n1,Müller,"a, ""b""\nc"\n2,bob,\n'
@@ -115,19 +113,11 @@ def test_a_file_as_standard_input_is_checked_from_its_position(address, ottla, t
     assert ottla("consume", topic, "--until", "end").out == '{"name":"ann"}\n{"name":"Zoë"}\n'
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("text", "words", "warning", "remedy"),
-    [
-        ("depth, m;mass, kg\n1,5;2,5\n", "-i csv", "the header also has ';'", "--separator ;"),
-        ("a,b,c|d\n1,2,3\n", "-i csv", "the header also has '|'", "--separator ,"),
-    ],
-)
-def test_a_file_that_may_be_misread_gets_one_warning_and_is_still_sent(load, tmp_path, text, words, warning, remedy):
-    (file := tmp_path / "in").write_bytes(text.encode())
-    result, records = load("", str(file), "--strict", *words.split())
-    assert (result.code, result.err.count(warning), len(records)) == (0, 1, 1)
-    assert load("", str(file), "--strict", *words.split(), *remedy.split())[0] == (0, "", "")
+def test_a_second_separator_that_fits_every_row_must_be_chosen(load):
+    text = "depth, m;mass, kg\n1,5;2,5\n"
+    result, records = load(text, "-i", "csv")
+    assert (result.code, "choose with --separator" in result.err, records) == (1, True, [])
+    assert load(text, "-i", "csv", "--separator", ";")[0] == (0, "", "")
 
 
 def test_an_encoding_that_contradicts_the_byte_order_mark_is_refused(load):
@@ -142,8 +132,8 @@ ARRAY = [{"id": 1}, {"id": 2}]
 @pytest.mark.parametrize(
     ("text", "words", "code", "sent"),
     [
-        (json.dumps(ARRAY) + "\n", "", 0, 1),
-        ("[1, 2]", "", 0, 1),
+        (json.dumps(ARRAY) + "\n", "", 1, 0),
+        (json.dumps(ARRAY) + "\n", "--no-strict", 0, 1),
         (json.dumps(ARRAY, indent=2), "", 1, 0),
         ('\ufeff[{"id": 1},\r\n {"id": 2}]', "", 1, 0),
         (json.dumps(ARRAY), "--key-field id", 1, 0),
@@ -154,21 +144,21 @@ ARRAY = [{"id": 1}, {"id": 2}]
 )
 def test_a_file_with_one_json_array_gets_the_command_for_its_elements(load, tmp_path, text, words, code, sent):
     (file := tmp_path / "in.json").write_bytes(text.encode())
-    result, records = load("", str(file), "--strict", *words.split())
+    result, records = load("", str(file), *words.split())
     assert (result.code, len(records), result.err.count("jq -c '.[]' ")) == (code, sent, 1)
 
 
 @pytest.mark.parametrize("text", ['[{"id": 1}]\n[{"id": 2}]\n', "[main] started\n", "[1, 2]\n"])
 def test_lines_that_are_meant_as_they_are_get_no_advice_about_arrays(load, text):
-    assert load(text, "--strict") == ((0, "", ""), [(None, line) for line in text.splitlines()])
+    assert load(text) == ((0, "", ""), [(None, line) for line in text.splitlines()])
 
 
 @pytest.mark.parametrize("chunk_bytes", [1, 1000])
 @pytest.mark.parametrize("text", ['{\n  "id": 7\n}\n' * 2, '\ufeff{"id": "ü",\r\n\r\n "item": [1]}'])
 def test_a_json_object_on_several_lines_is_a_likely_mistake(load, monkeypatch, text, chunk_bytes):
     monkeypatch.setattr(input_lines, "CHUNK_BYTES", chunk_bytes)
-    monkeypatch.setattr(json_objects, "NEXT_LINE_SECONDS", 60)
-    result, records = load(text, "--strict")
+    monkeypatch.setattr(input_lines, "START_SECONDS", 60)
+    result, records = load(text)
     assert (result.code, records, "--input whole" in result.err) == (1, [], True)
     result, records = load(text, "--no-strict")
     assert (result.code, len(records), result.err.count("--input whole")) == (0, len(text.splitlines()), 1)
@@ -177,21 +167,20 @@ def test_a_json_object_on_several_lines_is_a_likely_mistake(load, monkeypatch, t
 @pytest.mark.parametrize("text", ["{", '{"id":\n{"id": 2}', "{\n  return 1;\n}", '{"id": 1\n\n"a"', "{main} up\n{"])
 def test_broken_json_and_other_lines_with_braces_are_sent_without_a_warning(load, monkeypatch, text):
     monkeypatch.setattr(input_lines, "CHUNK_BYTES", 1)
-    assert load(text, "--strict") == ((0, "", ""), [(None, line) for line in text.splitlines()])
+    assert load(text) == ((0, "", ""), [(None, line) for line in text.splitlines()])
 
 
 def test_an_unfinished_object_is_sent_although_its_pipe_stays_open(monkeypatch):
-    monkeypatch.setattr(json_objects, "NEXT_LINE_SECONDS", 0)
+    monkeypatch.setattr(input_lines, "START_SECONDS", 0)
 
     async def pipe():
         yield [b"{"]
         await asyncio.Event().wait()
 
     async def first_lines():
-        return await asyncio.wait_for(anext(json_objects.doubting_split_object(pipe(), "pipe")), 60)
+        return await asyncio.wait_for(anext(input_lines.with_start(pipe(), "pipe", lambda lines: True)), 60)
 
-    with Doubts(way_on="go on").applied():
-        assert asyncio.run(first_lines()) == [b"{"]
+    assert asyncio.run(first_lines()) == ([b"{"], False)
 
 
 @pytest.mark.parametrize("row", ["04.05.2026;tea;04.05.2026", "tea;;cake"])
@@ -222,7 +211,6 @@ def test_a_repeated_or_missing_header_is_reported(load):
     result, records = load("a,b\n1,2\n\ufeffa,b\n,4\n", "-i", "csv", "--key-field", "a")
     assert [key for key, _ in records] == ["1", None]
     assert "line 3 repeats the header" in result.err
-    assert "is empty" in load("", "-i", "csv")[0].err
     assert "--columns" in load("1,2\n3,4\n", "-i", "csv")[0].err
     assert (
         "no column 'c' for the key; the header has a, b" in load("a,b\n1,2\n", "-i", "csv", "--key-field", "c")[0].err

@@ -82,7 +82,7 @@ def test_binary_input_is_untouched(ottla, topic):
 )
 def test_exactly_the_lines_before_a_bad_one_are_sent(ottla, topic, bad, flags):
     ottla("topics", "alter", topic, "-c", "max.message.bytes=2000", "-c", "cleanup.policy=compact")
-    good = b'{"key":"k","value":"v"}\n'
+    good = b'{"key":"k","value":"v"}\n' if "json" in flags else b"k:v\n"
     code, _, err = ottla("produce", topic, *flags.split(), stdin=good * 2 + bad + b"\n" + good)
     assert (code, "line 3" in err, len(stored(ottla, topic))) == (1, True, 2)
 
@@ -90,7 +90,7 @@ def test_exactly_the_lines_before_a_bad_one_are_sent(ottla, topic, bad, flags):
 def test_json_values_keep_their_text_and_unknown_fields_are_named_once(ottla, topic):
     value = '{"name":"Zoë","price":19.90,"n":[1.123456789012345678,1e400,-0,true,null,{}]}'
     line = f'{{"Key":"ann","timestamp":1,"value":{value}}}\n'.encode()
-    assert ottla("produce", topic, "-i", "json", stdin=line * 2).err.count("'Key', 'timestamp'") == 1
+    assert ottla("produce", topic, "-i", "json", "--no-strict", stdin=line * 2).err.count("'Key', 'timestamp'") == 1
     assert stored(ottla, topic) == [value] * 2
 
 

@@ -10,6 +10,9 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet
 
+from ottla.cli.commands.produce import parquet_input
+from ottla.cli.commands.produce.input_record import InputRecord
+from ottla.cli.commands.produce.values import Conversion
 from ottla.client import sync
 from ottla.client.registry import Schema
 from ottla.schemas.wire import VALUE_HEADER, frame
@@ -61,11 +64,26 @@ def test_a_row_is_a_json_object_that_keeps_its_types(load, ottla_broker, column,
     assert [record.value.decode() for record in ottla_broker.records("t")] == [f'{{"x":{text}}}']
 
 
-def test_the_options_in_the_warning_leave_out_all_columns_of_an_export_without_metadata(load, ottla_broker):
-    columns = {"x": [1], "_key": ["a"], "_raw_key": pa.array([None], pa.binary()), "_raw_key_check": [b"hash"]}
-    options = load(columns).err.partition(", add ")[2].partition(" (")[0].split()
+def test_the_options_in_the_error_leave_out_all_columns_of_an_export_without_metadata(load, ottla_broker):
+    columns = {
+        "x": [1],
+        "_offset": [0],
+        "_key": ["a"],
+        "_raw_key": pa.array([None], pa.binary()),
+        "_raw_key_check": [b"hash"],
+    }
+    options = load(columns).err.partition("; add ")[2].partition(" (")[0].split()
     assert load(columns, *options) == (0, "", "")
-    assert [(one.key, one.value) for one in ottla_broker.records("t")][1:] == [(b"a", b'{"x":1}')]
+    assert [(one.key, one.value) for one in ottla_broker.records("t")] == [(b"a", b'{"x":1}')]
+
+
+def test_long_rows_are_converted_a_few_at_a_time(tmp_path, monkeypatch):
+    monkeypatch.setattr(parquet_input, "BATCH_BYTES", 3500)
+    parquet.write_table(pa.table({"x": [f"{n:1000}" for n in range(10)]}), tmp_path / "in", row_group_size=5)
+    reader = parquet_input.ParquetInput(InputRecord("in", None, None), Conversion(), (), keep_partition=False)
+    with open(tmp_path / "in", "rb") as file:
+        sizes = [len(list(records)) for records in reader.read(file)]
+    assert (sum(sizes), max(sizes) <= 3) == (10, True)
 
 
 def test_sparks_timestamps_do_not_overflow(load, ottla_broker):
@@ -91,6 +109,7 @@ def test_a_schema_encodes_the_typed_values(load, ottla_broker):
     columns = {"photo": [b"\0\xff"] * 2, "price": [Decimal("1234567890123456789.234")] * 2, "at": [NOON, None]}
     result = load(columns, "--schema", "s.avsc", "--registry", ottla_broker.registry_url)
     assert (result.code, "in.parquet, row 2: the value does not match its schema" in result.err) == (1, True)
+    load({name: cells[:1] for name, cells in columns.items()}, "--registry", ottla_broker.registry_url)
     rows = read_topic(ottla_broker.address, "t", registry=ottla_broker.registry_url).to_arrow().select(list(kinds))
     assert rows.to_pydict() == {name: values[:1] for name, values in columns.items()}
 
@@ -161,7 +180,7 @@ def test_an_edited_value_is_sent_instead_of_its_stored_bytes(ottla, ottla_broker
         ottla_broker.produce("t", value)
     ottla("export", "t", "t.parquet", *options)
     edit("value", cells)
-    assert copied(ottla, ottla_broker, "--strict") == ((0, "", ""), [(None, sent), (None, stored[1])])
+    assert copied(ottla, ottla_broker) == ((0, "", ""), [(None, sent), (None, stored[1])])
 
 
 def test_an_edited_key_is_sent_instead_of_its_stored_bytes(ottla, ottla_broker):
@@ -183,7 +202,7 @@ def test_an_edit_of_a_key_with_a_schema_is_seen_without_the_registry(ottla, ottl
         ottla_broker.produce("t", "tea", key=key)
     ottla("export", "t", "t.parquet", "--registry", ottla_broker.registry_url)
     edit("_key", ["x", "bob"], without=[] if has_check else ["_raw_key_check"])
-    result, records = copied(ottla, ottla_broker, "--strict")
+    result, records = copied(ottla, ottla_broker)
     assert [key for key, _ in records] == [b"x" if has_check else stored[0], stored[1]]
     assert (result.code, "remove the column _raw_key" in result.err) == (0, not has_check)
 
@@ -195,7 +214,8 @@ def test_an_edited_row_with_an_error_does_not_send_its_stored_bytes(ottla, ottla
         ottla_broker.produce("t", value)
     ottla("export", "t", "t.parquet", "--on-error", "column", "--type", "n=bigint")
     edit("name", ["x", "bob", "eve", None], without=without)
-    result, records = copied(ottla, ottla_broker)
+    assert copied(ottla, ottla_broker)[1] == []
+    result, records = copied(ottla, ottla_broker, "--no-strict")
     assert [value for _, value in records] == [b'{"name":"x","n":null}', *values[1:]]
     assert "row 1 has an _error and was edited" in result.err
 
@@ -219,7 +239,7 @@ def test_an_unedited_row_with_an_error_needs_no_hash_to_be_sent_as_it_was(ottla,
     payload = {name: value for name, value in STOCK.items() if name != "tags"}
     row = {"schema": {"type": "struct", "fields": fields}, "payload": payload} if is_envelope else STOCK
     export_without_hashes(ottla, ottla_broker, row)
-    assert copied(ottla, ottla_broker, "--strict") == ((0, "", ""), [(None, json.dumps(row).encode())])
+    assert copied(ottla, ottla_broker) == ((0, "", ""), [(None, json.dumps(row).encode())])
 
 
 @pytest.mark.slow
@@ -246,21 +266,21 @@ def test_an_unedited_row_with_an_error_needs_no_hash_to_be_sent_as_it_was(ottla,
 def test_a_masked_row_with_an_error_needs_no_hash_to_keep_its_original_back(ottla, ottla_broker, name, cells, without):
     export_without_hashes(ottla, ottla_broker, STOCK)
     edit(name, cells, without=without)
-    result, ((_, value),) = copied(ottla, ottla_broker)
+    result, ((_, value),) = copied(ottla, ottla_broker, "--no-strict")
     assert (b"two" in value, "was edited" in result.err) == (False, True)
 
 
 def test_a_decimal_with_too_many_digits_is_no_edit(ottla, ottla_broker):
     row = STOCK | {"price": "1.255", "qty": "2"}
     export_without_hashes(ottla, ottla_broker, row, "--type", "price=decimal(9,2)")
-    assert copied(ottla, ottla_broker, "--strict") == ((0, "", ""), [(None, json.dumps(row).encode())])
+    assert copied(ottla, ottla_broker) == ((0, "", ""), [(None, json.dumps(row).encode())])
 
 
 @pytest.mark.parametrize("size", ["1", "big"])
 def test_a_null_that_may_be_a_mask_or_a_second_misfit_is_reported(ottla, ottla_broker, size):
     export_without_hashes(ottla, ottla_broker, {"item": "milk", "qty": "two", "size": size})
     edit("size", pa.nulls(1, pa.float64()))
-    result, _ = copied(ottla, ottla_broker, "--strict")
+    result, _ = copied(ottla, ottla_broker)
     assert (result.code, "remove the column _raw" in result.err) == (0, True)
 
 
@@ -285,7 +305,7 @@ def export_sparse(ottla, ottla_broker, shape, *options, objects=('{"a":1}', '{"b
 )
 def test_a_sparse_object_is_loaded_with_only_its_own_names(ottla, ottla_broker, shape, options):
     records = export_sparse(ottla, ottla_broker, shape, *options)
-    assert copied(ottla, ottla_broker, "--strict") == ((0, "", ""), records)
+    assert copied(ottla, ottla_broker) == ((0, "", ""), records)
 
 
 def test_a_sparse_object_stays_a_struct_and_keeps_its_mark_through_an_edit(ottla, ottla_broker):
@@ -296,9 +316,10 @@ def test_a_sparse_object_stays_a_struct_and_keeps_its_mark_through_an_edit(ottla
     assert copied(ottla, ottla_broker)[1][0] == (None, b'{"id":0,"m":{"a":1}}')
 
 
-def test_a_name_that_is_both_null_and_absent_keeps_its_nulls_with_a_warning(ottla, ottla_broker):
+def test_a_name_that_is_both_null_and_absent_keeps_its_nulls_if_that_is_confirmed(ottla, ottla_broker):
     export_sparse(ottla, ottla_broker, '{"m":%s}', objects=['{"a":null}', '{"b":2}'])
-    result, records = copied(ottla, ottla_broker, "--strict", "--key-field", "m.b")
+    assert copied(ottla, ottla_broker)[0].code == 1
+    result, records = copied(ottla, ottla_broker, "--no-strict", "--key-field", "m.b")
     assert records == [(None, b'{"m":{"a":null}}'), (b"2", b'{"m":{"a":null,"b":2}}')]
     assert (result.code, result.err.count("--type m=map")) == (0, 1)
 
@@ -320,15 +341,15 @@ def test_an_export_that_has_lost_its_metadata_does_not_send_edited_values_as_a_f
     ottla_broker.produce("t", '"ann"')
     ottla("export", "t", "t.parquet")
     polars.read_parquet("t.parquet").with_columns(value=polars.lit("x")).write_parquet("t.parquet")
-    ((_, value),) = copied(ottla, ottla_broker)[1]
+    ((_, value),) = copied(ottla, ottla_broker, "--no-strict")[1]
     assert (json.loads(value)["value"], json.loads(value)["_raw"]) == ("x", None)
 
 
 def test_another_tools_raw_bytes_are_not_removed_in_silence(load):
     columns = {"_offset": [5], "id": [1]}
     raw = [b'{"id": 1, "note": "only here"}']
-    result = load({**columns, "_raw": raw}, "--strict")
-    assert (result.code, result.err.count("_raw is sent as null")) == (0, 1)
+    result = load({**columns, "_raw": raw})
+    assert (result.code, result.err.count("_raw is sent as null")) == (1, 1)
     assert "is sent as null" not in load({**columns, "raw": raw}).err
 
 
@@ -442,5 +463,5 @@ def test_another_kind_of_file_is_refused(ottla, ottla_broker, content):
 
 def test_parquet_that_is_read_as_lines_is_doubted(ottla):
     parquet.write_table(pa.table({"x": [1]}), "in.parquet")
-    result = ottla("produce", "t", "in.parquet", "--strict")
+    result = ottla("produce", "t", "in.parquet")
     assert (result.code, "with --input parquet" in result.err) == (1, True)

@@ -32,7 +32,7 @@ def export(ottla, ottla_broker):
 def load(ottla):
     def load(table, *words):
         parquet.write_table(table, "in.parquet")
-        return ottla("produce", "t", "in.parquet", "--input", "parquet", "--quiet", "--strict", *words)
+        return ottla("produce", "t", "in.parquet", "--input", "parquet", "--quiet", *words)
 
     return load
 
@@ -43,6 +43,7 @@ def with_column(table, name, cells):
 
 def test_an_edited_timestamp_is_read_in_the_unit_of_its_column(export, load, ottla_broker):
     table, day_ms = export([b"tea"]), 86_400_000
+    ottla_broker.create_topic("t", configs={"retention.ms": "-1"})
     columns = [
         [datetime(1970, 1, 2, microsecond=999, tzinfo=UTC)],
         [datetime(1970, 1, 2)],
@@ -70,15 +71,14 @@ def test_an_edit_that_leaves_no_value_or_time_is_refused(export, load):
 
 def test_a_column_that_was_added_beside_whole_values_is_reported(export, load, ottla_broker):
     result = load(export([b"tea"]).append_column("host", [["a"]]))
-    assert (result.code, "not sent: 'host'" in result.err) == (0, True)
-    assert [record.value for record in ottla_broker.records("t")] == [b"tea"]
+    assert (result.code, "not sent: 'host'" in result.err, ottla_broker.records("t")) == (1, True, [])
 
 
 def test_hashes_that_would_become_fields_are_reported(export, load, ottla_broker):
     table = export([b'{"a":1}'], "--on-error", "column").drop_columns(["_raw", "_raw_key"])
     result = load(table)
-    assert result.code == 0
-    assert load(table, *result.err.partition("; add ")[2].split()) == (0, "", "")
+    assert result.code == 1
+    assert load(table, *result.err.partition("; add ")[2].partition(" (")[0].split()) == (0, "", "")
     assert ottla_broker.records("t")[-1].value == b'{"a":1}'
 
 
@@ -87,6 +87,6 @@ def test_hashes_that_would_become_fields_are_reported(export, load, ottla_broker
 )
 def test_columns_replace_the_removed_bytes_of_a_row_with_an_error(export, load, ottla_broker, removed, value):
     table = export([b'{"a":1}', b"oops"], "--on-error", "column", "--value-format", "json")
-    result = load(table.drop_columns([*removed, *(f"{name}_check" for name in removed)]))
+    result = load(table.drop_columns([*removed, *(f"{name}_check" for name in removed)]), "--no-strict")
     assert (result.code, "rows with an _error" in result.err) == (0, True)
     assert [(one.key, one.value) for one in ottla_broker.records("t")] == [(b"k", b'{"a":1}'), (b"k", value)]

@@ -12,7 +12,7 @@ import click
 import pytest
 
 from ottla.cli.commands.produce import command
-from ottla.cli.commands.produce.input_record import InputRecord
+from ottla.cli.commands.produce.input_record import InputRecord, runs_of
 from ottla.cli.commands.produce.sending import TopicSender
 from ottla.cli.common import input_lines
 from ottla.cli.main import main
@@ -59,22 +59,24 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("case", REFUSED)
-def test_only_a_command_that_is_not_strict_sends_the_rows_before_a_refused_one(new_topic, case):
+def test_only_a_pipe_sends_the_rows_before_a_refused_one(new_topic, case):
     setting, words, text = REFUSED[case]
     topic, lines = new_topic(setting), text.count("\n")
     Path("in").write_text(text)
 
-    checked = topic.produce(f"in {words} --json --strict")
+    checked = topic.produce(f"in {words} --json --no-strict")
     assert (checked.code, f"in, line {lines}" in checked.err, topic.values()) == (1, True, [])
 
-    sent = topic.produce(f"in {words}")
-    assert (sent.code, advice(sent), len(topic.values())) == (1, "--skip-records 1", 1)
-    assert f"up to in, line {lines - 1}" in sent.err
+    assert "--skip-records" not in topic.produce(f"in {words}").err
 
-    report = json.loads(topic.produce(f"in {words} --json").out)
+    sent = topic.produce(words, text)
+    assert (sent.code, advice(sent), len(topic.values())) == (1, "--skip-records 1", 1)
+    assert f"up to standard input, line {lines - 1}" in sent.err
+
+    report = json.loads(topic.produce(f"{words} --json", text).out)
     assert report["records"] == 1
-    for field in ("error", "failed"):
-        assert json.loads(checked.out)[field] == report[field]
+    assert json.loads(checked.out)["failed"] == report["failed"]
+    assert json.loads(checked.out)["error"] == report["error"].replace("standard input", "in")
 
 
 @pytest.mark.parametrize(
@@ -89,7 +91,7 @@ def test_only_a_command_that_is_not_strict_sends_the_rows_before_a_refused_one(n
 def test_the_check_passes_what_the_topic_accepts(new_topic, setting, words, text):
     topic = new_topic(setting)
     Path("in").write_text(text)
-    assert (topic.produce(f"in {words} --strict"), len(topic.values())) == ((0, "", ""), 1)
+    assert (topic.produce(f"in {words}"), len(topic.values())) == ((0, "", ""), 1)
 
 
 @pytest.fixture
@@ -104,7 +106,7 @@ def unknown_settings(monkeypatch):
 
 def test_the_check_does_not_assume_a_limit_that_it_cannot_read(new_topic, unknown_settings):
     Path("in").write_text(FUTURE)
-    assert new_topic(f"message.timestamp.after.max.ms={2**62}").produce("in -i json --strict").code == 0
+    assert new_topic(f"message.timestamp.after.max.ms={2**62}").produce("in -i json").code == 0
 
 
 def test_no_count_to_skip_is_given_if_records_after_the_refused_one_were_sent(new_topic, unknown_settings):
@@ -117,13 +119,13 @@ def test_a_likely_mistake_in_the_last_file_is_found_before_any_input_is_sent(new
     topic = new_topic()
     Path("first").write_text(GOOD)
     Path("last").write_text(GOOD + '{"value": "b", "kye": 1}\n')
-    done = topic.produce(f"first - last -i json --strict {words}", GOOD)
+    done = topic.produce(f"first - last -i json {words}", GOOD)
     assert (done.code, "nothing was sent" in done.err, topic.values()) == (1, True, [])
 
 
 def test_a_checked_file_gets_each_message_once(new_topic):
-    Path("in").write_text("_key,b\n1,2\n_key,b\n3,4\n")
-    done = new_topic().produce("in -i csv --strict")
+    Path("in").write_text("a,b\n1,2\na,b\n3,4\nTotal,6\n")
+    done = new_topic().produce("in -i csv --no-strict")
     assert (done.code, done.err.count("repeats the header"), done.err.count("warning")) == (0, 1, 1)
 
 
@@ -133,13 +135,13 @@ def test_a_long_check_shows_its_progress_at_a_terminal(ottla, new_topic, monkeyp
     monkeypatch.setattr(command, "LONG_CHECK_BYTES", 30)
     monkeypatch.setattr(input_lines, "CHUNK_BYTES", 7)
     monkeypatch.setenv("TERM", "xterm")
-    assert "checking" not in ottla("produce", topic.name, "in", "in", "--strict").err
+    assert "checking" not in ottla("produce", topic.name, "in", "in").err
 
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
-    shown = ottla("produce", topic.name, "in", "in", "--strict").err
+    shown = ottla("produce", topic.name, "in", "in").err
     assert ("checking" in shown, "40/40 bytes" in shown) == (True, True)
-    assert "checking" not in ottla("produce", topic.name, "in", "--strict").err
-    assert topic.produce("in in --strict") == (0, "", "")
+    assert "checking" not in ottla("produce", topic.name, "in").err
+    assert topic.produce("in in") == (0, "", "")
 
 
 def test_the_check_can_be_interrupted_within_a_chunk():
@@ -147,7 +149,7 @@ def test_the_check_can_be_interrupted_within_a_chunk():
 
     async def chunks():
         asyncio.current_task().cancel()
-        yield records
+        yield runs_of(records)
 
     async def check():
         await TopicSender("127.0.0.1:1", "t", ProducerSettings()).check_all(chunks())  # it never connects
@@ -168,13 +170,13 @@ def test_a_file_as_standard_input_is_sent_after_its_check(new_topic, monkeypatch
     with open("in", "rb") as file:
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(file))
         with pytest.raises(SystemExit, match="0"):
-            main(["produce", topic.name, "-i", form, "--strict"])
+            main(["produce", topic.name, "-i", form])
     assert topic.values() == ['{"a":"x"}']
 
 
 def test_following_the_advice_sends_each_row_once(new_topic, monkeypatch):
     monkeypatch.setattr(input_lines, "CHUNK_BYTES", 7)
-    topic, words = new_topic(), "first - -i csv --skip-lines 1 --strict"
+    topic, words = new_topic(), "first - -i csv --skip-lines 1"
     Path("first").write_text('Title\nn;note\n1;"two\nlines"\n\n2;\n')
     piped = "Title\nn;note\n3;\n4\n5;\n6\n7;\n"
     done = topic.produce(words, piped)
@@ -183,6 +185,15 @@ def test_following_the_advice_sends_each_row_once(new_topic, monkeypatch):
         done = topic.produce(f"{words} {advice(done)}", piped)
     assert done == (0, "", "")
     assert [json.loads(value)["n"] for value in topic.values()] == list("1234567")
+
+
+def test_a_file_that_retention_would_cut_by_its_size_is_a_likely_mistake(ottla, new_topic):
+    topic = new_topic("retention.bytes=1048576")
+    ottla("topics", "alter", topic.name, "-c", "segment.bytes=1048576", "--force")
+    Path("in").write_text(("x" * 1000 + "\n") * 2200)
+    done = topic.produce("in")
+    assert (done.code, "raise retention.bytes" in done.err, topic.values()) == (1, True, [])
+    assert topic.produce("in --skip-records 200") == (0, "", "")
 
 
 def test_skipping_more_records_than_the_input_has_is_an_error(new_topic):

@@ -86,19 +86,20 @@ def test_an_invalid_change_gets_only_its_error(ottla_broker, ottla):
 
 
 @pytest.mark.parametrize(
-    ("settings", "age_in_days", "warns"),
+    ("settings", "age_in_days", "stops"),
     [
         ("", 9, True),
+        ("ottla.required.groups=a", 9, False),
         ("", 3, False),
         ("retention.ms=-1", 9, False),
         ("cleanup.policy=compact", 9, False),
         ("message.timestamp.type=LogAppendTime", 9, False),
     ],
 )
-def test_produce_warns_once_of_records_past_the_retention(ottla_broker, ottla, tmp_path, settings, age_in_days, warns):
+def test_produce_stops_at_records_past_the_retention(ottla_broker, ottla, tmp_path, settings, age_in_days, stops):
     create(ottla_broker, "t", settings, [])
     lines = [json.dumps({"key": "k", "value": "v", "timestamp_ms": days_ago(days)}) for days in (0, age_in_days) * 2]
     (tmp_path / "records").write_text("\n".join(lines))
     result = ottla(f"produce t {tmp_path / 'records'} --input json --json")
-    assert (result.code, json.loads(result.out)["records"]) == (0, 4)
-    assert result.err.count("already past the retention of t") == warns
+    assert (result.code, json.loads(result.out)["records"]) == ((1, 0) if stops else (0, 4))
+    assert result.err.count("already past the retention of t") == stops

@@ -237,57 +237,83 @@ def test_a_number_with_the_chosen_mark_is_stored_so_that_a_decimal_reads_all_its
     ]
 
 
-def test_a_decimal_comma_without_the_option_stays_text_with_one_warning(ottla, amounts_schema):
-    Path("in.csv").write_text("amount;tax\n9,90;1.234\n1,5;n/a\n")
-    done = ottla(f"produce t in.csv -i csv --schema {amounts_schema} --strict")
-    assert (done.code, done.err.count("set --decimal-mark")) == (0, 1)
-    assert [record["value"]["amount"] for record in decoded(ottla)] == ["9,90", "1,5"]
-
-
-@pytest.mark.parametrize(("mark", "cell"), [(",", "192.168.100.200"), (",", "+420 601 123 456"), (".", "101,102,103")])
-def test_groups_of_digits_without_the_decimal_mark_stay_text_with_a_warning(ottla, amounts_schema, mark, cell):
-    done = ottla(f"produce t -i csv --schema {amounts_schema} --decimal-mark {mark} --strict", f"amount;n\n{cell};1\n")
-    assert (done.code, "stored as text" in done.err, decoded(ottla)[0]["value"]["amount"]) == (0, True, cell)
-
-
-def test_a_decimal_comma_stays_in_a_key_so_that_the_key_keeps_its_partition(ottla, amounts_schema):
-    schemas = f"--schema {amounts_schema} --key-schema {amounts_schema}"
-    done = ottla(f"produce t -i csv {schemas} --key-field amount --decimal-mark , --strict", 'amount\n"1,5"\n')
-    (record,) = decoded(ottla)
-    assert (record["key"], record["value"]) == ({"amount": "1,5"}, {"amount": "1.5"})
-    assert (done.code, "keys are not rewritten" in done.err) == (0, True)
+@pytest.mark.parametrize(
+    ("option", "cell", "remedy"),
+    [
+        ("", "9,90", "set --decimal-mark"),
+        ("--decimal-mark ,", "192.168.100.200", "write it as '192168100200'"),
+        ("--decimal-mark .", "101,102,103", "write it as '101102103'"),
+    ],
+)
+def test_a_number_that_would_stay_text_is_a_likely_mistake(ottla, amounts_schema, option, cell, remedy):
+    command, rows = f"produce t -i csv --schema {amounts_schema} {option}", f"amount;n\n{cell};1\n"
+    stopped = ottla(command, rows)
+    assert (stopped.code, remedy in stopped.err, decoded(ottla)) == (1, True, [])
+    assert (ottla(f"{command} --no-strict", rows).code, decoded(ottla)[0]["value"]["amount"]) == (0, cell)
 
 
 @pytest.mark.parametrize(
-    ("words", "rows"),
+    ("field", "good", "bad"),
     [
-        ("-i csv --schema id.avsc", "id\n7\n7.0\n8.0\n"),
-        ("-i csv --schema id.avsc --key-schema text.avsc", "id\n7\n7.0\n8.0\n"),
-        ("--schema id.avsc", '\n{"id": 7}\n{"id": 7.0}\n{"id": 8.0}\n'),
+        ({"type": "string"}, "9.90", "9,90"),
+        ({"anyOf": [{"type": "number"}, {"type": "string"}]}, "9.90", "12 EUR"),
+        ({"type": "string", "format": "date"}, "2025-12-08", "08.12.2025"),
+        ({"anyOf": [{"type": "string", "format": "date-time"}, {"type": "null"}]}, "2025-12-08 10:00", "46085"),
+        ({"type": "string", "format": "uuid"}, str(UUID(int=1)), "7"),
     ],
 )
-def test_a_key_that_is_spelled_unlike_the_integer_in_its_value_is_kept_with_one_warning(ottla, words, rows):
-    Path("id.avsc").write_text(avro(id=["null", "long"]))
-    Path("rows").write_text(rows)
-    done = ottla(f"produce t rows {words} --key-field id --strict -q")
-    (warning,) = done.err.splitlines()
-    assert "line 3: 'id' becomes 7 in the value, but stays '7.0' in the key" in warning
-    assert (done.code, "write it as 7" in warning) == (0, True)
-    assert [(one["key"], one["value"]["id"]) for one in decoded(ottla)] == [("7", 7), ("7.0", 7), ("8.0", 8)]
+def test_a_cell_that_the_topics_model_cannot_read_is_not_stored(ottla, field, good, bad):
+    Path("model.json").write_text(json.dumps({"title": "Payment", "properties": {"a": field}}))
+    stopped = ottla("produce t -i csv --schema model.json", f"a;b\n{good};1\n{bad};2\n")
+    assert (stopped.code, "line 3: column 'a'" in stopped.err) == (1, True)
+    assert [record["value"]["a"] for record in decoded(ottla)] == [good]
 
 
-@pytest.mark.parametrize(("kind", "words"), [("string", ""), ("double", ""), ("long", "--key-schema long.avsc")])
-def test_a_key_that_agrees_with_its_value_draws_no_warning(ottla, kind, words):
+@pytest.mark.parametrize(("title", "option"), [({}, ""), ({"title": "Shoe"}, "--decimal-mark .")])
+def test_a_string_with_a_comma_passes_if_it_cannot_be_a_decimal(ottla, title, option):
+    Path("shoe.json").write_text(json.dumps({"properties": {"size": {"type": "string"}}} | title))
+    assert ottla(f"produce t -q -i csv --schema shoe.json {option}", 'size\n"9,5"\n') == (0, "", "")
+
+
+@pytest.mark.parametrize(
+    ("kind", "cells", "key"),
+    [
+        (["null", "long"], "7 7.0 007 +7", "7"),
+        ("double", "7.50 7.5 75e-1", "7.5"),
+        (MONEY, "7 7.00 7,0", "7"),
+        ("boolean", "yes TRUE 1", "true"),
+        ({"type": "long", "logicalType": "timestamp-millis"}, "2026-05-04T14:00+02:00", "2026-05-04T12:00:00Z"),
+        ("string", "7.0", "7.0"),
+    ],
+)
+@pytest.mark.parametrize("words", ["", "--key-schema text.avsc"])
+def test_a_key_is_converted_like_its_field(ottla, kind, cells, key, words):
     Path("id.avsc").write_text(avro(id=kind))
-    assert ottla(f"produce t -i csv --schema id.avsc {words} --key-field id -q", "id\n7.0\n") == (0, "", "")
+    rows = "\n".join(["id", *cells.split()])
+    assert ottla(f"produce t -q -i csv --separator ; --schema id.avsc --key-field id {words}", rows) == (0, "", "")
+    assert {record["key"] for record in decoded(ottla)} == {key}
 
 
-@pytest.mark.parametrize(("option", "warnings"), [("", 1), ("--decimal-mark ,", 1), ("--decimal-mark .", 0)])
-def test_a_decimal_comma_only_warns_in_a_field_for_strings(ottla, option, warnings):
-    """A schema that is derived from a model declares a `Decimal` in the same way as a `str`."""
-    done = ottla(f"produce t -i csv --schema order.json {option} --strict", "name;note\n9,90;601 123 456\n1,5;a, b\n")
-    assert (done.code, done.err.count("stored as text")) == (0, warnings)
-    assert decoded(ottla)[0]["value"]["name"] == "9,90"
+@pytest.mark.parametrize(
+    ("words", "rows", "key"),
+    [
+        ("--key-field id", '{"id": 7, "n": 1}\n{"id": 7.0, "n": 1}', b"7"),
+        ("--key-field id --key-field n", '{"id": 7, "n": 1}\n{"id": 7.0, "n": 1.0}', b'{"id":7,"n":1}'),
+        ("--key-field id --key-field n -i csv", "id,n\n7,1\n7.0,01", b'{"id":"7","n":"1"}'),
+        ("--key-field id -i csv --key-schema number.json --type json", "id,n\n7,1\n7.0,1", b"\0\0\0\0\x017"),
+    ],
+)
+def test_each_form_of_key_has_one_spelling(ottla, ottla_broker, words, rows, key):
+    Path("number.json").write_text('{"type": "number"}')
+    Path("row.json").write_text('{"properties": {"id": {"type": "number"}, "n": {"type": "integer"}}}')
+    assert ottla(f"produce t -q --schema row.json {words}", rows) == (0, "", "")
+    assert [record.key for record in ottla_broker.records("t")] == [key, key]
+
+
+def test_a_pipe_stops_exactly_at_a_bad_row_among_many(ottla, ottla_broker):
+    Path("row.avsc").write_text(avro(n="int"))
+    stopped = ottla("produce t -i csv --schema row.avsc", "n\n" + "1\n" * 1500 + f"{2**31}\n1\n")
+    assert ("line 1502: n: " in stopped.err, len(ottla_broker.records("t"))) == (True, 1500)
 
 
 def test_a_decimal_comma_stays_in_the_string_branch_of_an_avro_union(ottla):
@@ -296,8 +322,8 @@ def test_a_decimal_comma_stays_in_the_string_branch_of_an_avro_union(ottla):
     assert decoded(ottla)[0]["value"] == {"size": "1,5"}
 
 
-def test_a_strict_command_checks_a_whole_file_against_the_schema_before_sending(ottla):
-    Path("in.csv").write_text(f"{CSV}Total;;1;yes;\n")
+def test_a_whole_file_is_checked_against_the_schema_before_sending(ottla):
+    Path("in.csv").write_text(f"{CSV}seven;;1;yes;\n")
     done = ottla("produce t in.csv -i csv --schema order.avsc --strict")
     assert (done.code, "line 3" in done.err, decoded(ottla)) == (1, True, [])
 
@@ -317,7 +343,7 @@ def test_a_point_that_marks_both_thousands_and_decimals_in_a_column_is_a_likely_
 
 
 def test_columns_that_each_use_the_point_in_one_way_are_no_mistake(ottla, amounts_schema):
-    rows = "amount;tax\n1.799;0.19\n1.234,50;1.5\n1.234.567;7\nn.a.;19.99\n1.2.2026;0\n−1.799;0\n"
+    rows = "amount;tax\n1.799;0.19\n1.234,50;1.5\nn.a.;19.99\n1.2.2026;0\n−1.799;0\n"
     assert ottla(f"produce t -i csv --schema {amounts_schema} --decimal-mark , --strict", rows).code == 0
 
 
@@ -414,7 +440,7 @@ def test_an_id_from_another_registry_gives_way_to_the_subject(ottla):
     assert "line 2: the registry has neither the value's AVRO schema 99 nor the subject 'c-value'" in refused.err
     assert "--schema FILE" in ottla("produce c -i json --encode", '{"value": "7"}').err
     ottla("schemas register t-value -", '["null", "string"]')
-    assert "lacks the input's schema 99, so its version 1 is used" in ottla("produce t -i json", lines).err
+    assert "lacks the input's schema 99, so its version 1 is used" in ottla("produce t -i json --no-strict", lines).err
     assert [(each["value"], each["value_schema"]["id"]) for each in decoded(ottla)] == [("7", 2)] * 2
 
 
@@ -461,7 +487,7 @@ def test_a_decoded_line_without_its_schema_fields_is_stored_as_json(ottla, ottla
 
 def test_a_line_may_be_any_stored_timestamp(ottla):
     Path("moment.avsc").write_text('{"type": "long", "logicalType": "timestamp-millis"}')
-    assert "86400000 is in 1970" in ottla("produce t --schema moment.avsc", "86400000").err
+    assert "86400000 is in 1970" in ottla("produce t --schema moment.avsc --no-strict", "86400000").err
     assert decoded(ottla)[0]["value"] == "1970-01-02T00:00:00.000Z"
 
 
@@ -493,19 +519,19 @@ def test_a_doubtful_number_in_a_time_column_is_stored_with_a_warning(ottla):
     stored = {0: "1970-01-01", -315619200000: "1960-01-01", 157766400000: "1975-01-01", 253402300799999: "9999-12-31"}
     ottla("produce t -i csv --encode", "\n".join(["at", *map(str, stored)]))
     assert [each["value"]["at"][:10] for each in decoded(ottla)[1:]] == list(stored.values())
-    for column, cell in (("at", "46085.5"), ("day", "46085")):
+    for column, cell in (("at", "46085.5"), ("day", "46085"), ("at", "86 400"), ("time", "36000000")):
         refused = ottla("produce t -i csv --encode", f"{column}\n{cell}")
         assert (refused.code, "ISO 8601" in refused.err) == (1, True), cell
-    for cell in ("1772619300", "20260304", "46085", "202603041015", "1772619300000000", "260304101500", "86 400"):
-        warned = ottla("produce t -i csv --encode", f"at\n{cell}\n{cell}")
+    for cell in ("1772619300", "20260304", "46085", "202603041015", "1772619300000000", "260304101500"):
+        warned = ottla("produce t -i csv --encode --no-strict", f"at\n{cell}\n{cell}")
         assert (warned.code, warned.err.count("does not look like milliseconds")) == (0, 1), cell
-    assert "write a time as 12:30:00" in ottla("produce t -i csv --encode", "at,time\n86400000,36000000").err
-    assert decoded(ottla)[-1]["value"] == {"at": "1970-01-02T00:00:00.000Z", "day": None, "time": "10:00:00.000"}
 
 
 def test_a_number_in_a_column_of_timestamps_or_strings_stays_text_with_a_warning(ottla):
     Path("either.avsc").write_text(avro(at=[{"type": "long", "logicalType": "timestamp-millis"}, "string"]))
-    assert '{"long": 1772619300000}' in ottla("produce t -i csv --schema either.avsc", "at\n1772619300000").err
+    assert (
+        '{"long": 1772619300000}' in ottla("produce t -i csv --schema either.avsc --no-strict", "at\n1772619300000").err
+    )
     assert "warning" not in ottla("produce t -i csv --encode", 'at\n"{""long"": 1772619300000}"').err
     text, time = (str(each["value"]["at"]) for each in decoded(ottla))
     assert (text, "2026-03-04T10:15" in time) == ("1772619300000", True)
@@ -513,13 +539,13 @@ def test_a_number_in_a_column_of_timestamps_or_strings_stays_text_with_a_warning
 
 def test_doubtful_nanoseconds_in_a_cell_draw_a_warning(ottla):
     Path("nanos.avsc").write_text(avro(at={"type": "long", "logicalType": "timestamp-nanos"}))
-    warned = ottla("produce t -i csv --schema nanos.avsc", "at\n1772619300000000001\n1772619300")
+    warned = ottla("produce t -i csv --schema nanos.avsc --no-strict", "at\n1772619300000000001\n1772619300")
     assert "column 'at': '1772619300' does not look like nanoseconds" in warned.err
     assert [each["value"]["at"] for each in decoded(ottla)] == [1772619300000000001, 1772619300]
 
 
 def test_protobuf_fields_that_the_schema_lacks_draw_a_warning_and_stop_a_replay(ottla, ottla_broker):
-    ottla("produce t --schema order.proto", "{}")
+    ottla("produce t --schema order.proto --message Other", "{}")
     ottla_broker.produce("t", b"\0\0\0\0\x01\0\x08\x07")
     (warning,) = ottla("consume t -u end -q --decode").err.splitlines()
     assert "at 1: the value has fields that schema 1 lacks" in warning

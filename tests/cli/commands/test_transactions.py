@@ -38,7 +38,7 @@ def test_a_signal_aborts_the_transaction(ottla, address):
     command = [sys.executable, "-m", "ottla", "produce", "stopped", "--transactional", "-b", address]
     with (
         subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0) as process,
-        sync.Consumer(address, auto_offset_reset="earliest") as consumer,
+        sync.Consumer(address, isolation_level="read_uncommitted") as consumer,
     ):
         process.stdin.write(b"partial\n")
         consumer.assign_topics("stopped")

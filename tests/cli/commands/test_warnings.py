@@ -1,6 +1,5 @@
 """`ottla produce` reports what was probably not meant, and a dry run what would be refused."""
 
-import json
 import zlib
 
 import httpx
@@ -8,11 +7,10 @@ import pytest
 
 from ottla.acls import CLUSTER_NAME, Acl, Operation, Resource
 from ottla.client import sync
-from ottla.records.hashing import partition_for_key
 from tests.cli.harness import Ottla
 
 AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
-PROTO = 'syntax = "proto3"; message A { int32 n = 1; } message B { int32 n = 1; }'
+PROTO = 'syntax = "proto3"; message A { int32 n = 1; int32 only = 2; } message B { int32 n = 1; }'
 
 
 @pytest.fixture
@@ -31,31 +29,13 @@ def test_creating_a_topic_is_reported_unless_quiet(ottla):
     assert ottla("produce other -q", "a\n") == (0, "", "")
 
 
-def test_the_first_of_several_messages_is_a_doubt(ottla, ottla_broker, monkeypatch):
+def test_the_first_of_several_messages_is_a_doubt_if_another_one_fits(ottla, ottla_broker, monkeypatch):
     monkeypatch.setenv("OTTLA_REGISTRY", ottla_broker.registry_url)
     ottla("schemas register t-value two.proto")
-    assert ottla("produce t -q --encode", "{}\n{}\n").err.count("written as the first, A") == 1
+    stopped = ottla("produce t -q --encode", '{"n": 1}\n')
+    assert (stopped.code, "have the fields of B" in stopped.err) == (1, True)
+    assert ottla("produce t -q --encode", '{"n": 1, "only": 2}\n{"n": 1}\n') == (0, "", "")
     assert ottla("produce t -q --message A", "{}\n").err == ""
-
-
-def test_a_copy_that_moves_a_key_within_its_topic_is_reported(ottla, ottla_broker):
-    ours = partition_for_key(b"ann", 6)
-    for topic in ("t", "copy"):
-        ottla_broker.create_topic(topic, partitions=6)
-    moved, staying = (
-        json.dumps({"topic": "t", "partition": at, "key": "ann", "value": None}) for at in (5 - ours, ours)
-    )
-    assert "add --keep-partition" in ottla("produce t -q --input json", moved).err
-    assert [record.partition for record in ottla_broker.records("t")] == [ours]
-    for words, line in (("t --keep-partition", moved), ("copy", moved), ("t", staying)):
-        assert ottla(f"produce {words} -q --input json", line) == (0, "", "")
-
-
-def test_produce_reads_no_records_and_is_quiet_whatever_the_topic_holds(ottla, ottla_broker):
-    ottla_broker.create_topic("t", partitions=6)
-    ottla_broker.produce("t", b"\0\0\0\0\1\0", key="ann", partition=5 - partition_for_key(b"ann", 6))
-    assert ottla("produce t -q --strict --key ann", "v\n") == (0, "", "")
-    assert not ottla_broker.requests("Fetch") + ottla_broker.requests("ListOffsets")
 
 
 def test_a_copy_stays_in_its_partition_with_the_partitioner_that_wrote_it(ottla, ottla_broker):

@@ -8,7 +8,8 @@ from contextlib import suppress
 
 import pytest
 
-from ottla.cli.commands.produce.sending import InputRecord, TopicSender
+from ottla.cli.commands.produce.input_record import InputRecord, runs_of
+from ottla.cli.commands.produce.sending import TopicSender
 from ottla.cli.common.output import SHUTDOWN_SECONDS
 from ottla.client import ProducerSettings
 from ottla.errors import NotEnoughReplicas
@@ -90,7 +91,7 @@ def test_an_interrupted_command_explains_its_wait_and_reports_its_loss_before_th
     cluster.reply(ApiKey.PRODUCE, *[throttle(4_000)] * 50)
 
     async def chunks():
-        yield [InputRecord("input", None, b"value") for _ in range(50)]
+        yield runs_of(InputRecord("input", None, b"value") for _ in range(50))
         asyncio.current_task().cancel()
         await asyncio.sleep(1)
 

@@ -193,9 +193,10 @@ def verify(file: str, as_json: bool) -> None:
 @bootstrap_option
 def import_(file: str, topic: str, partition: int, start_offset: int, acks: str, as_json: bool, bootstrap: str) -> None:
     """Send the values in FILE to a partition of TOPIC, in order."""
-    from ottla.cli.commands.produce.sending import InputRecord, TopicSender  # the file commands need no client
+    from ottla.cli.commands.produce.input_record import InputRecord, InputRun
+    from ottla.cli.commands.produce.sending import TopicSender  # the file commands need no client
 
-    async def input_records() -> AsyncIterator[list[InputRecord]]:
+    async def input_records() -> AsyncIterator[list[InputRun]]:
         records: list[InputRecord] = []
         size = 0
         try:
@@ -203,12 +204,12 @@ def import_(file: str, topic: str, partition: int, start_offset: int, acks: str,
                 records.append(InputRecord(f"{file}, offset {offset}", None, value, partition=partition))
                 size += len(value)
                 if len(records) >= BATCH_COUNT or size >= CHUNK_BYTES:
-                    yield records
+                    yield [InputRun.of(records)]
                     records, size = [], 0
         except TornTail as torn:
-            yield records
+            yield [InputRun.of(records)]
             raise Refused(f"{file}: {describe_error(torn)}") from None
-        yield records
+        yield [InputRun.of(records)]
 
     async def work() -> int:
         if isinstance(wrong := check_log(file).problem, WrongOffset):

@@ -7,17 +7,20 @@ import codecs
 import json
 import re
 from collections.abc import AsyncIterator, Callable
-from typing import BinaryIO, Final
+from typing import AnyStr, BinaryIO, Final
 
 from ottla.cli.common.options import BINARY
-from ottla.cli.common.output import Refused
+from ottla.cli.common.output import Refused, warn
 from ottla.cli.common.pipes import blocking_descriptor, call_on_thread, wait_ready
 from ottla.errors import MessageTooLarge
 from ottla.inputs.doubts import doubt
 from ottla.system.system import IS_WINDOWS
 
 CHUNK_BYTES: Final = 256 * 1024
+START_SECONDS: Final = 1.0
+"""How long the first lines wait for further ones. A writer may keep its pipe open and send no more."""
 
+_MAX_START_BYTES: Final = 4 * 1024 * 1024
 _MARKED_UTF16: Final = re.compile(rb"(?:\xff\xfe|\xfe\xff|\0\0\xfe\xff)..", re.DOTALL)
 _UNMARKED_UTF16: Final = re.compile(rb"\0?(?:[ -~]\0){3}|\0?(?:[\r -~]\0)+\Z|(?:\0[ -~]){2}\Z")
 _BY_MARK: Final = "by byte order mark"
@@ -66,19 +69,18 @@ async def read_lines(
     count = 0
     chunks = _decoded_chunks(stream, source, encoding)
     try:
-        async for found in _split(chunks, delimiter, max_bytes + len(codecs.BOM_UTF8) + 1):
+        async for found, block in _split(chunks, delimiter, max_bytes + len(codecs.BOM_UTF8) + 1):
             if count == 0 and encoding != BINARY:
                 _check_first_line(found[0], source, delimiter, expects_nul=expects_nul)
                 if on_first_line is not None:
                     on_first_line(found[0].removeprefix(codecs.BOM_UTF8))
-            ending = b"\r" if delimiter == b"\n" else b""
-            # Concatenated files have byte order marks after the first line too.
-            lines = (
-                found
-                if encoding == BINARY
-                else [line.removeprefix(codecs.BOM_UTF8).removesuffix(ending) for line in found]
-            )
-            if max(map(len, lines)) > max_bytes:
+            lines = found
+            # Concatenated files have byte order marks after the first line too. One byte is found much faster.
+            if encoding != BINARY and codecs.BOM_UTF8[:1] in block:
+                lines = [line.removeprefix(codecs.BOM_UTF8) for line in lines]
+            if encoding != BINARY and delimiter == b"\n" and b"\r" in block:
+                lines = [line.removesuffix(b"\r") for line in lines]
+            if len(block) > max_bytes and max(map(len, lines)) > max_bytes:
                 index = next(index for index, line in enumerate(lines) if len(line) > max_bytes)
                 yield lines[:index]
                 raise too_large(f"{source}, line {count + index + 1}", max_bytes)
@@ -91,34 +93,76 @@ async def read_lines(
 async def read_text_lines(
     stream: BinaryIO, source: str, max_bytes: int, encoding: str | None = None
 ) -> AsyncIterator[list[str]]:
-    """Like `read_lines`, for input that must be text. LF, CRLF and CR end lines, and UTF-16 is known by its mark."""
+    """Like `read_lines`, for input that must be text. UTF-16 is known by its mark.
+
+    LF, CRLF and CR end lines, and each line is yielded with LF.
+    """
     count = 0
     chunks = _with_newlines(_decoded_chunks(stream, source, encoding or _BY_MARK))
     try:
-        async for found in _split(chunks, b"\n", max_bytes + 1):
+        async for found, block in _split(chunks, b"\n", max_bytes + 1):
             if count == 0:
                 _check_first_line(found[0], source, b"\n", expects_nul=False)
-            lines = []
+            if codecs.BOM_UTF8[:1] in block or _END_OF_FILE in block:
+                found[:] = [line.removeprefix(codecs.BOM_UTF8).removesuffix(_END_OF_FILE) for line in found]
+            lines: list[str] = []
             try:
                 for line in found:
                     if len(line) > max_bytes:
-                        raise too_large(f"{source}, line {count + 1}", max_bytes)
-                    lines.append(line.removeprefix(codecs.BOM_UTF8).removesuffix(_END_OF_FILE).decode())
-                    count += 1
+                        raise too_large(f"{source}, line {count + len(lines) + 1}", max_bytes)
+                    lines.append(line.decode() + "\n")
             except (UnicodeError, MessageTooLarge):
+                count += len(lines)
                 yield lines
                 raise
+            count += len(lines)
             yield lines
     except UnicodeError:
         hint = "check --encoding" if encoding else "save it as UTF-8, or set --encoding (cp1252 on Western Windows)"
         raise Refused(f"{source}, line {count + 1}: not valid {encoding or 'Unicode text'}; {hint}") from None
 
 
+async def with_start(
+    chunks: AsyncIterator[list[AnyStr]], source: str, needs_more: Callable[[list[AnyStr]], bool]
+) -> AsyncIterator[tuple[list[AnyStr], bool]]:
+    """Pass lines on, but join the first ones for as long as `needs_more` holds, so that they can be judged together.
+
+    A terminal or a slow pipe delivers its lines one by one. Each list comes with whether it is known to be the last.
+    """
+    held = await anext(chunks, None)  # without a task, a signal loses no line that was read
+    if held is None:
+        return
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + START_SECONDS
+    while needs_more(held) and sum(map(len, held)) < _MAX_START_BYTES:
+        reading = asyncio.ensure_future(anext(chunks, None))
+        try:
+            try:
+                await asyncio.wait([reading], timeout=max(0.0, deadline - loop.time()))
+            except asyncio.CancelledError:
+                warn(f"the first lines of {source} were not sent, because their check had not finished")
+                raise
+            if not reading.done() or reading.exception() is not None:
+                yield held, False
+                held = await reading or []
+                break
+        finally:
+            reading.cancel()
+        if (more := reading.result()) is None:
+            yield held, True
+            return
+        held = held + more
+    yield held, False
+    async for lines in chunks:
+        yield lines, False
+
+
 async def _with_newlines(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     follows_return = False
     async for chunk in chunks:
         if chunk:
-            yield re.sub(rb"\r\n?", b"\n", chunk.removeprefix(b"\n") if follows_return else chunk)
+            rest = chunk.removeprefix(b"\n") if follows_return else chunk
+            yield rest.replace(b"\r\n", b"\n").replace(b"\r", b"\n") if b"\r" in rest else rest
             follows_return = chunk.endswith(b"\r")
 
 
@@ -143,20 +187,27 @@ def _check_first_line(line: bytes, source: str, delimiter: bytes, *, expects_nul
         doubt(f"{source}, line 1 contains carriage returns; if they end its lines, use --delimiter '\\r'")
 
 
-async def _split(chunks: AsyncIterator[bytes], delimiter: bytes, max_bytes: int) -> AsyncIterator[list[bytes]]:
-    """Yield non-empty lists of lines. An unfinished line over `max_bytes` is yielded as the last one."""
+async def _split(
+    chunks: AsyncIterator[bytes], delimiter: bytes, max_bytes: int
+) -> AsyncIterator[tuple[list[bytes], bytes]]:
+    """Yield non-empty lists of lines, each with a block of the input that contains them, for quick searches.
+
+    An unfinished line over `max_bytes` is yielded as the last one.
+    """
     pending = bytearray()
     async for chunk in chunks:
         searched = max(0, len(pending) - len(delimiter) + 1)
         pending += chunk
         if pending.find(delimiter, searched) >= 0:
-            *lines, tail = bytes(pending).split(delimiter)
-            pending = bytearray(tail)
-            yield lines
+            block = bytes(pending)
+            lines = block.split(delimiter)
+            pending = bytearray(lines.pop())
+            yield lines, block
         if len(pending) >= max_bytes + len(delimiter):
             break
     if pending and pending != codecs.BOM_UTF8:
-        yield [bytes(pending)]
+        block = bytes(pending)
+        yield [block], block
 
 
 async def _decoded_chunks(stream: BinaryIO, source: str, encoding: str | None) -> AsyncIterator[bytes]:

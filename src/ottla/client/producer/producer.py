@@ -52,6 +52,7 @@ from ottla.clock import Clock, SystemClock
 from ottla.errors import KafkaError, RequestTimedOut
 from ottla.model import TopicPartition
 from ottla.records.compression import Codec, deflate
+from ottla.records.record import Headers
 from ottla.system.timeouts import timeout_after, timeout_at
 
 if TYPE_CHECKING:
@@ -659,6 +660,24 @@ async def partition_count(producer: Producer, topic: str) -> int:
     except (KafkaError, asyncio.CancelledError) as error:
         producer._on_send_failure(transaction, error)
         raise
+
+
+async def enqueue_many(
+    producer: Producer,
+    topic: str,
+    keys: list[bytes | None],
+    values: list[bytes | None],
+    headers: list[Headers],
+    partitions: list[int | None],
+    start: int,
+) -> int:
+    """Enqueue the record at `start`, and all later ones that need not wait. Return the index of the next record.
+
+    An error concerns the record at `start`. This is for callers whose producer has no serializers.
+    """
+    await producer.enqueue(topic, values[start], key=keys[start], partition=partitions[start], headers=headers[start])
+    # Nothing has run since that record was placed, so the checks of the producer and its transaction still hold.
+    return producer._router.append_many(topic, keys, values, headers, partitions, start + 1)
 
 
 def _acks(acks: int | str) -> int:

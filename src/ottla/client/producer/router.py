@@ -22,7 +22,7 @@ from ottla.client.producer.batching import PartitionQueue, ProducerBatch
 from ottla.client.producer.delivery import Delivery
 from ottla.client.runtime.loop_guard import LoopGuard
 from ottla.client.serializers import as_bytes
-from ottla.errors import UnknownTopicOrPartition
+from ottla.errors import KafkaError, UnknownTopicOrPartition
 from ottla.inputs.times import ExactTime, is_in_another_unit
 from ottla.model import TopicPartition
 from ottla.records.hashing import partition_for_key
@@ -251,6 +251,29 @@ class RecordRouter:
         if not 0 <= partition < queues.count:
             return None
         return self._accumulator.append(queues.queues[partition], record.timestamp_ms, key, value, record.headers)
+
+    def append_many(
+        self,
+        topic: str,
+        keys: list[bytes | None],
+        values: list[bytes | None],
+        headers: list[Headers],
+        partitions: list[int | None],
+        start: int,
+    ) -> int:
+        """Append serialized records from index `start` on. Return the index of the first that has to wait or fails."""
+        record = OutgoingRecord(topic, None, None, None, (), self._wall_ms())
+        for index in range(start, len(values)):
+            record.key = keys[index]
+            record.value = values[index]
+            record.headers = headers[index]
+            record.partition = partitions[index]
+            try:
+                if self.append(record) is None:
+                    return index
+            except KafkaError:
+                return index  # the caller sends that record on its own, and gets the error then
+        return len(values)
 
     def _place_anywhere(self, queues: TopicQueues, record: OutgoingRecord) -> ProducerBatch | None:
         sticky, key, value = queues.sticky, record.key, record.value

@@ -98,13 +98,14 @@ class AvroEncoder:
                     if name in value:
                         write_field(out, value[name], depth)
                     else:
-                        self._omitted(out, field, depth)
+                        self.write_omitted(out, field, depth)
                 except Mismatch as error:
                     raise error.inside(name) from None
 
         return write
 
-    def _omitted(self, out: Output, field: Any, depth: int) -> None:
+    def write_omitted(self, out: Output, field: Any, depth: int) -> None:
+        """Write a field that a record leaves out."""
         type_ = field.type
         if field.has_default:
             if self._form is not ValueForm.DEFAULT:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Self
 
 from avro.schema import NamedSchema, RecordSchema, Schema
 
+from ottla.schemas.avro.columns import encode_columns
 from ottla.schemas.avro.decoder import decode
 from ottla.schemas.avro.encoder import AvroEncoder
 from ottla.schemas.avro.parser import Parser
@@ -46,6 +47,9 @@ class AvroSchema(ParsedSchema):
     def encode(self, value: Any, *, from_json: bool = False, message: str | None = None) -> bytes:
         payload = (self._json if from_json else self._python).encode(self.root, value)
         return self.without_length(payload) if self._is_bare else payload
+
+    def encode_columns(self, columns: Mapping[str, Sequence[Any]]) -> list[bytes] | None:
+        return encode_columns(self._json, self.root, columns) if self.root.type == "record" else None
 
     def without_length(self, payload: bytes) -> bytes:
         if self._is_bare:

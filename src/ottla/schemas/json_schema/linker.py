@@ -126,6 +126,8 @@ class _Linker:
             below = path_of([path, name] if path else [name]) if name else path
             return self._schema(Place(content, place.document, place.base), below)
 
+        if isinstance(format_ := place.content.get("format"), str):
+            node.format = format_
         keywords = _modernized(self._keywords(place))
         refs = [(keyword, keywords.pop(keyword)) for keyword in _REFS if keyword in keywords]
         for keyword, value in keywords.items():

@@ -14,10 +14,11 @@ class Node(dict[str, Any]):
     """A schema's assertions, and its `default`.
 
     A `$ref` is a member of `allOf`, so recursion makes a cycle. `type` is a list. `enum`, which also stands for
-    `const`, maps `canonical` texts to values.
+    `const`, maps `canonical` texts to values. `format` asserts nothing, so it is an attribute, if the schema has one.
     """
 
-    __slots__ = ()
+    __slots__ = ("format",)
+    format: str
 
     def __repr__(self) -> str:
         return "a subschema"  # the validator puts this in messages, and a graph's text can be exponential

@@ -20,6 +20,7 @@ from ottla.cli.commands.produce.reading import InputReader, regular_size
 from ottla.cli.commands.produce.report import ProduceReport
 from ottla.cli.commands.produce.sending import TopicSender
 from ottla.cli.commands.produce.values import Conversion
+from ottla.cli.common.client_config import client_properties
 from ottla.cli.common.options import (
     BINARY,
     bootstrap_option,
@@ -36,11 +37,11 @@ from ottla.cli.common.progress import no_progress, transfer_progress
 from ottla.client.admin.rules import check_written_by_hand
 from ottla.client.producer.producer import ACKS
 from ottla.errors import KafkaError
-from ottla.inputs.doubts import doubt, is_strict, only_warning
+from ottla.inputs.doubts import doubt
 
 SUBJECT_SECONDS: Final = 2.0
 """How long plain input waits to learn whether its topic has a schema."""
-LONG_CHECK_BYTES: Final = 1024 * 1024
+LONG_CHECK_BYTES: Final = 16 * 1024 * 1024
 """From this size of the input files on, their check shows its progress."""
 
 
@@ -51,7 +52,7 @@ LONG_CHECK_BYTES: Final = 1024 * 1024
         "ottla consume orders --until end --json | ottla produce archive --input json",
         "ottla produce orders --input whole picture.png --key picture --json",
         "ottla produce orders orders.csv --input csv --key-field id",
-        "ottla produce payments orders.csv --input csv --schema order.avsc --strict",
+        "ottla produce payments orders.csv --input csv --schema order.avsc",
         "ottla produce orders orders.txt --transactional-id loader",
     )
 )
@@ -123,8 +124,8 @@ def produce(
 
     Plain JSON lines need no option: each line is a value. --input json is for the output of `consume --json`.
 
-    An invalid line stops the command. At a terminal or with --strict, regular files are checked first, so nothing is
-    sent. Otherwise, and from a pipe, the earlier lines are sent, and the error says how to continue.
+    Files are checked first, so nothing is sent if a line is invalid. From a pipe, the earlier lines are sent, and the
+    error says how to continue.
 
     A record may be as large as the topic allows, up to max.request.size (100,000,000 bytes). --json reports counts,
     sizes and each partition's first and last offset.
@@ -190,9 +191,10 @@ def produce(
         if schemas.key or schemas.value or schemas.proto or form == "json":
             source = replace(reader, conversion=await _conversion(topic, key_fields, schemas, is_json=form == "json"))
         sender = TopicSender(bootstrap, topic, settings, is_quiet=quiet)
-        if form in ("lines", "csv", "parquet") and encoding != BINARY and not (schemas.value or schemas.proto):
-            sender.plain_value_warning = await _plain_value_warning(topic)
-            with only_warning():
+        sender.checks_keys = client_properties().get("partitioner") is None
+        if encoding != BINARY and not (schemas.value or schemas.proto):
+            sender.plain_value_doubt = await _plain_value_doubt(topic)
+            if form not in ("json", "whole"):  # those can hold the binary records that repair such a topic
                 check_written_by_hand(topic)
         report = ProduceReport(
             sender, topic, skipped=skip_records, as_json=as_json, is_quiet=quiet, is_atomic=is_atomic
@@ -201,10 +203,8 @@ def produce(
             async with sender:
                 inputs = files or ("-",)
                 max_bytes = source.max_input_bytes(sender.max_record_bytes, settings.max_request_size)
-                problem = None
-                if is_strict():  # any other script may rely on getting the rows before a footer
-                    with _check_progress(inputs, is_quiet=quiet) as advance:
-                        problem = await sender.check_all(source.preview(inputs, max_bytes, advance))
+                with _check_progress(inputs, is_quiet=quiet) as advance:
+                    problem = await sender.check_all(source.preview(inputs, max_bytes, advance))
                 if problem is None:
                     send = sender.send_atomically if is_atomic else sender.send_all
                     problem = await send(source.read(inputs, max_bytes))
@@ -253,10 +253,8 @@ async def _conversion(topic: str, key_fields: Sequence[str], schemas: SchemaOpti
     return Conversion(key_fields, encoders.get("key"), encoders.get("value"), replayer, missing, local.keys())
 
 
-async def _plain_value_warning(topic: str) -> str | None:
-    """Return a warning if a registry is configured and has a schema for the topic's values. It asks only once."""
-    from ottla.cli.common.client_config import client_properties
-
+async def _plain_value_doubt(topic: str) -> str | None:
+    """Return the doubt about plain values, if a registry is configured and has a schema for the topic's values."""
     if client_properties().get("schema.registry.url") is None:
         return None
     from ottla.cli.common.schema_registry import registry_client

@@ -1,4 +1,4 @@
-"""Read CSV as spreadsheets save it, in bounded memory, into rows by column name.
+"""Read CSV as spreadsheets save it, in bounded memory, into runs of rows that are given as columns.
 
 A line such as `sep=;` above the header names the separator, which is otherwise the most frequent one in the header.
 Empty rows, empty columns at the right and repetitions of the header are skipped. Inside a quoted cell, each line ending
@@ -11,20 +11,23 @@ import csv
 import re
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Sequence
-from dataclasses import dataclass
-from typing import BinaryIO, Final, NamedTuple
+from dataclasses import dataclass, replace
+from typing import BinaryIO, Final
 
-from ottla.cli.commands.produce.record_columns import warn_of_record_columns
-from ottla.cli.common.input_lines import read_text_lines, too_large
+from ottla.cli.commands.produce.csv_header import SAMPLE_ROWS, Line, check_first_row, check_header
+from ottla.cli.commands.produce.csv_totals import Totals
+from ottla.cli.commands.produce.input_record import RUN_RECORDS
+from ottla.cli.commands.produce.record_columns import check_record_columns
+from ottla.cli.common.input_lines import read_text_lines, too_large, with_start
 from ottla.cli.common.output import Refused, count_text, say
 from ottla.config.values import INT32_MAX
-from ottla.inputs.doubts import doubt, only_warning
+from ottla.inputs.doubts import Doubt, doubt
 
 SEPARATORS: Final = ",;\t|"
 
 _SEPARATOR_LINE: Final = re.compile(r'"?sep=(.)"?\1*', re.IGNORECASE)
 _QUOTED: Final = re.compile(r'(?<![^,;\t| ])"(?>[^"]++|"")*+(?:"|\Z)')
-_NUMBER: Final = re.compile(r"-?\d+([.,]\d+)?")
+_OTHER_SEPARATOR: Final = re.compile(r"[;\t]")
 _TITLE_HINT: Final = "if a title precedes the header, use --skip-lines"
 
 
@@ -40,62 +43,83 @@ class CsvOptions:
     skip_lines: int = 0
     columns: Sequence[str] | None = None
     dropped: Sequence[str] = ()
-    reports_repeated_header: bool = True
 
 
-class CsvRow(NamedTuple):
-    """The cells of one row by column name, the file's separator, and the columns to leave out of the value."""
+@dataclass(frozen=True, slots=True)
+class CsvRows:
+    """Consecutive rows of a file. `numbers` has the first line of each row, and `columns` their cells by name."""
 
-    where: str
-    cells: dict[str, str]
+    source: str
+    numbers: Sequence[int]
+    columns: dict[str, Sequence[str]]
     separator: str
-    dropped: Sequence[str]
+
+    def where(self, index: int) -> str:
+        """Return the place of a row, for messages."""
+        return f"{self.source}, line {self.numbers[index]}"
+
+    def part(self, start: int, stop: int) -> CsvRows:
+        """Return the rows from `start` up to `stop`."""
+        columns = {name: cells[start:stop] for name, cells in self.columns.items()}
+        return replace(self, numbers=self.numbers[start:stop], columns=columns)
 
 
 async def read_rows(
-    stream: BinaryIO, source: str, max_bytes: int, encoding: str | None, options: CsvOptions
-) -> AsyncIterator[Iterator[CsvRow]]:
-    """Yield lazy runs of rows. Each must be used up before the next, and raises `Refused` at an invalid row."""
+    stream: BinaryIO, source: str, max_bytes: int, encoding: str | None, options: CsvOptions, *, is_checked: bool
+) -> AsyncIterator[Iterator[CsvRows]]:
+    """Yield lazy series of runs. Each must be used up before the next, and raises `Refused` at an invalid row.
+
+    A file that `is_checked` has been read before, so it is not searched for totals, and its notices are not repeated.
+    """
     csv.field_size_limit(INT32_MAX)  # `max_bytes` applies instead
-    table = _Table(source, max_bytes, options)
-    async for lines in read_text_lines(stream, source, max_bytes, encoding):
+    table = _Table(source, max_bytes, options, is_checked=is_checked)
+    chunks = read_text_lines(stream, source, max_bytes, encoding)
+    async for lines, _ in with_start(chunks, source, lambda start: len(start) < options.skip_lines + SAMPLE_ROWS):
         yield table.feed(lines)
-    table.finish()
+    yield table.finish()
 
 
 class _Table:
     """One file. Lines of a row whose quoted cell is still open wait in `_pending`."""
 
-    def __init__(self, source: str, max_bytes: int, options: CsvOptions) -> None:
+    def __init__(self, source: str, max_bytes: int, options: CsvOptions, *, is_checked: bool) -> None:
         self._source = source
         self._max_bytes = max_bytes
         self._skip_lines = options.skip_lines
-        self._separator = options.separator
+        self._separator = options.separator or ""
         self._is_guessed = options.separator is None
-        self._columns = None if options.columns is None else _checked_names(options.columns, "--columns")
+        self._names = [] if options.columns is None else _checked_names(options.columns, "--columns")
         self._dropped = options.dropped
-        self._reports_repeated_header = options.reports_repeated_header
+        self._is_checked = is_checked
         self._is_padded: bool | None = None
+        self._has_one_column = False
+        """Whether the first row shows no separator, and none is given."""
+        self._header_starts: set[str] = set()
+        """What the first cell of a repeated header or an empty row may be. It is empty until the first row is read."""
         self._pending: list[str] = []
         self._number = 1
         """The line number of the first pending line."""
+        self._totals: Totals | None = None
+        self._suspect: CsvRows | None = None
+        """The latest row, if it looks like totals. It is held back until it is known whether it is the last."""
 
-    def feed(self, lines: list[str]) -> Iterator[CsvRow]:
+    def feed(self, lines: list[str]) -> Iterator[CsvRows]:
         may_close = not self._pending or any('"' in line for line in lines)
-        self._pending += [line + "\n" for line in lines]
+        self._pending += lines
         if may_close and (self._is_padded is not None or self._start()):
-            yield from self._rows()
+            yield from self._runs()
         if sum(map(len, self._pending)) > self._max_bytes:
-            raise too_large(f"{self._where()}, where a quoted cell starts", self._max_bytes)
+            raise too_large(f"{self._where(self._number)}, where a quoted cell starts", self._max_bytes)
 
-    def finish(self) -> None:
+    def finish(self) -> Iterator[CsvRows]:
+        if self._suspect is not None:
+            doubt(f"{self._suspect.where(0)} looks like a row of totals, but would become a record; remove it")
+            yield self._suspect
         if self._pending:
-            raise Refused(f"{self._where()}: a quoted cell is never closed")
-        if self._columns is None:
-            doubt(f"{self._source} is empty; expected a header and rows")
+            raise Refused(f"{self._where(self._number)}: a quoted cell is never closed")
 
-    def _where(self) -> str:
-        return f"{self._source}, line {self._number}"
+    def _where(self, number: int) -> str:
+        return f"{self._source}, line {number}"
 
     def _start(self) -> bool:
         """Drop what precedes the first row and settle the dialect. Return False if that row is still to come."""
@@ -104,51 +128,80 @@ class _Table:
                 continue
             if declared := _SEPARATOR_LINE.fullmatch(line.removesuffix("\n")):
                 self._separator, self._is_guessed = self._separator or declared[1], False
-            elif line.strip(f'{SEPARATORS}" \n') or (self._columns and line == '""\n'):
+            elif line.strip(f'{SEPARATORS}" \n') or (self._names and line == '""\n'):
                 break
         else:
             index = len(self._pending)
         del self._pending[:index]
         self._number += index
-        first, newline, _ = _QUOTED.sub('""', "".join(self._pending)).partition("\n")
-        if not newline:
+        *sample, _ = _QUOTED.sub('""', "".join(self._pending)).split("\n", SAMPLE_ROWS)
+        if not sample:
             return False
-        self._separator = self._separator or self._guess_separator(first)
+        first = sample[0]
+        self._separator = self._separator or self._guess_separator(first, list(filter(str.strip, sample[1:])))
+        self._has_one_column = self._is_guessed and self._separator not in first
         self._is_padded = 0 < first.count(self._separator + " ") == first.count(self._separator)
         return True
 
-    def _guess_separator(self, header: str) -> str:
+    def _guess_separator(self, header: str, rows: list[str]) -> str:
         (best, count), (other, other_count) = Counter({each: header.count(each) for each in SEPARATORS}).most_common(2)
+        problem = f"{self._where(self._number)}: {best!r} or {other!r} could separate the columns"
         if count and count == other_count:
-            raise Refused(f"{self._where()}: {best!r} or {other!r} could separate the columns; choose with --separator")
-        if best == "," and other_count and self._columns is None:
-            with only_warning():  # commas are common inside names and numbers, but the guess may be right
-                doubt(
-                    f"{self._where()}: ',' is taken as the separator, but the header also has {other!r}; choose with "
-                    "--separator (this run continues, so if ',' is wrong, repeat it with a new topic)"
-                )
+            raise Refused(f"{problem}; choose with --separator")
+        # Commas are common inside names and numbers, as in `depth, m;mass, kg`.
+        fits_all = bool(rows) and all(row.count(other) == other_count for row in rows)
+        if best == "," and other_count and fits_all and not self._names:
+            doubt(f"{problem}; choose with --separator")
         return best
 
-    def _rows(self) -> Iterator[CsvRow]:
-        assert self._separator is not None
+    def _runs(self) -> Iterator[CsvRows]:
+        """Yield the complete rows of the pending lines, and then raise the error of an invalid one, if there is one."""
+        is_start = not self._header_starts
+        numbers, rows, problem = self._parse()
+        if problem is not None and is_start and self._has_one_column:
+            raise problem  # the lines before it may all be titles
+        if rows and is_start:
+            self._take_header(numbers, rows)
+        for start in range(0, len(rows), RUN_RECORDS):
+            yield from self._valid_runs(numbers[start : start + RUN_RECORDS], rows[start : start + RUN_RECORDS])
+        if problem is not None:
+            raise problem
+
+    def _parse(self) -> tuple[list[int], list[list[str]], Refused | None]:
+        """Return the first line and the cells of each complete row, and what is wrong with the next row."""
         lines, self._pending, first = self._pending, [], self._number
         reader = csv.reader(lines, delimiter=self._separator, skipinitialspace=bool(self._is_padded), strict=True)
+        numbers, rows, problem = [first], [], None
         try:
             for cells in reader:
-                text = "".join(lines[self._number - first : reader.line_num])
-                if row := self._row(self._with_quoted_empty(cells, text), text):
-                    yield CsvRow(self._where(), row, self._separator, self._dropped)
-                self._number = first + reader.line_num
+                if self._has_one_column and (problem := self._other_separator(numbers[-1], lines[numbers[-1] - first])):
+                    break
+                rows.append(cells)
+                numbers.append(first + reader.line_num)
         except csv.Error as error:
-            if "end of data" not in str(error):
-                problem = f"text follows a closing quote in line {first + reader.line_num - 1}"
-                raise Refused(f'{self._where()}: {problem}; write a quote inside a quoted cell as ""') from None
-            self._pending = lines[self._number - first :]
+            if "end of data" in str(error):
+                self._pending = lines[numbers[-1] - first :]
+            else:
+                reason = f"text follows a closing quote in line {first + reader.line_num - 1}"
+                problem = Refused(f'{self._where(numbers[-1])}: {reason}; write a quote inside a quoted cell as ""')
+        if '""' in "".join(lines):
+            for index, cells in enumerate(rows):
+                if "" in cells:
+                    self._mark_quoted_empty(cells, "".join(lines[numbers[index] - first : numbers[index + 1] - first]))
+        self._number = numbers.pop()
+        return numbers, rows, problem
 
-    def _with_quoted_empty(self, cells: list[str], text: str) -> list[str]:
+    def _other_separator(self, number: int, line: str) -> Refused | None:
+        """Return the error for a row that shows a separator, although the first row has none."""
+        if (found := _OTHER_SEPARATOR.search(_QUOTED.sub("", line))) is None or not line.strip(f"{SEPARATORS} \n"):
+            return None
+        problem = f"{self._where(number)}: the header has no {found[0]!r}"
+        return Refused(
+            f"{problem}; if this line is the header, add --skip-lines {number - 1}; otherwise set --separator"
+        )
+
+    def _mark_quoted_empty(self, cells: list[str], text: str) -> None:
         """The library does not say which cells were quoted, so find each in the row's text."""
-        if '""' not in text or "" not in cells:
-            return cells
         position = 0
         for index, cell in enumerate(cells):
             while self._is_padded and text.startswith(" ", position):
@@ -157,42 +210,108 @@ class _Table:
                 position += 2 + cell.count('"')
                 cells[index] = cell or QuotedEmpty()
             position += len(cell) + 1
-        return cells
 
-    def _row(self, cells: list[str], line: str) -> dict[str, str] | None:
-        """Return None for an empty row or a header."""
-        is_empty_string = len(cells) == len(self._columns or ()) == 1 and isinstance(cells[0], QuotedEmpty)
+    def _take_header(self, numbers: list[int], rows: list[list[str]]) -> None:
+        """Check the first rows, and remove the header from them."""
+        sample = [Line(*row) for row in zip(numbers[:SAMPLE_ROWS], rows, strict=False) if any(map(str.strip, row[1]))]
+        if self._names:
+            if sample and not self._repeats_header(sample[0].cells):
+                check_first_row(self._source, sample[0], sample[1:])
+            self._header_starts = {"", self._names[0]}
+        elif sample:
+            header, *below = sample
+            self._names = self._header_names(header, below)
+            self._header_starts = {"", self._names[0], header.cells[0].strip()}
+            count = numbers.index(header.number) + 1
+            del numbers[:count], rows[:count]
+        else:
+            del numbers[:], rows[:]
+        if self._names and not self._is_checked:
+            self._totals = Totals(len(self._names))
+
+    def _header_names(self, header: Line, below: list[Line]) -> list[str]:
+        where = self._where(header.number)
+        if len(header.filled) == 1 and header.filled[0].startswith(("# ", "```")):
+            raise Refused(f"{where} looks like a comment instead of the header; use --skip-lines")
+        try:
+            check_header(self._source, header, below)
+        except Doubt:
+            _checked_names(header.cells, where, _remedies(header.number))  # a refusal comes before a doubt
+            raise
+        names = _checked_names(header.cells, where, _remedies(header.number))
+        check_record_columns(self._source, names, self._dropped)
+        return names
+
+    def _valid_runs(self, numbers: list[int], rows: list[list[str]]) -> Iterator[CsvRows]:
+        """Leave out empty rows and repeated headers. An invalid row is refused after those before it are yielded."""
+        width = len(self._names)
+        if width > 1 and set(map(len, rows)) == {width}:
+            columns = list(zip(*rows, strict=True))
+            if self._header_starts.isdisjoint(map(str.strip, columns[0])):
+                yield from self._without_totals(numbers, columns)
+                return
+        kept: dict[int, list[str]] = {}
+        try:
+            for number, cells in zip(numbers, rows, strict=True):
+                if self._is_record(number, cells):
+                    kept[number] = cells[:width]
+        except (Refused, Doubt):
+            yield from self._without_totals(list(kept), list(zip(*kept.values(), strict=True)))
+            raise
+        yield from self._without_totals(list(kept), list(zip(*kept.values(), strict=True)))
+
+    def _without_totals(self, numbers: list[int], columns: Sequence[Sequence[str]]) -> Iterator[CsvRows]:
+        if not numbers:
+            return
+        run = CsvRows(self._source, numbers, dict(zip(self._names, columns, strict=True)), self._separator)
+        if self._totals is None:
+            yield run
+            return
+        if self._suspect is not None:
+            self._totals.add(list(self._suspect.columns.values()))
+            yield self._suspect
+            self._suspect = None
+        self._totals.add([cells[:-1] for cells in columns])
+        if self._totals.is_total([cells[-1] for cells in columns]):
+            self._suspect = run.part(len(numbers) - 1, len(numbers))
+            run = run.part(0, len(numbers) - 1)
+        else:
+            self._totals.add([cells[-1:] for cells in columns])
+        if run.numbers:
+            yield run
+
+    def _is_record(self, number: int, cells: list[str]) -> bool:
+        """Return False for an empty row or a repeated header. Raises `Refused` for a row that does not fit."""
+        expected = len(self._names)
+        is_empty_string = len(cells) == expected == 1 and isinstance(cells[0], QuotedEmpty)
         if not (is_empty_string or any(map(str.strip, cells))):
-            return None
-        if self._columns is None:
-            remedies = (
-                f", or replace the header with --skip-lines {self._number} --columns NAME,...; "
-                f"if the file has no header, add only --columns; {_TITLE_HINT}"
-            )
-            self._columns = _checked_names(cells, self._where(), remedies)
-            if len(self._columns) == 1 and self._columns[0].startswith(("# ", "```")):
-                raise Refused(f"{self._where()} looks like a comment instead of the header; use --skip-lines")
-            if any(map(_NUMBER.fullmatch, self._columns)):
-                doubt(f"{self._where()} is taken as the header; if the file has none, name the columns with --columns")
-            warn_of_record_columns(self._source, self._columns, self._dropped)
-            return None
-        expected = len(self._columns)
+            return False
         if len(cells) < expected or any(map(str.strip, cells[expected:])):
             if len(cells) < expected:
                 hint = f"add a {self._separator!r} for each missing cell, or remove the line if it is not a row"
             else:
-                hint = f"quote cells that contain {self._separator!r}, and {_TITLE_HINT}"
-            names = ", ".join(self._columns[:20])
-            raise Refused(
-                f"{self._where()}: {count_text(len(cells), 'cell')}, but the header has {expected} ({names}); {hint}"
-            )
-        if expected == 1 and self._is_guessed and (found := re.search(r"[;\t]", _QUOTED.sub("", line))):
-            raise Refused(f"{self._where()}: the header has no {found[0]!r}; set --separator, or {_TITLE_HINT}")
-        if _name(cells[0]) == self._columns[0] and list(map(_name, cells[:expected])) == self._columns:
-            if self._reports_repeated_header:
-                say(f"{self._where()} repeats the header and is skipped")
-            return None
-        return dict(zip(self._columns, cells, strict=False))
+                hint = f"quote cells that contain {self._separator!r}"
+            if number <= self._skip_lines + SAMPLE_ROWS:
+                hint += f"; {_TITLE_HINT}"
+            found, names = count_text(len(cells), "cell"), ", ".join(self._names[:20])
+            raise Refused(f"{self._where(number)}: {found}, but the header has {expected} ({names}); {hint}")
+        if not (cells[0].strip() in self._header_starts and self._repeats_header(cells)):
+            return True
+        if expected == 1:
+            doubt(f"{self._where(number)} is skipped as a repeated header; remove it, or rename the column")
+        elif not self._is_checked:
+            say(f"{self._where(number)} repeats the header and is skipped")
+        return False
+
+    def _repeats_header(self, cells: Sequence[str]) -> bool:
+        return list(map(_name, cells[: len(self._names)])) == self._names
+
+
+def _remedies(number: int) -> str:
+    return (
+        f", or replace the header with --skip-lines {number} --columns NAME,...; "
+        f"if the file has no header, add only --columns; {_TITLE_HINT}"
+    )
 
 
 def _name(cell: str) -> str:

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable, Mapping
-from contextlib import suppress
-from functools import lru_cache
-from typing import Any, Final
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cache, lru_cache
+from typing import Any, Final, TypeAlias
 
-from ottla.cli.commands.produce.cells import Numbers, PointUsage, convert, has_contested_point, respelled_number
+from ottla.cli.commands.produce.cells import CellReader, Numbers, PointUsage
 from ottla.cli.commands.produce.csv_input import QuotedEmpty
 from ottla.cli.commands.produce.json_input import load_line
 from ottla.cli.commands.produce.options import SchemaChoice
@@ -18,19 +16,26 @@ from ottla.cli.common.output import Refused
 from ottla.cli.common.schema_registry import read_schema, split_version, using
 from ottla.client.registry.client import RegistryClient, load_shape
 from ottla.client.registry.errors import RegistryError
-from ottla.client.registry.serializers import RegistrySerializer
-from ottla.inputs.doubts import Doubt, doubt, only_warning
-from ottla.schemas.json_text import is_numeral, shown
-from ottla.schemas.model import ParsedSchema, SchemaType
+from ottla.client.registry.serializers import Encoding, RegistrySerializer
+from ottla.inputs.doubts import Doubt, doubt
+from ottla.schemas.json_text import shown
+from ottla.schemas.model import ABSENT, ParsedSchema, SchemaType
 from ottla.schemas.shapes import Kind, Shape, shape_of
+from ottla.schemas.wire import frame
 
 _UNDECLARED: Final = Shape(Kind.TEXT, is_optional=True)
+_AS_JSON: Final = Numbers(".")
+_MAX_MESSAGES: Final = 50
+
+Columns: TypeAlias = Mapping[str, Sequence[str | None]]
+"""The cells of some rows by the name of their column. None is null."""
 
 
 class SchemaEncoder:
     """Encodes a topic's keys or values. Each method raises `ValueError` for input that does not match.
 
-    `problem` is a doubt to report when the schema is first used. `schema` is its type and its parsed form.
+    `schema` is its type and its parsed form. `rivals` are the other messages of a Protobuf schema, if the user has not
+    chosen one.
     """
 
     def __init__(
@@ -39,138 +44,152 @@ class SchemaEncoder:
         schema: tuple[SchemaType, ParsedSchema],
         shape: Shape,
         decimal_mark: str | None,
-        problem: str = "",
+        rivals: Sequence[Shape] = (),
         *,
         is_key: bool = False,
     ) -> None:
         self.encoding, self.schema = encoding, schema
-        self._problem = problem
+        self.is_scalar = bool(shape.kinds) and Kind.STRUCTURE not in shape.kinds
+        """Whether the schema takes neither records nor arrays."""
+        self._rivals = rivals
         self._is_key = is_key
         self._shape = shape
-        self._numbers = Numbers(decimal_mark)
-        self._points: defaultdict[str | None, PointUsage] = defaultdict(PointUsage)
+        self._decimal_mark = decimal_mark
+        self._points: dict[str | None, PointUsage] = {}
         self._by_spelling = {_spelling(name): name for name in shape.fields}
-        self._is_timestamp = bool(shape.kinds & (Kind.MILLISECONDS | Kind.MICROSECONDS)) and not _takes_text(shape)
-
-    @property
-    def is_scalar(self) -> bool:
-        """Whether the schema takes neither records nor arrays."""
-        return bool(self._shape.kinds) and Kind.STRUCTURE not in self._shape.kinds
+        self._reader = cache(self._new_reader)
+        self._whole = self._reader(None, Numbers(decimal_mark))
+        self._is_timestamp = bool(shape.kinds & (Kind.MILLISECONDS | Kind.MICROSECONDS)) and not self._whole.takes_text
 
     def from_json(self, text: str) -> bytes:
         """Encode a JSON document."""
-        return self._encode(load_line(text))
+        value = load_line(text)
+        if self._rivals and isinstance(value, dict):
+            self._check_rivals(value)
+        return self.encoding(value)
 
     def from_text(self, text: str) -> bytes:
         """Encode a JSON document. For a schema that takes a string, a date or a number, quotes are optional."""
         is_quoted = len(text) > 1 and text[0] == text[-1] == '"'
-        is_null = text == "null" and Kind.NULL in self._shape.kinds
+        is_null = text == "null" and self._whole.takes_null
         is_stored_time = self._is_timestamp and text.isascii() and text.isdecimal()  # unlike a cell, any number will do
         is_json = is_quoted or is_null or is_stored_time or not self.is_scalar
-        return self.from_json(text) if is_json else self.from_cell(text, ",")
+        return self.from_json(text) if is_json else self.from_cell(text)
 
-    def from_cell(self, text: str, separator: str) -> bytes:
+    def from_cell(self, text: str) -> bytes:
         """Encode one cell as the whole key or value."""
-        return self._encode(self._convert(text, self._shape, self._numbers._replace(separator=separator)))
+        return self.encoding(self._convert(text, self._whole, None))
 
     def from_literal(self, text: str) -> bytes:
         """Encode a JSON number or boolean as a cell. Its decimal mark is a point, whichever the user chose."""
-        return self._encode(self._convert(text, self._shape, Numbers(".")))
+        return self.encoding(self._convert(text, self._reader(None, _AS_JSON), None))
 
-    def from_row(self, cells: Mapping[str, str | None], separator: str) -> bytes:
-        """Encode a record whose fields are the cells. None is null."""
-        if self.is_scalar and len(cells) == 1:
-            (cell,) = cells.values()
-            if not _has_value(cell, self._shape) and Kind.NULL in self._shape.kinds:
-                return self._encode(None)
-            return self.from_cell(cell or "", separator)
-        numbers = self._numbers._replace(separator=separator)
-        record: dict[str, Any] = {}
-        columns: dict[str, str] = {}
-        for column, text in cells.items():
-            name = self._field_of(column)
-            if columns.setdefault(name, column) != column:
-                raise ValueError(f"the columns {shown(columns[name])} and {shown(column)} both match the field {name}")
-            field = self._shape.fields.get(name) or _UNDECLARED
-            try:
-                if text is not None and _has_value(text, field):
-                    record[name] = self._convert(text, field, numbers, column)
-                elif Kind.NULL in field.kinds:
-                    record[name] = None
-                elif not field.is_optional:
-                    if text is None or not _takes_text(field):
-                        raise ValueError("the cell is empty, but the field has no default and cannot be null")
-                    record[name] = ""
-            except ValueError as error:
-                raise ValueError(f"column {shown(column)}: {error}") from None
-        return self._encode(record)
+    def from_columns(self, columns: Columns, separator: str) -> list[bytes]:
+        """Encode rows as records whose fields are the cells. After an error, the rows may be passed again in parts."""
+        points = dict(self._points)
+        try:
+            return self._encode_rows(columns, Numbers(self._decimal_mark, separator))
+        except (ValueError, Doubt):
+            self._points = points
+            raise
 
-    def integer_of(self, column: str, text: str, separator: str | None) -> int | None:
-        """Return what a cell becomes in an integer field, and None for any other field or an invalid cell.
-
-        Without a `separator`, the text is a JSON number.
-        """
-        numbers = Numbers(".") if separator is None else self._numbers._replace(separator=separator)
-        with suppress(ValueError, Doubt):
-            shape = self._shape_of(column)
-            if Kind.INTEGER in shape.kinds and type(value := convert(text, shape, numbers)) is int:
-                return value
-        return None
+    def key_text(self, column: str, text: str, separator: str | None) -> str:
+        """Return how a key spells a cell of this column. Without a `separator`, the text is from a JSON document."""
+        numbers = _AS_JSON if separator is None else Numbers(self._decimal_mark, separator)
+        return self._reader(self._field_or_whole(column), numbers).key_text(text)
 
     def keeps_text(self, column: str) -> bool:
-        """Return whether a column's cells can be stored as they are spelled."""
-        return _takes_text(self._shape_of(column))
+        """Return whether a column's cells are stored as they are spelled."""
+        return self._reader(self._field_or_whole(column), _AS_JSON).shape.kinds & ~Kind.NULL in (Kind.TEXT, Kind(0))
 
-    def _shape_of(self, column: str) -> Shape:
-        if self.is_scalar:
-            return self._shape
-        name = column if column in self._shape.fields else self._by_spelling.get(_spelling(column), column)
-        return self._shape.fields.get(name, _UNDECLARED)
+    def _encode_rows(self, columns: Columns, numbers: Numbers) -> list[bytes]:
+        if not columns:
+            raise ValueError("no column is left for the value")
+        if self.is_scalar and len(columns) == 1:
+            (cells,) = columns.values()
+            reader = self._reader(None, numbers)
+            return [self.encoding(self._whole_value(cell, reader)) for cell in cells]
+        if self._rivals:
+            self._check_rivals(columns)
+        fields: dict[str, Sequence[Any]] = {}
+        column_of: dict[str, str] = {}
+        for column, cells in columns.items():
+            name = self._field_of(column)
+            if column_of.setdefault(name, column) != column:
+                raise ValueError(
+                    f"the columns {shown(column_of[name])} and {shown(column)} both match the field {name}"
+                )
+            try:
+                fields[name] = self._column_values(cells, self._reader(name, numbers), column)
+            except ValueError as error:
+                raise ValueError(f"column {shown(column)}: {error}") from None
+        if isinstance(self.encoding, Encoding) and (payloads := self.schema[1].encode_columns(fields)) is not None:
+            return list(map(frame(self.encoding.schema_id, b"").__add__, payloads))
+        records = (zip(fields, row, strict=True) for row in zip(*fields.values(), strict=True))
+        return [self.encoding({name: value for name, value in pairs if value is not ABSENT}) for pairs in records]
 
-    def _convert(self, text: str, shape: Shape, numbers: Numbers, column: str | None = None) -> Any:
-        try:
-            value = convert(text, shape, numbers)
-            if isinstance(value, str) and self.schema[0] is SchemaType.JSON and shape is not _UNDECLARED:
-                value = self._decimal_text(value, shape, numbers.decimal_mark, column)
-            if has_contested_point(text, shape.kinds, numbers) and (problem := self._points[column].add(text.strip())):
-                raise Doubt(problem, value=value)
-            return value
-        except Doubt as found:
-            place = _place(column)
-            doubt(f"{place}{found}", place or "cells")
-            return found.value
+    def _whole_value(self, cell: str | None, reader: CellReader) -> Any:
+        if reader.takes_null and not _has_value(cell, reader):
+            return None
+        return self._convert(cell or "", reader, None)
 
-    def _decimal_text(self, text: str, shape: Shape, mark: str | None, column: str | None) -> str:
-        """Return the string for a field of a JSON schema, which may stand for a Pydantic `Decimal`.
-
-        The schema accepts `9,90`, but a `Decimal` reads only `9.90`. Where the text may be meant as it is, such as
-        `192.168.100.200`, it is kept with a warning.
-        """
-        takes_numbers = Kind.NUMBER in shape.kinds
-        if not (takes_numbers or "," in text) or is_numeral(text):
-            return text
-        plain = respelled_number(text, mark) if mark else respelled_number(text, ",") or respelled_number(text, ".")
+    def _column_values(self, cells: Sequence[str | None], reader: CellReader, column: str) -> Sequence[Any]:
+        filled = list(filter(None, cells))
+        plain = None if self._is_key else reader.plain_column(filled)
         if plain is None:
-            return text
-        remedy = f"write it as {shown(plain)}" if mark else "write it like 1234.50"
-        if not takes_numbers:
-            remedy += " (the schema declares a string, so --decimal-mark does not apply)"
-        elif self._is_key:
-            remedy += " (keys are not rewritten)"
-        elif mark is None:
-            remedy = "set --decimal-mark"
-        elif mark in text:
+            return [self._field_value(cell, reader, column) for cell in cells]
+        if len(filled) == len(cells):
             return plain
-        place = _place(column)
-        problem = f"{place}{shown(text)} is stored as text, which a Decimal cannot read"
-        with only_warning():
-            doubt(f"{problem}; if it is a number, {remedy}", f"{place}text")
-        return text
+        values = iter(plain)
+        return [next(values) if cell else self._field_value(cell, reader, column) for cell in cells]
 
-    def _encode(self, value: Any) -> bytes:
-        if self._problem:
-            doubt(self._problem)
-        return self.encoding(value)
+    def _field_value(self, cell: str | None, reader: CellReader, column: str) -> Any:
+        if cell is not None and _has_value(cell, reader):
+            return self._convert(cell, reader, column)
+        if reader.takes_null:
+            return None
+        if reader.shape.is_optional:
+            return ABSENT
+        if cell is None or not reader.takes_text:
+            raise ValueError("the cell is empty, but the field has no default and cannot be null")
+        return self._convert("", reader, column)
+
+    def _convert(self, text: str, reader: CellReader, column: str | None) -> Any:
+        try:
+            value = reader.convert(text)
+            if reader.has_contested_point(text):
+                usage = self._points[column] = self._points.get(column, PointUsage()).after(text.strip())
+                if usage.problem:
+                    raise Doubt(usage.problem, value=value)
+        except Doubt as found:
+            place = "" if column is None else f"column {shown(column)}: "
+            doubt(f"{place}{found}", place or "cells")
+            value = found.value
+        if self._is_key and self.schema[0] is SchemaType.JSON and isinstance(value, float):
+            return load_line(reader.key_text(text))  # JSON would store 7 and 7.0 as two keys
+        return value
+
+    def _new_reader(self, name: str | None, numbers: Numbers) -> CellReader:
+        """Return the reader for a field, or for the whole value if `name` is None."""
+        shape = self._shape if name is None else self._shape.fields.get(name, _UNDECLARED)
+        is_json = self.schema[0] is SchemaType.JSON and shape is not _UNDECLARED
+        return CellReader(shape, numbers, is_json=is_json, has_model=self._shape.name is not None)
+
+    def _check_rivals(self, names: Iterable[str]) -> None:
+        """Doubt the choice of the first message, if the first record would fit another one."""
+        given = set(map(_spelling, names))
+        fitting = [rival.name for rival in self._rivals if given <= set(map(_spelling, rival.fields))]
+        if fitting:
+            doubt(
+                f"values are written as the schema's first message, {self._shape.name}, but they have the fields of "
+                f"{fitting[0]}; name the intended one with --message"
+            )
+        self._rivals = ()
+
+    def _field_or_whole(self, column: str) -> str | None:
+        if self.is_scalar:
+            return None
+        return column if column in self._shape.fields else self._by_spelling.get(_spelling(column), column)
 
     def _field_of(self, column: str) -> str:
         fields = self._shape.fields
@@ -183,16 +202,8 @@ class SchemaEncoder:
         return name or column
 
 
-def _place(column: str | None) -> str:
-    return "" if column is None else f"column {shown(column)}: "
-
-
-def _takes_text(shape: Shape) -> bool:
-    return Kind.TEXT in shape.kinds or not shape.kinds
-
-
-def _has_value(cell: str | None, shape: Shape) -> bool:
-    if _takes_text(shape):
+def _has_value(cell: str | None, reader: CellReader) -> bool:
+    if reader.takes_text:
         return bool(cell) or isinstance(cell, QuotedEmpty)
     return bool(cell and cell.strip())
 
@@ -237,12 +248,10 @@ async def _load_encoder(
     if choice.message is not None and encoding.schema.type is not SchemaType.PROTOBUF:
         raise Refused(f"--message requires a Protobuf schema, but that of {subject} is {encoding.schema.type}")
     parsed = await registry.parse(encoding.schema, subject=subject)
-    names, problem = parsed.message_names(nested=False), ""
-    if choice.message is None and len(names) > 1 and not is_key:
-        problem = f"{subject} declares {len(names)} messages, and values are written as the first, {names[0]}"
-        problem += "; name the intended one with --message"
+    others = [] if choice.message or is_key else parsed.message_names(nested=False)[1:_MAX_MESSAGES]
+    rivals = [await load_shape(registry, encoding.schema, subject, f".{name}") for name in others]
     shape = await load_shape(registry, encoding.schema, subject, choice.message)
-    return SchemaEncoder(encoding, (encoding.schema.type, parsed), shape, decimal_mark, problem, is_key=is_key)
+    return SchemaEncoder(encoding, (encoding.schema.type, parsed), shape, decimal_mark, rivals, is_key=is_key)
 
 
 def local_encoders(proto: ProtoOptions, decimal_mark: str | None) -> dict[str, SchemaEncoder]:

@@ -12,9 +12,9 @@ from ottla.cli.commands.produce.input_record import InputRecord
 from ottla.cli.common.options import MAX_PARTITIONS, MAX_TIMESTAMP_MS
 from ottla.cli.common.output import Refused
 from ottla.config.values import INT32_MAX
-from ottla.inputs.doubts import doubt, only_warning
+from ottla.inputs.doubts import doubt
 from ottla.inputs.times import doubt_about
-from ottla.model import NO_TIMESTAMP_MS, TopicPartition
+from ottla.model import NO_TIMESTAMP_MS
 from ottla.records.record import Headers
 from ottla.schemas.json_text import InvalidJson, Number, Repeating, compact, load_value
 from ottla.schemas.model import SchemaType
@@ -22,7 +22,7 @@ from ottla.schemas.wire import unframe
 
 _RECORD_FIELDS: Final = frozenset(
     {"key", "key_base64", "value", "value_base64", "headers", "timestamp_ms", "topic", "partition", "offset"}
-    | {"key_schema", "value_schema"}
+    | {"key_schema", "value_schema", "key_error", "value_error"}
 )
 _HEADER_FIELDS: Final = frozenset({"name", "value", "value_base64"})
 _PLAIN_JSON: Final = "to send each line as a value, omit --input json"
@@ -99,9 +99,14 @@ class JsonParser:
             raise ValueError('"headers" must be a list of {"name": ..., "value": ...}')
         partition = _integer(fields, "partition", 0, MAX_PARTITIONS) if self._keep_partition else None
         timestamp_ms = _integer(fields, "timestamp_ms", NO_TIMESTAMP_MS, MAX_TIMESTAMP_MS)
-        if timestamp_ms is not None and timestamp_ms > 0 and (problem := doubt_about(str(timestamp_ms))):
-            with only_warning(["timestamp_ms"] if _origin(fields) else ()):  # a copy keeps the stored timestamp
-                doubt(f"{where}: timestamp_ms {timestamp_ms} {problem}; retention depends on it", "timestamp_ms")
+        is_copy = "topic" in fields and "partition" in fields  # a copy keeps the timestamp that was stored
+        if (
+            timestamp_ms is not None
+            and timestamp_ms > 0
+            and not is_copy
+            and (problem := doubt_about(str(timestamp_ms)))
+        ):
+            doubt(f"{where}: timestamp_ms {timestamp_ms} {problem}; retention depends on it", "timestamp_ms")
         record = DecodedRecord(
             where,
             _bytes(fields, "key") if "key" in fields or "key_base64" in fields else self._key,
@@ -109,7 +114,6 @@ class JsonParser:
             (*self._headers, *(self._header(header, where) for header in headers)),
             self._partition if partition is None else partition,
             None if timestamp_ms == NO_TIMESTAMP_MS else timestamp_ms,
-            _origin(fields),
             schemas,
         )
         for name, data in (("key", record.key), ("value", record.value)):
@@ -157,7 +161,7 @@ class JsonParser:
 def _check_known(fields: dict[str, object], known: Set[str], where: str, remedy: str) -> None:
     if unknown := fields.keys() - known:
         names, expected = ", ".join(map(repr, sorted(unknown)[:20])), ", ".join(sorted(known))
-        doubt(f"{where}: ignoring unknown fields {names}; expected {expected}; {remedy}", remedy)
+        doubt(f"{where}: the fields {names} are unknown, and would be lost; expected {expected}; {remedy}", remedy)
 
 
 def load_line(text: str, *, verbatim: bool = False) -> Any:
@@ -193,14 +197,6 @@ def _writer_schema(parsed: object, what: str) -> WriterSchema:
     if not (isinstance(message, str | None) and isinstance(context, str | None)):
         raise ValueError(f'the "message" and "context" of {what} must be strings')
     return WriterSchema(schema_id, SchemaType(str(kind)), message, context)
-
-
-def _origin(fields: dict[str, object]) -> TopicPartition | None:
-    """These fields only serve a doubt, so any value is accepted."""
-    topic, partition = fields.get("topic"), fields.get("partition")
-    if isinstance(topic, str) and isinstance(partition, Number) and 0 <= partition <= MAX_PARTITIONS:
-        return TopicPartition(topic, int(partition))
-    return None
 
 
 def _names_schema(data: bytes | None, headers: Headers, name: str) -> bool:

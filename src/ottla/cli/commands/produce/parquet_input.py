@@ -16,8 +16,8 @@ import pyarrow as pa
 from pyarrow import parquet
 
 from ottla.cli.commands.produce.encoding import SchemaEncoder
-from ottla.cli.commands.produce.record_columns import warn_of_record_columns
-from ottla.cli.commands.produce.sending import InputRecord
+from ottla.cli.commands.produce.input_record import InputRecord
+from ottla.cli.commands.produce.record_columns import check_record_columns
 from ottla.cli.commands.produce.values import Conversion
 from ottla.cli.common.output import Refused
 from ottla.inputs.doubts import doubt, only_warning
@@ -31,6 +31,9 @@ from ottla.tables.sparse import WithoutAbsentNames, ambiguous_fields, options_fo
 from ottla.tables.topic import METADATA_KEY
 
 BATCH_ROWS: Final = 1000
+BATCH_BYTES: Final = 4 * 1024 * 1024
+"""Fewer rows are converted at once if they would be larger than this, by the average of their row group."""
+_READ_BYTES: Final = 64 * 1024
 
 
 class ParquetInput:
@@ -51,9 +54,15 @@ class ParquetInput:
             raise Refused(f"{source}: Parquet cannot be read from a pipe; name the file")
         try:
             # Spark's timestamps would overflow as nanoseconds outside the years 1678 to 2262.
-            file = parquet.ParquetFile(stream, coerce_int96_timestamp_unit="us", page_checksum_verification=True)
+            file = parquet.ParquetFile(
+                stream,
+                pre_buffer=False,
+                buffer_size=_READ_BYTES,
+                coerce_int96_timestamp_unit="us",
+                page_checksum_verification=True,
+            )
             self._check_columns(file.schema_arrow)
-            for batch in file.iter_batches(BATCH_ROWS, use_threads=False):
+            for batch in _batches(file):
                 yield self._records(self._without_stale_bytes(batch, number), number)
                 number += len(batch)
         except (pa.ArrowException, ValueError, KeyError) as error:
@@ -78,32 +87,30 @@ class ParquetInput:
         if problems:
             raise Refused(f"{self._common.where}: {problems[0]}")
         if not self._is_export:
-            warn_of_record_columns(self._common.where, self._fields, self._dropped)
+            check_record_columns(self._common.where, self._fields, self._dropped)
         else:
-            self._warn_of_extra_columns()
+            self._check_extra_columns()
         if self._conversion.value_encoder is None:
-            self._warn_of_added_nulls(schema)
+            self._check_added_nulls(schema)
 
-    def _warn_of_extra_columns(self) -> None:
+    def _check_extra_columns(self) -> None:
         source = self._common.where
         hashes = [name for name in CHECK_COLUMNS.values() if name in self._fields and name not in self._dropped]
         added = ", ".join(repr(name) for name in self._fields if name not in ("value", *hashes))
-        with only_warning():
-            if self._has_fields and hashes:  # without their bytes, they cannot be told from fields of these names
-                options = " ".join(f"--drop-column {name}" for name in hashes)
-                doubt(f"{source}: an export's hashes are sent as fields if its raw bytes were removed; add {options}")
-            if not self._has_fields and added:
-                doubt(f"{source}: the column 'value' holds the whole values, so these columns are not sent: {added}")
+        if self._has_fields and hashes:  # without their bytes, they cannot be told from fields of these names
+            options = " ".join(f"--drop-column {name}" for name in hashes)
+            doubt(f"{source}: an export's hashes are sent as fields if its raw bytes were removed; add {options}")
+        if not self._has_fields and added:
+            doubt(f"{source}: the column 'value' holds the whole values, so these columns are not sent: {added}")
 
-    def _warn_of_added_nulls(self, schema: pa.Schema) -> None:
+    def _check_added_nulls(self, schema: pa.Schema) -> None:
         paths = [path for path in ambiguous_fields(pa.struct(schema)) if path[0] not in self._dropped]
         if paths:
-            with only_warning():  # most readers treat a null like an absent name
-                doubt(
-                    f"{self._common.where}: {'.'.join(paths[0])!r} was null in some records and absent from others, "
-                    "and is sent as null in both; to keep the difference, export again with "
-                    f"{options_for({path[:-1] for path in paths})}"
-                )
+            doubt(
+                f"{self._common.where}: {'.'.join(paths[0])!r} was null in some records and absent from others, "
+                "and is sent as null in both; to keep the difference, export again with "
+                f"{options_for({path[:-1] for path in paths})}"
+            )
 
     def _without_stale_bytes(self, batch: pa.RecordBatch, first: int) -> pa.RecordBatch:
         """Remove the stored bytes of keys and values whose columns have been edited since the export.
@@ -129,17 +136,15 @@ class ParquetInput:
                 problem = "has an _error and was edited, so it is sent from its columns, without what did not fit them"
                 doubt(f"{source}, row {first + min(unfit)} {problem}", problem)
             if edited and not self._is_export and name not in self._dropped:  # it may be another tool's column
-                with only_warning():
-                    doubt(
-                        f"{source}: {name} is sent as null where it differs from the decoded columns, as it does in an "
-                        "edited export; to send its bytes, rename the column"
-                    )
+                doubt(
+                    f"{source}: {name} is sent as null where it differs from the decoded columns, as it does in an "
+                    "edited export; to send its bytes, rename the column"
+                )
             if edited:
                 batch = _with_nulls(batch, [name, CHECK_COLUMNS[part], "_error"], edited)
         removed = " and ".join(name for name in RAW_COLUMNS.values() if name not in names)
         if self._is_export and removed and any(errors):
-            with only_warning():  # removing the bytes is part of masking a file
-                doubt(f"{source} lacks {removed}, so rows with an _error can lose what did not fit their columns")
+            doubt(f"{source} lacks {removed}, so rows with an _error can lose what did not fit their columns")
             batch = batch.drop_columns("_error")
         return batch
 
@@ -225,6 +230,14 @@ class ParquetInput:
         else:
             texts = json_texts(array, WithoutAbsentNames() if is_value else Spelling())  # --key-field needs its field
         return [None if text == "null" else text.encode() for text in texts]
+
+
+def _batches(file: parquet.ParquetFile) -> Iterator[pa.RecordBatch]:
+    """Read one row group at a time. A reader of several keeps the bytes of all that it has read."""
+    for index in range(file.num_row_groups):
+        group = file.metadata.row_group(index)
+        fitting_rows = BATCH_BYTES * group.num_rows // max(1, group.total_byte_size)
+        yield from file.iter_batches(max(1, min(BATCH_ROWS, fitting_rows)), [index], use_threads=False)
 
 
 def _comes_from_export(schema: pa.Schema) -> bool:

@@ -5,21 +5,20 @@ from __future__ import annotations
 import asyncio
 import codecs
 import os
-import re
 import stat
 import sys
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext, suppress
-from dataclasses import dataclass, field, replace
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass, field
+from itertools import islice
 from typing import BinaryIO, Final, TypeVar
 
-from ottla.cli.commands.produce.csv_input import CsvOptions, CsvRow, read_rows
-from ottla.cli.commands.produce.input_record import InputRecord
-from ottla.cli.commands.produce.json_arrays import ArrayWatch
+from ottla.cli.commands.produce.csv_input import CsvOptions, CsvRows, read_rows
+from ottla.cli.commands.produce.input_record import InputRecord, InputRun, runs_of
+from ottla.cli.commands.produce.json_documents import JsonStart
 from ottla.cli.commands.produce.json_input import DecodedRecord, JsonParser
-from ottla.cli.commands.produce.json_objects import doubting_split_object
 from ottla.cli.commands.produce.values import Conversion
-from ottla.cli.common.input_lines import read_lines, read_text_lines, read_whole
+from ottla.cli.common.input_lines import read_lines, read_whole, with_start
 from ottla.cli.common.options import BINARY
 from ottla.cli.common.output import Refused, count_text
 from ottla.errors import MessageTooLarge
@@ -30,7 +29,6 @@ _JSON_BYTES_PER_BYTE: Final = len(r"\u0000")
 _JSON_ENVELOPE_BYTES: Final = 4096
 _STANDARD_INPUT: Final = "standard input"
 _RECORDS_AHEAD: Final = 100
-_JSON_LINE: Final = re.compile(rb'\{"topic":"[^"]+","partition":\d+,"offset":\d+,"timestamp_ms":')
 
 R = TypeVar("R", bound=InputRecord)
 
@@ -60,104 +58,61 @@ class InputReader:
 
     async def preview(
         self, files: Sequence[str], max_bytes: int, advance: Callable[[int], None]
-    ) -> AsyncIterator[Iterable[InputRecord]]:
+    ) -> AsyncIterator[Iterable[InputRun]]:
         """Like `read`, but only for the regular files, which can be read again. `advance` counts the bytes read."""
-        quiet = replace(self, csv=replace(self.csv, reports_repeated_header=False))
         skipper = _Skipper(self.skip_records)
         for file in filter(_is_regular, files):
             with _opened(file) as (stream, source), _rewinding(stream):
                 reported = 0
-                async for records in quiet._read_stream(stream, source, max_bytes):
+                async for records in self._read_stream(stream, source, max_bytes, is_checked=False):
                     yield skipper.rest_of(records)
                     position = stream.tell()
                     advance(position - reported)
                     reported = position
 
-    async def read(self, files: Sequence[str], max_bytes: int) -> AsyncIterator[Iterable[InputRecord]]:
-        """Yield records in chunks. Raises `Refused` or `MessageTooLarge` after the last valid record."""
-        for file in filter(_is_regular, files):
-            with _opened(file) as (stream, source), _rewinding(stream), suppress(MessageTooLarge):
-                await self._check_encoding(stream, source, max_bytes)
+    async def read(self, files: Sequence[str], max_bytes: int) -> AsyncIterator[Iterable[InputRun]]:
+        """Yield the records, after `preview`. Raises `Refused` or `MessageTooLarge` after the last valid one."""
         skipper = _Skipper(self.skip_records)
         for file in files:
             with _opened(file) as (stream, source):
-                async for records in self._read_stream(stream, source, max_bytes):
+                async for records in self._read_stream(stream, source, max_bytes, is_checked=_is_regular(file)):
                     yield skipper.rest_of(records)
         if skipper.remaining:
             found = count_text(self.skip_records - skipper.remaining, "record")
             raise Refused(f"--skip-records is {self.skip_records}, but the input has only {found}")
-
-    async def _check_encoding(self, stream: BinaryIO, source: str, max_bytes: int) -> None:
-        """Read a file in advance. After a refusal half way, a run with --encoding would send the first rows twice."""
-        if self.form == "csv":
-            async for _ in read_text_lines(stream, source, max_bytes, self.encoding):
-                pass
-        elif self.form == "whole" and self.encoding is not None:
-            await read_whole(stream, source, max_bytes, self.encoding)
-        elif self.form in ("lines", "json"):
-            number = 1
-            async for lines in self._lines(stream, source, max_bytes):
-                if self._parses_lines:
-                    self._check_utf8(lines, source, number)
-                elif self.encoding in (None, BINARY):
-                    return  # any bytes will do, unless the first line shows UTF-16
-                number += len(lines)
 
     @property
     def _parses_lines(self) -> bool:
         """Whether the values are read as JSON, instead of being sent as they are."""
         return self.form == "json" or (self.conversion is not None and self.conversion.reads_values)
 
-    def _check_utf8(self, lines: list[bytes], source: str, first_number: int) -> None:
-        for number, line in enumerate(lines, first_number):
-            value = line if self.key_separator is None else line.partition(self.key_separator)[2]
-            try:
-                value.decode()
-            except UnicodeDecodeError:
-                raise Refused(f"{source}, line {number}: not UTF-8; set --encoding") from None
-
-    def _lines(
-        self, stream: BinaryIO, source: str, max_bytes: int, on_first_line: Callable[[bytes], None] | None = None
-    ) -> AsyncIterator[list[bytes]]:
-        return read_lines(
-            stream,
-            source,
-            max_bytes,
-            delimiter=self.delimiter,
-            encoding=self.encoding,
-            expects_nul=b"\0" in (self.key_separator or b""),
-            on_first_line=on_first_line,
-        )
-
-    async def _read_stream(self, stream: BinaryIO, source: str, max_bytes: int) -> AsyncIterator[Iterable[InputRecord]]:
+    async def _read_stream(
+        self, stream: BinaryIO, source: str, max_bytes: int, *, is_checked: bool
+    ) -> AsyncIterator[Iterable[InputRun]]:
+        common = InputRecord(source, self.key, None, self.headers, self.partition)
+        conversion = self.conversion or Conversion()
         if self.form == "whole":
             value = await read_whole(stream, source, max_bytes, self.encoding)
-            record = InputRecord(source, self.key, value, self.headers, self.partition)
-            if self.conversion is not None and self.conversion.reads_values:
-                record.value = value.removeprefix(codecs.BOM_UTF8)
-            yield self._converted([record])
-            return
-        if self.form == "csv":
-            async for rows in read_rows(stream, source, max_bytes, self.encoding, self.csv):
-                yield map(self._parse_row, rows)
-            return
-        conversion = self.conversion or Conversion()
-        if self.form == "parquet":
+            common.value = value.removeprefix(codecs.BOM_UTF8) if conversion.reads_values else value
+            yield runs_of(self._converted([common]))
+        elif self.form == "csv":
+            async for runs in read_rows(stream, source, max_bytes, self.encoding, self.csv, is_checked=is_checked):
+                yield self._converted_rows(runs, common, conversion)
+        elif self.form == "parquet":
             from ottla.cli.commands.produce.parquet_input import ParquetInput
 
-            common = InputRecord(source, self.key, None, self.headers, self.partition)
-            for run in ParquetInput(common, conversion, self.csv.dropped, keep_partition=self.keep_partition).read(
-                stream
-            ):
-                yield run
+            file = ParquetInput(common, conversion, self.csv.dropped, keep_partition=self.keep_partition)
+            for records in file.read(stream):
+                yield runs_of(records)
                 await asyncio.sleep(0)  # reading never waits, and a signal must be handled
-            return
-        async for records in self._read_lines(stream, source, max_bytes, conversion):
-            yield records
+        else:
+            async for lines in self._read_lines(stream, common, max_bytes, conversion):
+                yield lines
 
     async def _read_lines(
-        self, stream: BinaryIO, source: str, max_bytes: int, conversion: Conversion
-    ) -> AsyncIterator[Iterable[InputRecord]]:
+        self, stream: BinaryIO, common: InputRecord, max_bytes: int, conversion: Conversion
+    ) -> AsyncIterator[Iterable[InputRun]]:
+        source = common.where
         parser = JsonParser(
             self.key,
             self.headers,
@@ -167,41 +122,60 @@ class InputReader:
             local=conversion.local,
             replays=conversion.replayer is not None,
         )
-        sends_text = not self._parses_lines and self.key_separator is None and self.delimiter == b"\n"
-        array = ArrayWatch(None if source == _STANDARD_INPUT else source, sends_text=sends_text)
-        chunks = self._lines(stream, source, max_bytes, array.see_first)
-        if sends_text and self.encoding != BINARY:
-            chunks = doubting_split_object(chunks, source)
+        start = JsonStart(None if source == _STANDARD_INPUT else source)
+        chunks = read_lines(
+            stream,
+            source,
+            max_bytes,
+            delimiter=self.delimiter,
+            encoding=self.encoding,
+            expects_nul=b"\0" in (self.key_separator or b""),
+            on_first_line=start.see_first,
+        )
+        is_text = self.key_separator is None and self.delimiter == b"\n" and self.encoding != BINARY
+        checks_start = is_text and not self._parses_lines
         number = 1
         try:
-            async for lines in chunks:
-                array.add(lines)
+            async for lines, is_whole in with_start(
+                chunks, source, lambda held: checks_start and start.needs_more(held)
+            ):
+                if number == 1 and checks_start:
+                    start.check(lines, is_whole)
+                advice = start.array_advice if number == 1 and start.may_be_array else None
                 if self.form == "json":
-                    parsed = array.explaining(_parse_lazily(parser.parse, lines, source, number))
+                    parsed = _advising(_parse_lazily(parser.parse, lines, source, number), advice)
                     async for records in _replayed(parsed, conversion):
-                        yield records
+                        yield runs_of(records)
+                elif self.key_separator is None and self.conversion is None:
+                    yield [self._plain_run(lines, common, number)]
                 else:
-                    yield array.explaining(self._converted(_parse_lazily(self._parse_line, lines, source, number)))
+                    unconverted = _parse_lazily(self._parse_line, lines, source, number)
+                    yield runs_of(_advising(self._converted(unconverted), advice))
                 number += len(lines)
         except MessageTooLarge as error:
-            if number == 1 and array.may_be_array:
-                raise MessageTooLarge(f"{error} ({array.advice})") from None
+            if number == 1 and start.may_be_array:
+                raise MessageTooLarge(f"{error} ({start.array_advice})") from None
             raise
-        array.finish()
+
+    def _plain_run(self, lines: list[bytes], common: InputRecord, first_number: int) -> InputRun:
+        values: list[bytes | None] = [*lines]
+        if self.null is not None:
+            values = [None if line == self.null else line for line in lines]
+        return InputRun.like(common, values, lambda index: f"{common.where}, line {first_number + index}")
 
     def _converted(self, records: Iterable[InputRecord]) -> Iterable[InputRecord]:
         return records if self.conversion is None else map(self.conversion.apply, records)
 
-    def _parse_row(self, row: CsvRow) -> InputRecord:
-        record = InputRecord(row.where, self.key, None, self.headers, self.partition)
+    def _converted_rows(
+        self, runs: Iterable[CsvRows], common: InputRecord, conversion: Conversion
+    ) -> Iterator[InputRun]:
         null = None if self.null is None else self.null.decode(errors="replace")
-        return (self.conversion or Conversion()).apply_row(row, record, null)
+        for rows in runs:
+            yield from conversion.apply_rows(rows, common, null, self.csv.dropped)
 
     def _parse_line(self, line: bytes, where: str) -> InputRecord | None:
         if self.conversion is not None and self.conversion.reads_values and not line.strip():
             return None
-        if line.startswith(b'{"topic":') and _JSON_LINE.match(line):
-            doubt(f"{where}: a whole line of `consume --json` is sent as the value; see --input json", "JSON lines")
         key, value = self.key, line
         if self.key_separator is not None:
             key, separator, value = line.partition(self.key_separator)
@@ -220,11 +194,12 @@ class _Skipper:
 
     remaining: int
 
-    def rest_of(self, records: Iterable[InputRecord]) -> Iterator[InputRecord]:
-        rest = iter(records)
-        while self.remaining and next(rest, None) is not None:
-            self.remaining -= 1
-        return rest
+    def rest_of(self, runs: Iterable[InputRun]) -> Iterator[InputRun]:
+        for run in runs:
+            skipped = min(self.remaining, len(run))
+            self.remaining -= skipped
+            if skipped < len(run):
+                yield InputRun.of(list(run)[skipped:]) if skipped else run
 
 
 @contextmanager
@@ -275,6 +250,18 @@ async def _replayed(records: Iterable[DecodedRecord], conversion: Conversion) ->
         yield ready
         raise
     yield ready
+
+
+def _advising(records: Iterable[R], advice: str | None) -> Iterator[R]:
+    """Add the advice, if there is one, to a refusal of the first record."""
+    iterator = iter(records)
+    try:
+        yield from islice(iterator, 1)
+    except Refused as error:
+        if advice is None:
+            raise
+        raise Refused(f"{error}; {advice}") from None
+    yield from iterator
 
 
 def _parse_lazily(

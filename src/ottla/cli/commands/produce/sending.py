@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 from collections.abc import AsyncIterator, Iterable
-from contextlib import suppress
-from typing import Final, Self
+from contextlib import AsyncExitStack, suppress
+from typing import TYPE_CHECKING, Final, Self
 
-from ottla.cli.commands.produce.input_record import InputRecord
+from ottla.cli.commands.produce.input_record import InputRecord, InputRun
 from ottla.cli.commands.produce.topic_rules import TOPIC_DEFAULTS, TopicRules
 from ottla.cli.common.options import cluster_settings
 from ottla.cli.common.output import SHUTDOWN_SECONDS, Refused, count_text, say, warn
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.errors import CommitOutcomeUnknown
-from ottla.client.partitioner import KEY_PLACEMENTS
-from ottla.client.producer.producer import Producer, ProducerSettings, wait_notice
+from ottla.client.producer.producer import Producer, ProducerSettings, enqueue_many, wait_notice
 from ottla.errors import (
     InvalidProducerEpoch,
     InvalidRecord,
@@ -26,12 +26,12 @@ from ottla.errors import (
     ProducerFenced,
     UnknownTopicOrPartition,
 )
-from ottla.inputs.doubts import Doubt, doubt, only_warning
+from ottla.inputs.doubts import Doubt, doubt
 from ottla.inputs.times import ExactTime, format_time
-from ottla.model import TopicPartition
 from ottla.system.timeouts import timeout_after
 
-__all__ = ["REJECTIONS", "InputRecord", "TopicSender"]
+if TYPE_CHECKING:
+    from ottla.cli.commands.produce.key_placement import KeyPlacement
 
 AUTO_CREATE_TIMEOUT_MS: Final = 900
 STALL_SECONDS: Final = 5.0
@@ -39,11 +39,10 @@ STALL_SECONDS: Final = 5.0
 DRAIN_SECONDS: Final = SHUTDOWN_SECONDS - STALL_SECONDS
 """It is also abandoned after this long, so that the command reports what is lost before it is forced to exit."""
 
-_CHECKS_PER_TURN: Final = 500
-"""Converting one chunk can take seconds, so the check lets the event loop handle signals after this many records."""
 _ABORTED: Final = "the transaction was aborted and no record was committed"
 REJECTIONS: Final = (MessageTooLarge, InvalidRecord, InvalidTimestamp)
 """The errors with which a topic rejects a record for its content."""
+_RECORD_ERRORS: Final = (*REJECTIONS, UnknownTopicOrPartition)
 
 
 class TopicSender:
@@ -52,20 +51,23 @@ class TopicSender:
     Attributes:
         producer: The underlying producer, for its counts.
         max_record_bytes: No larger record can be delivered, so readers need not buffer more.
-        plain_value_warning: Printed at the first value that names no schema. Tombstones need none.
+        plain_value_doubt: Reported at the first value that names no schema. Tombstones need none.
+        checks_keys: Whether to doubt a record that would miss its key. Not if the user has chosen the partitioner.
     """
 
     def __init__(self, bootstrap: str, topic: str, settings: ProducerSettings, *, is_quiet: bool = False) -> None:
         self.producer = Producer(bootstrap, settings=settings, cluster=cluster_settings(allow_auto_create_topics=True))
         self.max_record_bytes = settings.max_request_size
-        self.plain_value_warning: str | None = None
-        self._bootstrap = bootstrap
+        self.plain_value_doubt: str | None = None
+        self.checks_keys = False
+        self._admin = Admin(bootstrap, cluster=cluster_settings())
+        self._connections = AsyncExitStack()
         self._topic = topic
         self._settings = settings
         self._partition_count = 0
         self._is_quiet = is_quiet
         self._rules = TopicRules({})
-        self._has_reported_expiry = False
+        self._placement: KeyPlacement | None = None
         self._sending: asyncio.Task[None] | None = None
         self._accepted_count = 0
         self._last_accepted: str | None = None
@@ -76,22 +78,21 @@ class TopicSender:
         return self._last_accepted if self.producer.delivered_count == self._accepted_count else None
 
     async def __aenter__(self) -> Self:
-        try:
+        async with AsyncExitStack() as connections:
+            connections.push_async_callback(self.producer.abandon)
             await self.producer.start()
-            async with Admin(self._bootstrap, cluster=cluster_settings()) as admin:
-                is_new = await self._load_rules(admin)  # first, because unlike the producer it creates no topic
-                await self._check_topic()
-                if is_new:
-                    await self._load_rules(admin)
-                    if not self._is_quiet:
-                        say(f"topic {self._topic!r} did not exist and was created automatically")
-        except BaseException:
-            await self.producer.abandon()
-            raise
+            admin = await connections.enter_async_context(self._admin)
+            is_new = await self._load_rules(admin)  # first, because unlike the producer it creates no topic
+            await self._check_topic()
+            if is_new:
+                await self._load_rules(admin)
+                if not self._is_quiet:
+                    say(f"topic {self._topic!r} did not exist and was created automatically")
+            self._connections = connections.pop_all()
         return self
 
     async def __aexit__(self, *exception: object) -> None:
-        await self.producer.abandon()
+        await self._connections.aclose()
 
     async def _check_topic(self) -> None:
         with suppress(UnknownTopicOrPartition):
@@ -101,7 +102,7 @@ class TopicSender:
         except UnknownTopicOrPartition:
             raise Refused(
                 f"topic {self._topic!r} does not exist and was not created automatically; "
-                f"try: ottla topics create {self._topic}"
+                f"try: ottla topics create {shlex.quote(self._topic)}"
             ) from None
 
     async def _load_rules(self, admin: Admin) -> bool:
@@ -117,20 +118,47 @@ class TopicSender:
             self.max_record_bytes = min(self.max_record_bytes, self._rules.max_bytes)
         return False
 
-    async def check_all(self, chunks: AsyncIterator[Iterable[InputRecord]]) -> Refused | KafkaError | None:
+    async def check_all(self, chunks: AsyncIterator[Iterable[InputRun]]) -> Refused | KafkaError | None:
         """Return the first problem that sending these records is certain to meet. Nothing is sent."""
+        size_bytes = 0
+        partitions: set[int | None] = set()
         try:
-            async for records in chunks:
-                for count, record in enumerate(records, 1):
-                    self._check(record)
-                    if count % _CHECKS_PER_TURN == 0:
-                        await asyncio.sleep(0)
+            async for runs in chunks:
+                for run in runs:
+                    if not await self._is_plainly_valid(run):
+                        for record in run:
+                            self._check(record)
+                    if self._rules.retention_bytes >= 0:
+                        size_bytes += sum(map(len, filter(None, run.keys + run.values)))
+                        partitions.update(run.partitions)
+                    await asyncio.sleep(0)  # a signal must be handled
+            self._check_total_size(size_bytes, self._partition_count if None in partitions else len(partitions))
         except (Refused, Doubt, KafkaError) as error:
             return _as_problem(error)
         return None
 
+    async def _is_plainly_valid(self, run: InputRun) -> bool:
+        """Return whether `_check` would find nothing in these records, and the topic is certain to accept them."""
+        may_miss_keys = await self._may_miss_keys(run)
+        return (
+            not may_miss_keys
+            and self.plain_value_doubt is None
+            and all(number is None or number < self._partition_count for number in set(run.partitions))
+            and self._rules.accepts_all(run, self._settings.max_request_size)
+        )
+
+    async def _may_miss_keys(self, run: InputRun) -> bool:
+        if self._placement is None:
+            may_be_compacted = self._rules.is_compacted or (not self._rules.is_known and None in run.values)
+            if not (self.checks_keys and may_be_compacted and self._partition_count > 1):
+                return False
+            from ottla.cli.commands.produce.key_placement import KeyPlacement  # most topics need no consumer's code
+
+            self._placement = KeyPlacement(self._admin, self._topic, self._partition_count)
+        return await self._placement.may_miss(run)
+
     def _check(self, record: InputRecord) -> None:
-        self._report_doubts(record)
+        """Raise the error that a record is certain to get, or report a doubt about it."""
         if record.partition is not None and record.partition >= self._partition_count:
             raise UnknownTopicOrPartition(
                 f"{record.where}: topic {self._topic!r} has {count_text(self._partition_count, 'partition')}; "
@@ -138,8 +166,37 @@ class TopicSender:
             )
         if (error := self._rules.rejection(record, self._settings)) is not None:
             raise error
+        if str(self._settings.acks) == "0" and not self._rules.is_known and self._rules.may_reject(record):
+            problem = "the topic may reject this record, which acks=0 does not report; use --acks all"
+            doubt(f"{record.where}: {problem}", problem)
+        if self._placement is not None:
+            self._placement.check(record)
+        if self.plain_value_doubt is not None:
+            self._check_schema_id(record, self.plain_value_doubt)
+        if record.timestamp_ms is not None and self._rules.has_expired(record.timestamp_ms):
+            doubt(
+                f"{record.where}: the record's time, {format_time(record.timestamp_ms)}, is already past the retention "
+                f"of {self._topic} (retention.ms={self._rules.retention_ms}), so the broker may delete such records "
+                "within minutes; raise retention.ms, or send them without their timestamps",
+                "timestamp_ms",  # a time in seconds was already reported as this kind
+            )
 
-    async def send_all(self, chunks: AsyncIterator[Iterable[InputRecord]]) -> Refused | KafkaError | None:
+    def _check_schema_id(self, record: InputRecord, problem: str) -> None:
+        from ottla.search.decoding import may_name_schema
+
+        if record.value is not None and not may_name_schema(record.value, record.headers, is_key=False):
+            doubt(problem)
+            self.plain_value_doubt = None
+
+    def _check_total_size(self, size_bytes: int, partition_count: int) -> None:
+        if self._settings.compression_type == "none" and self._rules.overflows(size_bytes, partition_count):
+            doubt(
+                f"the records have {size_bytes:,} bytes, but {self._topic} keeps only retention.bytes="
+                f"{self._rules.retention_bytes} for each partition, so the broker would delete the first ones within "
+                "minutes; raise retention.bytes"
+            )
+
+    async def send_all(self, chunks: AsyncIterator[Iterable[InputRun]]) -> Refused | KafkaError | None:
         """Deliver records up to the first failure, and return it. If cancelled, first deliver what has been read."""
         try:
             problem = await self._send_chunks(chunks)
@@ -151,7 +208,7 @@ class TopicSender:
             raise
         return problem
 
-    async def send_atomically(self, chunks: AsyncIterator[Iterable[InputRecord]]) -> Refused | KafkaError | None:
+    async def send_atomically(self, chunks: AsyncIterator[Iterable[InputRun]]) -> Refused | KafkaError | None:
         """Deliver all records in one transaction. A failure, which is returned, or cancellation aborts it."""
         is_committing = False
         try:
@@ -180,10 +237,10 @@ class TopicSender:
             raise
         return None
 
-    async def _send_chunks(self, chunks: AsyncIterator[Iterable[InputRecord]]) -> Refused | KafkaError | None:
+    async def _send_chunks(self, chunks: AsyncIterator[Iterable[InputRun]]) -> Refused | KafkaError | None:
         try:
-            async for records in chunks:
-                self._sending = asyncio.create_task(self._send(records))
+            async for runs in chunks:
+                self._sending = asyncio.create_task(self._send(runs))
                 await asyncio.shield(self._sending)
                 if self.producer.failed_count:
                     break  # flush raises the error
@@ -191,68 +248,49 @@ class TopicSender:
             return _as_problem(error)
         return None
 
-    async def _send(self, records: Iterable[InputRecord]) -> None:
-        for record in records:
-            self._report_doubts(record)
-            if self.plain_value_warning is not None:
-                self._warn_if_plain(record, self.plain_value_warning)
-            if record.timestamp_ms is not None and not self._has_reported_expiry:
-                self._warn_if_expired(record.where, record.timestamp_ms)
-            # A rejected record fails its whole batch while later batches succeed, so send a risky one on its own.
-            is_risky = self._rules.may_reject(record)
+    async def _send(self, runs: Iterable[InputRun]) -> None:
+        for run in runs:
+            if await self._is_plainly_valid(run):
+                await self._send_run(run)
+            else:
+                for record in run:
+                    self._check(record)
+                    await self._send_record(record)
+
+    async def _send_run(self, run: InputRun) -> None:
+        start = 0
+        while start < len(run):
+            try:
+                end = await enqueue_many(
+                    self.producer, self._topic, run.keys, run.values, run.headers, run.partitions, start
+                )
+            except _RECORD_ERRORS as error:
+                raise type(error)(f"{run.where(start)}: {error}") from None
+            self._accepted_count += end - start
+            self._last_accepted = run.where(end - 1)
+            start = end
+
+    async def _send_record(self, record: InputRecord) -> None:
+        # A rejected record fails its whole batch while later batches succeed, so send a risky one on its own.
+        is_risky = self._rules.may_reject(record)
+        if is_risky:
+            await self.producer.flush()
+        try:
+            delivery = await self.producer.enqueue(
+                self._topic,
+                record.value,
+                key=record.key,
+                partition=record.partition,
+                headers=record.headers,
+                timestamp_ms=None if record.timestamp_ms is None else ExactTime(record.timestamp_ms),
+            )
             if is_risky:
                 await self.producer.flush()
-            try:
-                delivery = await self.producer.enqueue(
-                    self._topic,
-                    record.value,
-                    key=record.key,
-                    partition=record.partition,
-                    headers=record.headers,
-                    timestamp_ms=None if record.timestamp_ms is None else ExactTime(record.timestamp_ms),
-                )
-                if is_risky:
-                    await self.producer.flush()
-                    await delivery
-            except (*REJECTIONS, UnknownTopicOrPartition) as error:
-                raise type(error)(f"{record.where}: {error}") from None
-            self._accepted_count += 1
-            self._last_accepted = record.where
-
-    def _report_doubts(self, record: InputRecord) -> None:
-        if record.origin is not None and record.key is not None and record.partition is None:
-            self._check_placement(record.where, record.key, record.origin)
-        if str(self._settings.acks) == "0" and self._rules.may_reject(record):
-            problem = "the topic may reject this record, which acks=0 does not report; use --acks all"
-            doubt(f"{record.where}: {problem}", problem)
-
-    def _warn_if_plain(self, record: InputRecord, warning: str) -> None:
-        from ottla.search.decoding import may_name_schema
-
-        if record.value is not None and not may_name_schema(record.value, record.headers, is_key=False):
-            warn(warning)
-            self.plain_value_warning = None
-
-    def _warn_if_expired(self, where: str, timestamp_ms: int) -> None:
-        if not self._rules.has_expired(timestamp_ms):
-            return
-        self._has_reported_expiry = True
-        problem = (
-            f"{where}: the record's time, {format_time(timestamp_ms)}, is already past the retention of {self._topic} "
-            f"(retention.ms={self._rules.retention_ms}), so the broker may delete such records within minutes; "
-            "raise retention.ms, or send them without their timestamps"
-        )
-        with only_warning():  # a copy keeps the times that were stored
-            doubt(problem, "timestamp_ms")  # a time in seconds was already reported as this kind
-
-    def _check_placement(self, where: str, key: bytes, origin: TopicPartition) -> None:
-        new = KEY_PLACEMENTS[self._settings.partitioner](key, self._partition_count)
-        if origin.topic == self._topic and new not in (None, origin.partition):
-            doubt(
-                f"{where}: the record is from partition {origin.partition}, but its key sends it to partition {new}, "
-                "where it does not replace or delete the original; add --keep-partition to prevent that",
-                "moved keys",
-            )
+                await delivery
+        except _RECORD_ERRORS as error:
+            raise type(error)(f"{record.where}: {error}") from None
+        self._accepted_count += 1
+        self._last_accepted = record.where
 
     async def _drain(self) -> None:
         async def finish() -> None:

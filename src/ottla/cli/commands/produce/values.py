@@ -2,25 +2,26 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Container, Iterable, Mapping, Sequence, Set
+import math
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from itertools import compress
+from json.encoder import encode_basestring
+from typing import TYPE_CHECKING
 
-from ottla.cli.commands.produce.input_record import InputRecord
+from ottla.cli.commands.produce.cells import usual_number
+from ottla.cli.commands.produce.input_record import InputRecord, InputRun
 from ottla.cli.commands.produce.json_input import DecodedRecord, fields_of, load_line
 from ottla.cli.common.output import Refused
-from ottla.inputs.doubts import Doubt, doubt, only_warning
+from ottla.inputs.doubts import Doubt
 from ottla.records.record import Headers
-from ottla.schemas.json_text import Number, compact, shown
+from ottla.schemas.json_text import Number, bounded_number, compact, exact
 from ottla.schemas.wire import KEY_HEADER, VALUE_HEADER
 
 if TYPE_CHECKING:
-    from ottla.cli.commands.produce.csv_input import CsvRow
-    from ottla.cli.commands.produce.encoding import SchemaEncoder
+    from ottla.cli.commands.produce.csv_input import CsvRows
+    from ottla.cli.commands.produce.encoding import Columns, SchemaEncoder
     from ottla.cli.commands.produce.replay import Replayer
-
-_ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,34 +84,70 @@ class Conversion:
             record.headers = (*_without(record.headers, [name]), *([header] if header else []))
         return record
 
-    def apply_row(self, row: CsvRow, record: InputRecord, null: str | None) -> InputRecord:
-        """Give a record the row as its value. Without a schema, that is a JSON object of strings."""
-        cells = {name: None if text == null else text for name, text in row.cells.items()}
-        try:
-            if self.key_fields:
-                record.key = self._key_of_row(cells, row.separator, record.where)
-            elif self.key_encoder is not None and record.key is not None:
-                record.key = _encode("key", self.key_encoder, record.key)
-            for name in {_column(name, cells, "to drop") for name in row.dropped}:
-                del cells[name]
-            encoder = self.value_encoder
-            record.value = (
-                _ENCODER.encode(cells).encode() if encoder is None else encoder.from_row(cells, row.separator)
-            )
-        except (ValueError, Doubt) as error:
-            raise _refused(record.where, error) from None
-        return self._without_schema_headers(record)
+    def apply_rows(
+        self, rows: CsvRows, common: InputRecord, null: str | None, dropped: Sequence[str]
+    ) -> Iterator[InputRun]:
+        """Yield records like `common` whose values are the rows. Without a schema, each is a JSON object of strings.
 
-    def _key_of_row(self, cells: dict[str, str | None], separator: str, where: str) -> bytes | None:
-        chosen = {name: cells[_column(name, cells, "for the key")] for name in self.key_fields}
-        if not any(chosen.values()):
-            return None
-        for name, text in chosen.items():
-            if text:
-                self._warn_of_respelled_key(where, name, text, separator)
+        Rows are converted column by column. If that fails, each half is tried in turn, until the bad row is alone.
+        """
+        count = len(rows.numbers)
+        try:
+            run = self._run_of(rows, common, null, dropped)
+        except (ValueError, Doubt) as error:
+            if count == 1:
+                raise _refused(rows.where(0), error) from None
+        else:
+            yield run
+            return
+        yield from self.apply_rows(rows.part(0, count // 2), common, null, dropped)
+        yield from self.apply_rows(rows.part(count // 2, count), common, null, dropped)
+
+    def _run_of(self, rows: CsvRows, common: InputRecord, null: str | None, dropped: Sequence[str]) -> InputRun:
+        count = len(rows.numbers)
+        columns: Columns = rows.columns
+        if null is not None:
+            columns = {name: [None if cell == null else cell for cell in cells] for name, cells in columns.items()}
+        key = common.key
+        if key is not None and self.key_encoder is not None:
+            key = _encode("key", self.key_encoder, key)
+        keys = self._keys_of_rows(columns, rows.separator) if self.key_fields else [key] * count
+        left_out = {_column(name, columns, "to drop") for name in dropped}
+        kept = {name: cells for name, cells in columns.items() if name not in left_out}
+        encoder = self.value_encoder
+        values = _json_objects(kept, count) if encoder is None else encoder.from_columns(kept, rows.separator)
+        headers = _without(common.headers, self.encoded)
+        return InputRun(rows.where, keys, [*values], [headers] * count, [common.partition] * count, [None] * count)
+
+    def _keys_of_rows(self, columns: Columns, separator: str) -> list[bytes | None]:
+        """A row whose key cells are all empty has no key."""
+        chosen = {name: columns[_column(name, columns, "for the key")] for name in self.key_fields}
+        has_key = list(map(any, zip(*chosen.values(), strict=True)))
+        parts = {
+            name: self._key_cells(name, list(compress(cells, has_key)), separator) for name, cells in chosen.items()
+        }
         if self.key_encoder is not None:
-            return self.key_encoder.from_row(chosen, separator)
-        return (_ENCODER.encode(chosen) if len(chosen) > 1 else str(*chosen.values())).encode()
+            encoded = self.key_encoder.from_columns(parts, separator) if any(has_key) else []
+        elif len(parts) > 1:
+            encoded = _json_objects(parts, sum(has_key))
+        else:
+            (cells,) = parts.values()
+            encoded = [str(cell).encode() for cell in cells]
+        keys = iter(encoded)
+        return [next(keys) if is_keyed else None for is_keyed in has_key]
+
+    def _key_cells(self, name: str, cells: list[str | None], separator: str | None) -> list[str | None]:
+        """Spell a key's text as the value's field reads it, or `7` and `7.0` would be two keys for one id."""
+        encoder = self.value_encoder
+        if encoder is None or (self.key_encoder is not None and not self.key_encoder.keeps_text(name)):
+            return cells  # a key's own schema converts it
+        return [cell and encoder.key_text(name, cell, separator) for cell in cells]
+
+    def _key_part(self, path: str, part: object) -> object:
+        """Like `_key_cells`, for a field of a JSON document."""
+        if isinstance(part, Number) and self.encoded and math.isfinite(part):
+            return Number(usual_number(exact(bounded_number(part.text))))
+        return self._key_cells(path, [part], None)[0] if isinstance(part, str) else part
 
     def _key_of_document(self, record: InputRecord, decoded: Container[str]) -> bytes | None:
         if record.value is None:  # a tombstone has no fields, but may have come with its key
@@ -122,47 +159,31 @@ class Conversion:
         document = load_line(record.value.decode(), verbatim=True)
         names = [path.rpartition(".")[2] for path in self.key_fields]
         chosen = {
-            name if names.count(name) == 1 else path: _field(document, path)
+            name if names.count(name) == 1 else path: self._key_part(path, _field(document, path))
             for name, path in zip(names, self.key_fields, strict=True)
         }
         first = next(iter(chosen.values()))
         if len(chosen) == 1 and first is None:
             return None
-        for path, part in zip(self.key_fields, chosen.values(), strict=False):
-            if isinstance(part, Number):
-                self._warn_of_respelled_key(record.where, path, part.text, separator=None)
         is_bare = len(chosen) == 1 and (not self.key_encoder or self.key_encoder.is_scalar or isinstance(first, dict))
         text = compact(chosen) if not is_bare else first if isinstance(first, str) else compact(first)
         if self.key_encoder is None:
             return text.encode()
         if not self.key_encoder.is_scalar:
             return self.key_encoder.from_json(text)
-        return self.key_encoder.from_cell(text, ",") if isinstance(first, str) else self.key_encoder.from_literal(text)
-
-    def _warn_of_respelled_key(self, where: str, name: str, text: str, separator: str | None) -> None:
-        """Warn if the value gets the integer 7 from a cell such as `7.0`, while the key keeps the cell's text.
-
-        The id then has two keys, which may be in different partitions. But rewriting the key would move the records of
-        every script that has always sent `7.0`.
-        """
-        if text.isdecimal() and not text.startswith("0"):  # the usual id, which is not worth converting twice
-            return
-        if self.value_encoder is None or (self.key_encoder is not None and not self.key_encoder.keeps_text(name)):
-            return
-        number = self.value_encoder.integer_of(name, text, separator)
-        if number is None or str(number) == text:
-            return
-        with only_warning():
-            doubt(
-                f"{where}: {shown(name)} becomes {shown(number)} in the value, but stays {shown(text)} in the key, "
-                f"so one id can get two keys; write it as {shown(number)} (in pandas, use the type Int64)",
-                "respelled key",
-            )
+        return self.key_encoder.from_cell(text) if isinstance(first, str) else self.key_encoder.from_literal(text)
 
     def _without_schema_headers(self, record: InputRecord) -> InputRecord:
         if record.headers:
             record.headers = _without(record.headers, self.encoded)
         return record
+
+
+def _json_objects(columns: Columns, count: int) -> list[bytes]:
+    """Return each row as a JSON object of strings."""
+    template = "{" + ",".join(encode_basestring(name).replace("%", "%%") + ":%s" for name in columns) + "}"
+    texts = [["null" if cell is None else encode_basestring(cell) for cell in cells] for cells in columns.values()]
+    return [(template % row).encode() for row in zip(*texts, strict=True)] if columns else [b"{}"] * count
 
 
 def _without(headers: Headers, names: Iterable[str]) -> Headers:
@@ -183,7 +204,7 @@ def _refused(where: str, error: Exception) -> Refused:
     return Refused(f"{where}: {'not UTF-8; set --encoding' if isinstance(error, UnicodeDecodeError) else error}")
 
 
-def _column(name: str, cells: dict[str, str | None], purpose: str) -> str:
+def _column(name: str, cells: Columns, purpose: str) -> str:
     if name in cells:
         return name
     matches = [column for column in cells if column.casefold() == name.casefold()]

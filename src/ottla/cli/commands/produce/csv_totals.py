@@ -1,0 +1,83 @@
+"""Recognize a row of totals at the end of a CSV file.
+
+No single sign is proof: a company may be called Total, and 3 may follow 1 and 2 by chance. So a row counts as totals
+only if it has two of three signs: a label such as `Total`, a number that is the sum of its column, and a shape that the
+other rows do not have.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from ottla.cli.commands.produce.csv_header import kind_of
+from ottla.schemas.numerals import DECIMAL_MARKS, plain_numeral
+
+_LABEL: Final = re.compile(
+    r"\b((sub)?total(s|e|es|t)?|totaal|sum(s|a|e|me|ma)?|som[am]?|somme|(ins)?gesamt\w*|endsumme|celkem|razem|toplam"
+    r"|yhteensä|összesen|итого|всего)\b|合计|总计|合計|총계|합계",
+    re.IGNORECASE,
+)
+_AROUND_AMOUNTS: Final = " \t\xa0€$£¥"
+_ROUNDING: Final = 0.0051
+
+
+class Totals:
+    """The sums of the rows so far."""
+
+    def __init__(self, width: int) -> None:
+        self._sums = [dict.fromkeys(DECIMAL_MARKS, 0.0) for _ in range(width)]
+        """For each column, its sum with each decimal mark that can read all its cells."""
+        self._is_filled = [True] * width
+        self._previous: list[str] = []
+        self._count = 0
+
+    def add(self, columns: Sequence[Sequence[str]]) -> None:
+        """Add rows, which are given as columns."""
+        if not columns[0]:
+            return
+        self._count += len(columns[0])
+        self._previous = [cells[-1].strip() for cells in columns]
+        for index, cells in enumerate(columns):
+            self._is_filled[index] = self._is_filled[index] and all(cells)
+            sums = self._sums[index]
+            for mark in list(sums):
+                try:
+                    sums[mark] += _sum(cells, mark)
+                except ValueError:
+                    del sums[mark]
+
+    def is_total(self, row: Sequence[str]) -> bool:
+        """Return whether a row, which has not been added, looks like the totals of those that have."""
+        if not self._count:
+            return False
+        cells = [cell.strip() for cell in row]
+        gaps = [index for index, cell in enumerate(cells) if not cell and self._is_filled[index]]
+        texts = [index for index, cell in enumerate(cells) if cell and kind_of(cell) not in ("number", "year")]
+        labels = [index for index in texts if _LABEL.search(cells[index])]
+        adds_up = any(map(_is_sum, cells, self._sums))
+        if not labels:
+            return adds_up and self._count > 1 and 0 in gaps and not texts
+        replaces_value = any(kind_of(self._previous[index]) for index in labels)
+        has_only_label = texts == labels and _LABEL.fullmatch(cells[labels[0]].removesuffix(":")) is not None
+        return adds_up or replaces_value or (has_only_label and bool(gaps))
+
+
+def _is_sum(cell: str, sums: dict[str, float]) -> bool:
+    for mark, total in sums.items():
+        with suppress(ValueError):
+            if total and math.isclose(_sum([cell], mark), total, abs_tol=_ROUNDING):
+                return True
+    return False
+
+
+def _sum(cells: Sequence[str], mark: str) -> float:
+    """Empty cells count as zero. Raises `ValueError` if another cell is no number."""
+    if mark == "." or "." not in "".join(cells):
+        with suppress(ValueError):
+            return sum(map(float, filter(None, cells)))
+    amounts = filter(None, (cell.strip(_AROUND_AMOUNTS) for cell in cells))
+    return sum(float(plain_numeral(amount, mark) or "") for amount in amounts)
