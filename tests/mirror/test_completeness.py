@@ -247,35 +247,47 @@ def test_status_fails_for_group_offsets_that_were_never_copied(orders):
     assert run_status(orders)[::2] == (0, "")
     commit(orders.source, "billing", 2)
     result = run_status(orders)
-    assert (result.code, "offsets of billing are older" in result.err) == (0, True)
+    assert (result.code, "another offset than the source for the group billing" in result.err) == (1, True)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [("--skip", "groups"), ("--exclude-group", "billing")])
-def test_status_needs_no_option_for_groups_that_were_left_out(orders, options):
-    """In 0.4.0 it had none."""
-    orders.copy()
+def test_status_needs_the_copiers_option_for_groups_that_were_left_out(orders, options):
     commit(orders.source, "billing", 1)
     orders.copy(*options)
-    result = run_status(orders)
-    assert (result.code, "no offset for the group billing" in result.err) == (0, True)
-    assert run_status(orders, "--exclude-group", "").code == 1
+    assert (run_status(orders).code, run_status(orders, *options).code) == (1, 0)
 
 
-def test_status_needs_no_permission_for_groups(orders):
+def test_status_fails_if_it_may_not_check_the_groups(orders):
     commit(orders.source, "billing", 1)
     orders.copy()
     orders.source.faults.error("OffsetFetch", "GROUP_AUTHORIZATION_FAILED", times=None)
     result = run_status(orders)
-    assert (result.code, "group offsets were not checked" in result.err) == (0, True)
+    assert (result.code, "group offsets cannot be checked" in result.err) == (1, True)
+    assert run_status(orders, "--skip", "groups").code == 0
 
 
-def test_groups_that_a_running_copier_leaves_out_only_draw_a_warning(orders):
+def test_status_fails_for_a_group_that_a_running_copier_leaves_out(orders, monkeypatch):
+    monkeypatch.setattr("ottla.mirror.status.GROUP_CATCH_UP_SECONDS", 0)
     commit(orders.source, "billing", 1)
     with orders.following(excluded_groups=["billing"]):
         orders.wait_until_identical()
         result = run_status(orders)
-    assert (result.code, "no offset for the group billing" in result.err) == (0, True)
+    assert (result.code, "no offset for the group billing" in result.err) == (1, True)
+
+
+def test_status_fails_without_a_copy(orders):
+    result = orders.ottla("mirror", "status", "-b", orders.target.address)
+    assert (result.code, "there is no copy" in result.err) == (1, True)
+
+
+def test_status_fails_for_a_setting_that_has_changed_since_the_last_copy(orders):
+    orders.copy()
+    assert orders.ottla("configs", "set", "topic", "orders", "retention.ms=-1", "-b", orders.source.address).code == 0
+    result = run_status(orders)
+    assert (result.code, "the settings of orders differ" in result.err) == (1, True)
+    orders.copy()
+    assert run_status(orders).code == 0
 
 
 @pytest.mark.slow

@@ -170,12 +170,66 @@ def test_a_source_that_responds_after_the_promotion_changes_nothing(guarded):
     assert (settings(pair.target)["retention.ms"], target.acls.describe(), target.users.quotas()) == ("-1", [], {})
 
 
-def test_a_promotion_names_acls_that_were_revoked_while_no_copier_ran(guarded):
-    pair, source, _ = guarded
+@pytest.mark.parametrize("is_copied_again", [False, True])
+def test_what_was_revoked_while_no_copier_ran_does_not_survive(guarded, is_copied_again):
+    pair, source, target = guarded
     source.acls.create([ANN, BOB])
+    source.users.alter_quotas({QuotaEntity("ann"): {"producer_byte_rate": 1000}})
+    target.acls.create([LOGS])
+    target.users.alter_quotas({QuotaEntity("bob"): {"producer_byte_rate": 2000}})
+    pair.copy()
+    pair.target.restart()
+    source.acls.delete([AclFilter()])
+    source.users.alter_quotas({QuotaEntity("ann"): {"producer_byte_rate": None}})
+    status = pair.ottla("mirror", "status", "-b", pair.target.address)
+    assert (status.code, "ACLs differ" in status.err, "quotas differ" in status.err) == (1, True, True)
+    if is_copied_again:
+        pair.copy()
+        assert pair.ottla("mirror", "status", "-b", pair.target.address).code == 0
+    pair.promote()
+    assert (target.acls.describe(), list(target.users.quotas())) == ([LOGS], [QuotaEntity("bob")])
+
+
+def test_the_target_keeps_an_acl_that_it_had_before_the_source_revoked_the_same_one(guarded):
+    pair, source, target = guarded
+    source.acls.create([ANN, BOB])
+    target.acls.create([BOB])
+    pair.copy()
     pair.copy()
     source.acls.delete([AclFilter(principal="User:bob")])
     assert "ACLs that the source lacks or has revoked, for User:bob" in pair.promote().err
+    assert target.acls.describe() == [ANN, BOB]
+
+
+def test_an_acl_that_the_target_grants_again_after_a_revocation_is_its_own(guarded):
+    pair, source, target = guarded
+    source.acls.create([ANN, BOB])
+    pair.copy()
+    source.acls.delete([AclFilter(principal="User:bob")])
+    pair.copy()
+    target.acls.create([BOB])
+    pair.copy()
+    assert target.acls.describe() == [ANN, BOB]
+
+
+def test_acls_that_were_copied_without_a_record_count_as_copied(guarded):
+    pair, source, target = guarded
+    source.acls.create([ANN, BOB])
+    pair.copy("--skip", "acls")
+    target.acls.create([ANN, BOB])  # as the copier of 0.14.0 did
+    pair.copy()
+    source.acls.delete([AclFilter(principal="User:bob")])
+    pair.copy()
+    assert target.acls.describe() == [ANN]
+
+
+def test_the_acls_of_a_topic_that_is_left_out_stay_as_they_are(guarded):
+    pair, source, target = guarded
+    source.acls.create([ANN, LOGS])
+    pair.copy()
+    source.acls.delete([AclFilter()])
+    pair.copy("--exclude-topic", "logs")
+    assert target.acls.describe() == [LOGS]
 
 
 @pytest.mark.slow
@@ -197,8 +251,7 @@ def allow(resource, name, *operations):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("has_configs", [True, False], ids=["now", "as-up-to-0.9.0"])
-def test_the_permissions_in_the_guide_are_sufficient(guarded, has_configs):
+def test_the_permissions_in_the_guide_are_sufficient(guarded):
     pair, source, target = guarded
     pair.source.produce("orders", "a")
     commit(pair.source, "billing", 1)
@@ -207,12 +260,12 @@ def test_the_permissions_in_the_guide_are_sufficient(guarded, has_configs):
     source.users.alter_quotas({QuotaEntity("ann"): {"producer_byte_rate": 1000}})
     source.acls.create(
         allow(Resource.TOPIC, "*", "READ", "DESCRIBE_CONFIGS")
-        + allow(Resource.GROUP, "*", "DESCRIBE", *["DESCRIBE_CONFIGS"] * has_configs)
+        + allow(Resource.GROUP, "*", "DESCRIBE", "DESCRIBE_CONFIGS")
         + allow(Resource.CLUSTER, CLUSTER_NAME, "DESCRIBE", "DESCRIBE_CONFIGS")
     )
     target.acls.create(
         allow(Resource.TOPIC, "*", "CREATE", "READ", "DESCRIBE_CONFIGS", "ALTER_CONFIGS")
-        + allow(Resource.GROUP, "*", "READ", *["ALTER_CONFIGS"] * has_configs)
+        + allow(Resource.GROUP, "*", "READ", "ALTER_CONFIGS")
         + allow(Resource.TRANSACTIONAL_ID, "*", "DESCRIBE")
         + allow(Resource.CLUSTER, CLUSTER_NAME, "CLUSTER_ACTION", "ALTER", "ALTER_CONFIGS")
     )
@@ -224,7 +277,7 @@ def test_the_permissions_in_the_guide_are_sufficient(guarded, has_configs):
     ):
         restricted = Pair(source, target, pair.ottla)
         restricted.copy()
-        assert ("the settings of share group workers" not in restricted.promote().err) == has_configs
+        restricted.promote()
         assert committed(target, "billing").offset == 1
         with sync.Admin(target.address) as admin:
             assert admin.share_groups.offsets("workers")[ORDERS].start_offset == 1

@@ -102,7 +102,8 @@ def test_a_group_with_members_on_the_target_keeps_its_offsets_until_they_leave(o
         consumer.subscribe("orders")
         for _ in range(3):
             consumer.accept(consumer.next_record(WAIT_MS))
-        assert "group workers has members on the target" in orders.copy().err
+        for result in (orders.run(), orders.try_to_promote()):
+            assert (result.code, "stop its workers on the target" in result.err) == (1, True)
     assert "group workers was further on the target" in orders.copy().err
     orders.target.restart()
     start_at(orders.source, 2)
@@ -147,34 +148,37 @@ def test_the_groups_own_settings_are_copied_as_far_as_the_target_accepts_them(ot
         copied = {"errors.deadletterqueue.topic.name": "dlq.orders", "share.isolation.level": "read_committed"}
         configure(source, copied | {"share.delivery.count.limit": "20"})
         configure(target, {"share.record.lock.duration.ms": "50000"})
-        assert "the target refuses share.delivery.count.limit=20" in Pair(source, target, ottla).copy().err
+        pair = Pair(source, target, ottla)
+        result = pair.run()
+        assert (result.code, "the target refuses share.delivery.count.limit=20" in result.err) == (1, True)
         kept = copied | {"share.record.lock.duration.ms": "50000"}
         assert {name: setting(target, name) for name in kept} == kept
+        configure(target, {"share.delivery.count.limit": "10"})
+        pair.promote()
 
 
 @pytest.mark.parametrize(
-    ("side", "request_name", "error", "warning"),
+    ("side", "request_name", "error", "remedy"),
     [
         ("source", "DescribeShareGroupOffsets", "UNSUPPORTED_VERSION", "older than Kafka 4.1"),
-        ("source", "DescribeShareGroupOffsets", "GROUP_AUTHORIZATION_FAILED", "grant Describe"),
-        ("target", "AlterShareGroupOffsets", "GROUP_AUTHORIZATION_FAILED", "Read on the target's"),
+        ("source", "DescribeShareGroupOffsets", "GROUP_AUTHORIZATION_FAILED", "ottla mirror grant"),
+        ("target", "AlterShareGroupOffsets", "GROUP_AUTHORIZATION_FAILED", "ottla mirror grant"),
     ],
 )
-def test_a_set_up_that_cannot_copy_a_share_group_still_succeeds_with_a_warning(
-    orders, side, request_name, error, warning
-):
+def test_a_queue_that_cannot_be_copied_fails_every_command(orders, side, request_name, error, remedy):
     start_at(orders.source, 1)
     getattr(orders, side).faults.error(request_name, error, times=None)
-    assert warning in orders.copy().err
-    assert orders.ottla("mirror", "status", "-b", orders.target.address).code == 0
-    assert "share group workers is not copied" in orders.promote().err
+    for result in (orders.run(), orders.try_to_promote()):
+        assert (result.code, remedy in result.err) == (1, True)
+    assert orders.ottla("mirror", "status", "-b", orders.target.address).code == 1
+    orders.promote("--exclude-group", "workers")
 
 
 def test_a_consumer_group_of_the_same_id_on_the_target_is_named(orders):
     orders.copy()
     commit(orders.target, "workers", 0)
     start_at(orders.source, 1)
-    assert "the target has another type of group with this id" in orders.promote().err
+    assert "the target has another type of group with this id" in orders.try_to_promote().err
 
 
 @pytest.mark.slow
@@ -182,9 +186,11 @@ def test_a_target_that_cannot_store_share_state_is_named_without_a_wait(orders):
     start_at(orders.source, 1)
     with EmbeddedBroker({"share.coordinator.state.topic.replication.factor": 3}) as target:
         pair = Pair(orders.source, target, orders.ottla)
-        preview = json.loads(pair.copy("--dry-run", "--json").out)["preview"]
+        dry = pair.run("--dry-run", "--json")
+        preview = json.loads(dry.out)["preview"]
+        assert dry.code == 1
         assert (preview["groups"], [one["name"] for one in preview["not_copied"]]) == ([], ["workers"])
-        assert "lower the target's share.coordinator.state.topic.replication.factor" in pair.copy().err
+        assert "lower the target's share.coordinator.state.topic.replication.factor" in pair.run().err
 
 
 @pytest.mark.parametrize(
@@ -195,19 +201,19 @@ def test_any_other_failure_keeps_the_mirrors_read_only(orders, side, request_nam
     start_at(orders.source, 1)
     getattr(orders, side).faults.error(request_name, "UNKNOWN_SERVER_ERROR", times=None)
     result = orders.try_to_promote()
-    assert (result.code, "the offsets of group workers were not copied" in result.err) == (1, True)
+    assert (result.code, "share group workers was not copied" in result.err) == (1, True)
 
 
-def test_status_warns_of_start_offsets_that_are_missing_or_old(orders):
+def test_status_fails_for_start_offsets_that_are_missing_or_old(orders):
     def status():
         result = orders.ottla("mirror", "status", "-b", orders.target.address)
-        assert result.code == 0
+        assert result.code == bool(result.err)
         return result.err
 
     orders.copy()
     start_at(orders.source, 1)
-    assert "the target lacks start offsets of workers" in status()
+    assert "no offset for the group workers" in status()
     orders.copy()
     assert status() == ""
     start_at(orders.source, 2)
-    assert "the copied offsets of workers are older" in status()
+    assert "another offset than the source for the group workers" in status()

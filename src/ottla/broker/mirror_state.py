@@ -16,7 +16,6 @@ class MirrorState:
 
     __slots__ = (
         "_caught_up_at",
-        "copies_all_groups",
         "is_copying",
         "is_promoting",
         "metadata_problem",
@@ -36,8 +35,6 @@ class MirrorState:
         """Why the copier has stopped this partition."""
         self.metadata_problem: str | None = None
         """Why the copier fails to copy group offsets, settings, ACLs or quotas. It tells a topic's first partition."""
-        self.copies_all_groups = False
-        """Whether the last copier is known to have left out no group. It tells the same partition."""
         self.reported_at: float | None = None
         """When a copier last reported, in monotonic seconds, unless it has left since."""
         self._caught_up_at: float | None = None

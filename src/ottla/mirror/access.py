@@ -1,18 +1,25 @@
 """Copies ACLs and quotas.
 
-The target may have entries of its own, such as the mirror's permissions. So one is removed only if this process has
-seen it on the source before.
+The target also has entries of its own, such as the mirror's permissions, so an entry that the source lacks is not
+simply removed. The copier records on the target each entry that it makes, and removes only those. Because the record
+is stored, that includes an ACL which was revoked while no copier ran.
+
+An entry is recorded before it is made, and forgotten after it is removed. So a copier that is killed in between never
+leaves an entry that the next copier would take for the target's own.
 """
 
 from __future__ import annotations
 
+import json
+from collections.abc import Awaitable, Callable, Iterable, Sized
+from hashlib import blake2b
 from typing import Final
 
 from ottla.acls import WILDCARD, Acl, AclFilter, Pattern, Resource
 from ottla.client.admin.users import QuotaEntity
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled, UnsupportedVersion
 from ottla.inputs.doubts import only_warning
-from ottla.mirror.model import ACLS, QUOTAS, Selection
+from ottla.mirror.model import ACLS, QUOTAS, Selection, some
 from ottla.mirror.side import Side
 
 PERMISSIONS: Final = {
@@ -23,12 +30,17 @@ PERMISSIONS: Final = {
 Quotas = dict[QuotaEntity, dict[str, float]]
 
 
-async def read_acls(side: Side, selection: Selection) -> set[Acl]:
-    """Return the ACLs, except those that name one topic which is not selected."""
+async def read_acls(side: Side, selection: Selection) -> set[Acl] | None:
+    """Return the ACLs, except those that name one topic which is not selected. None means that none are copied."""
+    if ACLS in selection.skipped:
+        return None
     try:
-        acls = [] if ACLS in selection.skipped else await side.admin.acls.describe()
-    except SecurityDisabled:
-        return set()
+        return _selected(await side.admin.acls.describe(), selection)
+    except SecurityDisabled:  # it may still store ACLs, so this revokes nothing
+        return None
+
+
+def _selected(acls: list[Acl], selection: Selection) -> set[Acl]:
     return {acl for acl in acls if not _names_one_topic(acl) or selection.has_topic(acl.name)}
 
 
@@ -43,15 +55,27 @@ async def read_quotas(side: Side, selection: Selection) -> Quotas:
         return {}
 
 
-class AccessCopier:
-    """Remembers what the source had in the previous pass."""
+def _number(*fields: str | int | None) -> int:
+    """Return the number by which the target's record names an entry. This is a stored format."""
+    return int.from_bytes(blake2b(json.dumps(fields).encode(), digest_size=8).digest(), signed=True)
 
-    def __init__(self, source: Side, target: Side, selection: Selection) -> None:
+
+class AccessCopier:
+    """Copies the ACLs and quotas or, if it `is_dry`, only describes how the target differs."""
+
+    def __init__(self, source: Side, target: Side, selection: Selection, *, is_dry: bool = False) -> None:
         self._source = source
         self._target = target
         self._selection = selection
-        self._acls: set[Acl] = set()
-        self._quotas: Quotas = {}
+        self._is_dry = is_dry
+        self._copied: set[int] = set()
+        """The target's record. This process remembers it too, because a broker of 0.14.0 stores none."""
+        self._differences: list[str] = []
+        self._has_read_record = False
+        self._adopts = False
+        """Whether an entry that both sides have counts as copied in this pass."""
+        self.is_first_copy = False
+        """True if the target had no mirror when this process began, so that all its entries were its own."""
         self.extra_acls: set[Acl] = set()
         """The ACLs that only the target had after the last pass, if the source has any."""
 
@@ -59,49 +83,97 @@ class AccessCopier:
         """Copy both, and describe the failures."""
         if self._source.is_backup_of(self._target):  # it would bring back permissions that were revoked since
             return []
-        failures = []
-        for name, option, copy in (("ACLs", ACLS, self._copy_acls), ("quotas", QUOTAS, self._copy_quotas)):
-            try:
-                await copy()
-            except SecurityDisabled:
-                failures.append(
-                    f"the source has ACLs, but the target has no authorizer; enable it, or use --skip {ACLS}"
-                )
-            except ClusterAuthorizationFailed:  # Kafka's message names the connection, so it would never repeat
-                failures.append(f"the {name} were not copied: {PERMISSIONS[option]}, or use --skip {option}")
-            except KafkaError as error:
-                failures.append(f"the {name} were not copied (--skip {option} leaves them out): {error}")
-        return failures
+        self._differences, self._has_read_record = [], False
+        failures = await self._attempt("ACLs", ACLS, self._copy_acls)
+        failures += await self._attempt("quotas", QUOTAS, self._copy_quotas)
+        return failures + self._differences
 
-    async def _is_promoted(self) -> bool:
-        """Asked after reading the source, which may have been lost and replaced before it responded."""
-        return not await self._target.count_mirrors()
+    async def _attempt(self, name: str, option: str, copy: Callable[[], Awaitable[None]]) -> list[str]:
+        failed = f"the {name} were not {'checked' if self._is_dry else 'copied'}"
+        try:
+            await copy()
+        except SecurityDisabled:
+            return [f"the source has ACLs, but the target has no authorizer; enable it, or use --skip {ACLS}"]
+        except ClusterAuthorizationFailed:  # Kafka's message names the connection, so it would never repeat
+            return [f"{failed}: {PERMISSIONS[option]}, or use --skip {option}"]
+        except KafkaError as error:
+            return [f"{failed} (--skip {option} leaves them out): {error}"]
+        return []
+
+    async def _has_work(self, wanted: Sized) -> bool:
+        """Call this after reading the source, which may have been lost and replaced before it responded."""
+        if not self._has_read_record:
+            self._copied |= await self._target.copied_access()
+            # Mirrors without a record are the work of a release that kept none.
+            self._adopts, self._has_read_record = not self._copied and not self.is_first_copy, True
+        return bool(len(wanted) or self._copied) and await self._target.count_mirrors() > 0
+
+    async def _record(self, numbers: Iterable[int]) -> None:
+        new = set(numbers) - self._copied
+        await self._target.note_copied_access(added=sorted(new))
+        self._copied |= new
+
+    async def _forget(self, numbers: Iterable[int]) -> None:
+        old = set(numbers) & self._copied
+        await self._target.note_copied_access(removed=sorted(old))
+        self._copied -= old
 
     async def _copy_acls(self) -> None:
         wanted = await read_acls(self._source, self._selection)
-        if not (wanted or self._acls) or await self._is_promoted():
+        if wanted is None or not await self._has_work(wanted):
             return
         acls = self._target.admin.acls
-        current = set(await acls.describe())
-        revoked = (self._acls - wanted) & current
+        try:
+            current = _selected(await acls.describe(), self._selection)
+        except SecurityDisabled:
+            if wanted:
+                raise
+            return
+        missing = wanted - current
+        revoked = {acl for acl in current - wanted if _number(*acl) in self._copied}
+        if self._is_dry:
+            self._note_differences("ACLs", [acl.principal for acl in missing | revoked])
+            return
+        await self._record(_number(*acl) for acl in (wanted if self._adopts else missing))
         with only_warning():  # the source's ACLs are data, and a standby needs them all
-            results = [*(await acls.create(sorted(wanted - current), return_errors=True)).values()]
+            results = [*(await acls.create(sorted(missing), return_errors=True)).values()]
         deleted = await acls.delete([AclFilter(*acl) for acl in sorted(revoked)], return_errors=True)
         for result in (*results, *deleted.values()):
             if isinstance(result, KafkaError):
                 raise result
-        self._acls, self.extra_acls = wanted, current - wanted - revoked
+        await self._forget(_number(*acl) for acl in revoked)
+        self.extra_acls = current - wanted - revoked if wanted else set()
 
     async def _copy_quotas(self) -> None:
-        wanted = await read_quotas(self._source, self._selection)
-        if not (wanted or self._quotas) or await self._is_promoted():
+        if QUOTAS in self._selection.skipped:
             return
-        current = await self._target.admin.users.quotas()
+        wanted = _by_entity_and_name(await read_quotas(self._source, self._selection))
+        if not await self._has_work(wanted):
+            return
+        current = _by_entity_and_name(await self._target.admin.users.quotas())
+        changed = [key for key, value in wanted.items() if current.get(key) != value]
+        removed = [key for key in current.keys() - wanted.keys() if _quota_number(key) in self._copied]
+        if self._is_dry:
+            self._note_differences("quotas", [name for _, name in (*changed, *removed)])
+            return
+        await self._record(map(_quota_number, wanted if self._adopts else changed))
         changes: dict[QuotaEntity, dict[str, float | None]] = {}
-        for entity in {*wanted, *self._quotas}:
-            values = {**dict.fromkeys(self._quotas.get(entity, ())), **wanted.get(entity, {})}
-            if changed := {name: one for name, one in values.items() if current.get(entity, {}).get(name) != one}:
-                changes[entity] = changed
+        for entity, name in (*changed, *removed):
+            changes.setdefault(entity, {})[name] = wanted.get((entity, name))
         if changes:
             await self._target.admin.users.alter_quotas(changes)
-        self._quotas = wanted
+        await self._forget(map(_quota_number, removed))
+
+    def _note_differences(self, what: str, names: list[str]) -> None:
+        if names:
+            listed = some(sorted(set(names)))
+            self._differences.append(f"the target's {what} differ from the source's ({listed}); run `ottla mirror run`")
+
+
+def _by_entity_and_name(quotas: Quotas) -> dict[tuple[QuotaEntity, str], float]:
+    return {(entity, name): value for entity, values in quotas.items() for name, value in values.items()}
+
+
+def _quota_number(key: tuple[QuotaEntity, str]) -> int:
+    entity, name = key
+    return _number(name, *entity)

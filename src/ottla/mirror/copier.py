@@ -29,7 +29,7 @@ from ottla.mirror.creation import create_mirror
 from ottla.mirror.first_pass import end_open_transactions
 from ottla.mirror.groups import GroupCopier
 from ottla.mirror.holes import find_losses
-from ottla.mirror.model import GROUPS, Messages, MirrorError, Selection, SourceUnreachable, some, wall_ms
+from ottla.mirror.model import Messages, MirrorError, Selection, SourceUnreachable, some, wall_ms
 from ottla.mirror.producer_ids import TargetInUse, highest_id, separate_producer_ids
 from ottla.mirror.pump import PartitionCopy, Pump
 from ottla.mirror.resume import (
@@ -139,6 +139,7 @@ class Copier:
         survey = await take_survey(self._source, self._target, self._selection)
         check_selection(survey, self._selection)
         survey.check_not_promoted()
+        self._access.is_first_copy = not survey.mirrors
         if not (survey.originals or survey.problems or survey.conflicts):
             if self._stops_at_end:
                 raise MirrorError(_NO_TOPICS)
@@ -519,8 +520,7 @@ class Copier:
         text = failures[0][:MAX_PROBLEM_CHARS] if failures else ""
         if len(failures) > 1:
             text += f"; the copier's log has {len(failures) - 1:,} more"
-        has_all_groups = GROUPS not in self._selection.skipped and not self._selection.excluded_groups
-        report = CopiedPartition(metadata_problem=text, copies_all_groups=has_all_groups)
+        report = CopiedPartition(metadata_problem=text)
         with suppress(KafkaError):  # the next pass reports again
             await self._target.send(
                 {key: Copy(copy.pair.target_id, report) for key, copy in self._copies.items() if not key.partition}

@@ -21,7 +21,7 @@ async def create_mirror(
     mark = MirrorMark(source.cluster_id, format_uuid(original.topic_id), source.address, complete_ms=wall_ms())
     configs = {**(settings or {}), MIRROR: mark._replace(is_first_pass=True).format()}
     new = NewTopic(original.name, len(original.partitions), configs=configs)
-    result = (await target.admin.create_topics([new], validate_only=is_dry))[original.name]
+    result = (await target.admin.create_topics([new], validate_only=is_dry, return_errors=True))[original.name]
     if not isinstance(result, KafkaError) or isinstance(result, TopicAlreadyExists):
         return None
     if result.retriable:

@@ -15,12 +15,11 @@ from ottla.errors import (
     GroupAuthorizationFailed,
     GroupIdNotFound,
     KafkaError,
-    NonEmptyGroup,
     UnknownMemberId,
     UnsupportedVersion,
 )
 from ottla.mirror.model import GROUPS, Messages, Selection, some
-from ottla.mirror.queues import UNKNOWN, QueueCopier
+from ottla.mirror.queues import UNKNOWN, QueueCopier, describe_failure
 from ottla.mirror.side import NO_RETRIES, Side
 from ottla.model import NO_LEADER_EPOCH, TopicId, TopicPartition
 
@@ -31,14 +30,10 @@ _Offsets = dict[TopicPartition, OffsetAndMetadata]
 
 
 class GroupGaps(NamedTuple):
-    """`missing` has the groups without an offset on the target, by partition. `behind` have an older one there.
+    """Pairs of a partition and a group whose offset the target lacks, or where the target has another offset."""
 
-    Share groups without an offset are in `missing_queues` instead, because earlier releases did not copy them.
-    """
-
-    missing: dict[TopicPartition, list[str]]
-    behind: set[str]
-    missing_queues: set[str]
+    missing: set[tuple[TopicPartition, str]]
+    outdated: set[tuple[TopicPartition, str]]
 
 
 def is_share_group(group: GroupListing) -> bool:
@@ -96,43 +91,39 @@ class GroupCopier:
             errors = await asyncio.gather(*(self._write(*one, ends, is_final) for one in wanted.items()))
             failures |= {group: error for group, error in zip(wanted, errors, strict=True) if error is not None}
         return [
-            f"the offsets of group {group.group_id} were not copied: {error}"
+            describe_failure(group.group_id, error)
+            if is_share_group(group)
+            else f"the offsets of group {group.group_id} were not copied: {error}"
             for group, error in failures.items()
-            if not (is_share_group(group) and self._queues.excuse(group.group_id, error))
         ]
 
     async def compare(self, partitions: Mapping[TopicPartition, TopicId]) -> GroupGaps:
-        """Find the offsets in these partitions that a pass would add or advance. Raises `KafkaError`."""
-        gaps = GroupGaps({}, set(), set())
+        """Find the offsets in these partitions that a pass would add or change. Raises `KafkaError`."""
+        gaps = GroupGaps(set(), set())
         if GROUPS in self._selection.skipped or not partitions:
             return gaps
         if (listed := await self._list()) is None:
             raise GroupAuthorizationFailed(HIDDEN_GROUPS)
-
-        async def check_queue(group: GroupListing) -> None:
-            try:
-                if offsets := or_raise(await self._read(group, partitions, is_final=False)):
-                    copied = await self._queues.read(self._target, group.group_id)
-                    if offsets.keys() - copied.keys():
-                        gaps.missing_queues.add(group.group_id)
-                    elif any(copied[key] < original.offset for key, original in offsets.items()):
-                        gaps.behind.add(group.group_id)
-            except KafkaError as error:
-                self._messages.warn(f"the offsets of share group {group.group_id} were not checked: {error}")
+        ends = await self._ends(partitions, is_final=True)
 
         async def check(group: GroupListing) -> None:
-            group_id = group.group_id
-            if offsets := or_raise(await self._read(group, partitions, is_final=False)):
-                copied = await fetch_committed(self._links[group_id][1], None, require_stable=False)
-                for key, original in offsets.items():
-                    if key not in copied:
-                        gaps.missing.setdefault(key, []).append(group_id)
-                    elif copied[key].offset < original.offset:
-                        gaps.behind.add(group_id)
+            originals = or_raise(await self._read(group, partitions, is_final=False))
+            copied = await self._read_copy(group) if originals else {}
+            for key, original in originals.items():
+                if key not in copied:
+                    gaps.missing.add((key, group.group_id))
+                elif original.offset != UNKNOWN and copied[key] != min(original.offset, ends.get(key, 0)):
+                    gaps.outdated.add((key, group.group_id))
 
         for chunk in chunks(self._select(listed), GROUPS_AT_ONCE):
-            await asyncio.gather(*(check_queue(one) if is_share_group(one) else check(one) for one in chunk))
+            await asyncio.gather(*map(check, chunk))
         return gaps
+
+    async def _read_copy(self, group: GroupListing) -> dict[TopicPartition, int]:
+        if is_share_group(group):
+            return await self._queues.read(self._target, group.group_id)
+        committed = await fetch_committed(self._links[group.group_id][1], None, require_stable=False)
+        return {key: one.offset for key, one in committed.items()}
 
     async def _list(self) -> list[GroupListing] | None:
         """Return the source's groups, or None if it seems to hide them all."""
@@ -196,7 +187,7 @@ class GroupCopier:
                     await self._queues.warn_of_unknown(group_id, unknown)
             else:
                 rewound = await self._commit(group_id, capped)
-        except (UnknownMemberId, NonEmptyGroup):
+        except UnknownMemberId:
             self._messages.warn(
                 f"group {group_id} has members on the target, so it keeps its offsets there; "
                 "stop them, or use --exclude-group if it has moved"

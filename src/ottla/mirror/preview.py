@@ -72,7 +72,7 @@ async def preview(
     groups = [one for one in listed if selection.has_group(one.group_id)]
     queues = [one.group_id for one in groups if is_share_group(one)]
     if queues and (reason := await refused_groups(target, SHARE_STATE_FACTOR)):
-        omissions += [Omission("share group", name, f"on the target, {reason}") for name in queues]
+        failures += [Omission("share group", name, f"on the target, {reason}") for name in queues]
         groups = [one for one in groups if not is_share_group(one)]
     acls, quotas = await _count_access(source, target, selection, failures)
     omissions += await _secrets_and_transactions(source)
@@ -141,7 +141,7 @@ async def _count_access(source: Side, target: Side, selection: Selection, omissi
     try:
         if found := await read_acls(source, selection):
             await target.admin.acls.describe()
-        acls = len(found)
+            acls = len(found)
     except SecurityDisabled:
         omissions.append(Omission("ACLs", "all", "the target has no authorizer"))
     except ClusterAuthorizationFailed:

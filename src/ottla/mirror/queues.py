@@ -18,8 +18,10 @@ from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import (
     GroupAuthorizationFailed,
     GroupIdNotFound,
+    InvalidConfig,
     InvalidReplicationFactor,
     KafkaError,
+    NonEmptyGroup,
     TopicAuthorizationFailed,
     UnsupportedVersion,
 )
@@ -33,13 +35,27 @@ UNKNOWN: Final = -1
 """Kafka stores no start offset for a partition until the group has acknowledged or released a record of it."""
 _SETTING_PREFIXES: Final = ("share.", "errors.deadletterqueue.")
 _REMEDIES: Final[Mapping[type[KafkaError], str]] = {
-    GroupAuthorizationFailed: "grant Describe on the source's group and Read on the target's",
+    GroupAuthorizationFailed: "grant the permissions of `ottla mirror grant` on the group, on both sides",
+    NonEmptyGroup: "stop its workers on the target",
+    InvalidConfig: "give it a value that the target accepts, with `ottla configs set group`",
     TopicAuthorizationFailed: "grant Read on the target's topics",
     GroupIdNotFound: "the target has another type of group with this id; delete it with `ottla groups delete`",
     UnsupportedVersion: "the source is older than Kafka 4.1, or one side has share groups turned off",
     InvalidReplicationFactor: f"lower the target's {SHARE_STATE_FACTOR} to the number of its brokers",
 }
-"""Causes that no retry removes. They only draw a warning, because earlier releases succeeded with such a set-up."""
+"""The causes that no retry removes."""
+
+
+def describe_failure(group_id: str, error: KafkaError) -> str:
+    """Say why a share group was not copied, and how to go on."""
+    remedy = _REMEDIES.get(type(error))
+    if remedy is None:
+        return f"share group {group_id} was not copied: {error}"
+    cause = f"{error}; " if isinstance(error, InvalidConfig) else ""
+    return (
+        f"share group {group_id} was not copied: {cause}{remedy}. Or leave it out with --exclude-group, and set its "
+        "position with `ottla groups reset --share`, or its workers skip the waiting jobs"
+    )
 
 
 class QueueCopier:
@@ -73,16 +89,6 @@ class QueueCopier:
             await self._copy_settings(group_id)
         return [key for key, offset in changed.items() if current.get(key, UNKNOWN) > offset]
 
-    def excuse(self, group_id: str, error: KafkaError) -> bool:
-        """Warn of an error that must not fail the command, and return whether it is one."""
-        remedy = _REMEDIES.get(type(error))
-        if remedy is not None:
-            self._messages.warn(
-                f"share group {group_id} is not copied, so its workers could skip the waiting records on the target: "
-                f"{remedy}. Or leave it out with --exclude-group, and set its offsets with `ottla groups reset --share`"
-            )
-        return remedy is not None
-
     async def warn_of_unknown(self, group_id: str, partitions: list[TopicPartition]) -> None:
         """Say where the group starts at the beginning although it may have started later on the source."""
         topics = await topic_settings(self._source.admin, {key.topic for key in partitions}, [REQUIRED_GROUPS])
@@ -102,28 +108,23 @@ class QueueCopier:
         A value on the target that the source is not known to have had may be an operator's choice, so it is kept.
         """
         resource = ConfigResource.group(group_id)
-        try:
-            chosen = _chosen(or_raise(await _settings(self._source, group_id)))
-            current = _chosen(or_raise(await _settings(self._target, group_id))) if chosen else {}
-            self._seen_settings.update((group_id, *setting) for setting in chosen.items())
-            for name, value in sorted(chosen.items() - current.items()):
-                if name in current and (group_id, name, current[name]) not in self._seen_settings:
-                    self._messages.warn(
-                        f"share group {group_id} keeps {name}={current[name]} on the target, although the source has "
-                        f"{value}; if that is not intended, change it with `ottla configs set group`"
-                    )
-                    continue
-                errors = await self._target.admin.alter_configs({resource: {name: value}}, return_errors=True)
-                error = errors[resource]
-                if error is not None and (error.retriable or isinstance(error, GroupAuthorizationFailed)):
-                    raise error
-                if error is not None:
-                    self._messages.warn(f"the target refuses {name}={value} for share group {group_id}: {error}")
-        except GroupAuthorizationFailed:
-            self._messages.warn(
-                f"the settings of share group {group_id}, such as a dead letter topic, are not copied; grant "
-                "DescribeConfigs on the source's group and AlterConfigs on the target's"
-            )
+        chosen = _chosen(or_raise(await _settings(self._source, group_id)))
+        current = _chosen(or_raise(await _settings(self._target, group_id))) if chosen else {}
+        self._seen_settings.update((group_id, *setting) for setting in chosen.items())
+        refusals = []
+        for name, value in sorted(chosen.items() - current.items()):
+            if name in current and (group_id, name, current[name]) not in self._seen_settings:
+                self._messages.warn(
+                    f"share group {group_id} keeps {name}={current[name]} on the target, although the source has "
+                    f"{value}; if that is not intended, change it with `ottla configs set group`"
+                )
+                continue
+            try:
+                await self._target.admin.alter_configs({resource: {name: value}})
+            except InvalidConfig as error:
+                refusals.append(f"the target refuses {name}={value} ({error})")
+        if refusals:
+            raise InvalidConfig("; ".join(refusals))
 
 
 async def _settings(side: Side, group_id: str) -> dict[str, ConfigEntry] | KafkaError:

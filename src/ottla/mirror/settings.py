@@ -69,29 +69,50 @@ async def copy_settings(source: Side, target: Side, topics: Sequence[str]) -> di
     """Give mirrors the settings of their originals. Returns what was left out of each, or its error."""
     results: dict[str, list[str] | KafkaError] = {}
     for chunk in chunks(topics, TOPICS_PER_REQUEST):
-        originals, copies = await source.topic_settings(chunk), await target.topic_settings(chunk)
-        changes = {}
-        for name in chunk:
-            original, copy = originals[name], copies[name]
-            if isinstance(original, KafkaError):
-                results[name] = original
-            elif isinstance(copy, KafkaError):
-                results[name] = copy
-            else:
-                if source.is_backup_of(target):  # it is served without the properties file, so its defaults are wrong
-                    original = {key: entry for key, entry in original.items() if entry.source is ConfigSource.TOPIC}
-                results[name] = left_out(original)
-                if MIRROR not in copy:  # it was promoted meanwhile
-                    continue
-                changed = _changes(original, copy)
-                if (required := required_in(original)) != required_in(copy) and (
-                    required or await _can_remove_required_groups(source, target)
-                ):
-                    changed[REQUIRED_GROUPS] = ",".join(required) or None
-                if changed:
-                    changes[ConfigResource.topic(name)] = changed
-        results |= {one.name: error for one, error in (await target.admin.alter_configs(changes)).items() if error}
+        found, changes = await _compare(source, target, chunk)
+        errors = await target.admin.alter_configs(changes, return_errors=True)
+        results |= found | {one.name: error for one, error in errors.items() if error}
     return results
+
+
+async def describe_outdated_settings(source: Side, target: Side, topics: Sequence[str]) -> list[str]:
+    """Describe the mirrors whose settings `copy_settings` would change."""
+    problems, outdated = [], []
+    for chunk in chunks(topics, TOPICS_PER_REQUEST):
+        found, changes = await _compare(source, target, chunk)
+        problems += failures_of(found)
+        outdated += [one.name for one, changed in changes.items() if changed.keys() != {EAGER_COMPACTION}]
+    if outdated and not source.is_backup_of(target):  # an operator raises the retention of what a backup brings back
+        problems.append(f"the settings of {some(outdated)} differ from the source's; run `ottla mirror run`")
+    return problems
+
+
+async def _compare(
+    source: Side, target: Side, topics: Sequence[str]
+) -> tuple[dict[str, list[str] | KafkaError], dict[ConfigResource, dict[str, str | None]]]:
+    """Return what is left out of each topic or its error, and the changes that the mirrors need."""
+    results: dict[str, list[str] | KafkaError] = {}
+    changes = {}
+    originals, copies = await source.topic_settings(topics), await target.topic_settings(topics)
+    for name in topics:
+        original, copy = originals[name], copies[name]
+        if isinstance(original, KafkaError):
+            results[name] = original
+            continue
+        if isinstance(copy, KafkaError):
+            results[name] = copy
+            continue
+        if source.is_backup_of(target):  # it is served without the properties file, so its defaults are wrong
+            original = {key: entry for key, entry in original.items() if entry.source is ConfigSource.TOPIC}
+        results[name] = left_out(original)
+        if MIRROR not in copy:  # it was promoted meanwhile
+            continue
+        changed, required = _changes(original, copy), required_in(original)
+        if required != required_in(copy) and (required or await _can_remove_required_groups(source, target)):
+            changed[REQUIRED_GROUPS] = ",".join(required) or None
+        if changed:
+            changes[ConfigResource.topic(name)] = changed
+    return results, changes
 
 
 async def _can_remove_required_groups(source: Side, target: Side) -> bool:

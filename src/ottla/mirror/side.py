@@ -42,6 +42,7 @@ from ottla.records.batch import next_batch_size
 
 NO_RETRIES: Final = 0.0
 """A deadline that has passed, so that one unavailable partition delays no other."""
+ACCESS_PER_REQUEST: Final = 1000
 TOPICS_PER_REQUEST: Final = 100
 PARTITIONS_PER_REQUEST: Final = 2_000
 PROBE_BYTES: Final = 128 * 1024
@@ -162,6 +163,16 @@ class Side:
     async def skip_schema_ids(self) -> None:
         """Make the cluster's registry leave a gap before its next id."""
         await self._request(MirrorRequest(skips_schema_ids=True))
+
+    async def copied_access(self) -> set[int]:
+        """Return the numbers of the ACLs and quotas that a copier has made on this cluster."""
+        return set((await self._request(MirrorRequest(reads_access=True))).copied_access)
+
+    async def note_copied_access(self, *, added: Sequence[int] = (), removed: Sequence[int] = ()) -> None:
+        for chunk in chunks(added, ACCESS_PER_REQUEST):
+            await self._request(MirrorRequest(added_access=list(chunk)))
+        for chunk in chunks(removed, ACCESS_PER_REQUEST):
+            await self._request(MirrorRequest(removed_access=list(chunk)))
 
     async def change_mirrors(self, changes: Sequence[ChangedTopic]) -> None:
         """Change marks and partition counts. Raises `InvalidUpdateVersion` if another command changed a mark first."""

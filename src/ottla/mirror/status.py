@@ -5,15 +5,19 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Collection, Mapping, Set
+from itertools import groupby
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from ottla.config.mirror_mark import COPYING, PROMOTING
 from ottla.errors import GroupAuthorizationFailed, KafkaError
-from ottla.mirror.comparison import RETRY_SECONDS, MirrorComparison, compare, describe
+from ottla.mirror.access import AccessCopier
+from ottla.mirror.comparison import RETRY_SECONDS, MirrorComparison, compare
 from ottla.mirror.groups import GroupCopier
 from ottla.mirror.holes import find_losses
 from ottla.mirror.model import Messages, MirrorError, Selection, some
 from ottla.mirror.resume import CopyPosition, Stop
+from ottla.mirror.settings import describe_outdated_settings
 from ottla.mirror.side import NO_RETRIES, Side
 from ottla.mirror.survey import Mirror, check_target, reach_source, read_mirrors, take_survey
 from ottla.model import LATEST_TIMESTAMP, TopicId, TopicPartition, format_uuid
@@ -30,13 +34,14 @@ CATCH_UP_SECONDS: Final = 5.0
 """How long a copier has to deliver what the source had at the comparison. A busy source is always a little ahead."""
 CHECK_ATTEMPTS: Final = 3
 GROUP_RETRY_SECONDS: Final = 1.0
+GROUP_CATCH_UP_SECONDS: Final = 15.0
+"""How long a copier has to deliver a new group's offsets, which it looks for every five seconds."""
 _BEHIND: Final = "the copy lacks records; its copier has not caught up, or was killed just now"
 _HALF_PROMOTED: Final = "the copy lacks records, and takes no more because its promotion has begun"
 _NO_COPIER: Final = "the copy lacks records, and no copier is working on it; is `ottla mirror run` running?"
-_NO_OFFSETS: Final = (
-    "the target has no offset for the group {}; copy it with `ottla mirror run`, or leave it out with the copier's "
-    "--exclude-group or --skip groups"
-)
+_NO_OFFSETS: Final = "the target has no offset for the group"
+_OUTDATED_OFFSETS: Final = "the target has another offset than the source for the group"
+_COPY_OFFSETS: Final = "copy it with `ottla mirror run`, or leave it out with --exclude-group or --skip groups"
 
 
 class PartitionStatus(NamedTuple):
@@ -129,7 +134,7 @@ async def read_status(
 async def check_status(
     source: Side, target: Side, selection: Selection, messages: Messages
 ) -> tuple[list[PartitionStatus], list[str]]:
-    """Describe every selected partition that the source or a mirror has, and each `--topic` that matches nothing.
+    """Describe every selected partition that the source or a mirror has, and the problems of no one partition.
 
     Raises `MirrorError` or `KafkaError`.
     """
@@ -150,55 +155,39 @@ async def check_status(
     copying = {key: topic_id for one in survey.copying.values() for key, topic_id in one.partitions.items()}
     partitions = {key: copying[key] for key in copying.keys() & complete}
     groups = GroupCopier(source, target, selection, messages)
-    expected = set(survey.copying) if selection.excluded_groups else await _topics_with_all_groups(target, copying)
-    gaps = await _check_groups(groups, partitions, messages, expected=expected, attended=attended, deadline=deadline)
-    problems = gaps | problems
+    problems = await _check_groups(groups, partitions, attended) | problems
     rows = [row._replace(problem=problems.get(TopicPartition(row.topic, row.partition), row.problem)) for row in rows]
-    return rows, list(survey.unmatched.values())
-
-
-async def _topics_with_all_groups(target: Side, partitions: Mapping[TopicPartition, TopicId]) -> set[str]:
-    """Return the topics whose last copier left out no group. A leader forgets that when it restarts."""
-    states = await target.describe({key: topic_id for key, topic_id in partitions.items() if not key.partition})
-    return {key.topic for key, one in states.items() if not isinstance(one, KafkaError) and one.copies_all_groups}
+    general = list(survey.unmatched.values())
+    # A running copier copies settings and access every half minute, and reports its own failures.
+    if unattended := sorted({key.topic for key in partitions} - attended):
+        general += await describe_outdated_settings(source, target, unattended)
+        general += await AccessCopier(source, target, selection, is_dry=True).copy()
+    return rows, general
 
 
 async def _check_groups(
-    groups: GroupCopier,
-    partitions: Mapping[TopicPartition, TopicId],
-    messages: Messages,
-    *,
-    expected: Set[str],
-    attended: Set[str],
-    deadline: float,
+    groups: GroupCopier, partitions: Mapping[TopicPartition, TopicId], attended: Set[str]
 ) -> dict[TopicPartition, str]:
-    """Describe the partitions that lack a group's offset, in the topics that are `expected` to have all selected ones.
+    """Describe the partitions in which the target lacks a group's offset, or has an outdated one and no copier."""
+    deadline = time.monotonic() + GROUP_CATCH_UP_SECONDS
+    try:
+        missing, outdated = await groups.compare(partitions)
+        while any(key.topic in attended for key, _ in missing) and time.monotonic() < deadline:
+            await asyncio.sleep(GROUP_RETRY_SECONDS)
+            missing &= (await groups.compare(partitions)).missing  # a busy source keeps getting new groups
+    except KafkaError as error:
+        remedy = "; grant this user Describe on the groups" if isinstance(error, GroupAuthorizationFailed) else ""
+        problem = f"the group offsets cannot be checked (--skip groups leaves them out): {error}{remedy}"
+        return dict.fromkeys(partitions, problem)
+    problems = _name_groups(_OUTDATED_OFFSETS, {(key, name) for key, name in outdated if key.topic not in attended})
+    return problems | _name_groups(_NO_OFFSETS, missing)
 
-    The others only draw a warning, because their copier may have been told to leave that group out. So do those with a
-    running copier, which reports its own failures.
-    """
-    while True:
-        try:
-            gaps = await groups.compare(partitions)
-        except GroupAuthorizationFailed as error:  # a user for monitoring needs no access to groups
-            messages.warn(f"the group offsets were not checked: {error}; grant this user Describe on the groups")
-            return {}
-        except KafkaError as error:
-            problems = dict.fromkeys(partitions, f"the group offsets cannot be checked: {error}")
-            break
-        problems = {key: _NO_OFFSETS.format(some(sorted(names))) for key, names in gaps.missing.items()}
-        if gaps.missing_queues and not attended:
-            messages.warn(f"the target lacks start offsets of {some(sorted(gaps.missing_queues))}; run the copier")
-        if gaps.behind and not attended:
-            problem = f"the copied offsets of {some(sorted(gaps.behind))} are older than those on the source"
-            messages.warn(f"{problem}; run the copier to update them")
-        if not {key.topic for key in problems} & attended & expected or time.monotonic() >= deadline:
-            break
-        await asyncio.sleep(GROUP_RETRY_SECONDS)
-    required = expected - attended
-    for line in describe({key: text for key, text in problems.items() if key.topic not in required}):
-        messages.warn(line)
-    return {key: text for key, text in problems.items() if key.topic in required}
+
+def _name_groups(problem: str, gaps: Set[tuple[TopicPartition, str]]) -> dict[TopicPartition, str]:
+    return {
+        key: f"{problem} {some([group_id for _, group_id in pairs])}; {_COPY_OFFSETS}"
+        for key, pairs in groupby(sorted(gaps), itemgetter(0))
+    }
 
 
 def _judge_rows(
@@ -222,7 +211,7 @@ def _judge_rows(
 
 
 async def attended_topics(target: Side, mirrors: Collection[Mirror]) -> set[str]:
-    """Return the mirrors that a copier has reported on lately. An older broker says only whether one ever has."""
+    """Return the mirrors that a copier has reported on lately."""
     states = await target.describe({key: topic_id for one in mirrors for key, topic_id in one.partitions.items()})
     return {
         key.topic

@@ -27,7 +27,7 @@ class CopiedPartition(Struct):
 
     A copy is refused unless the log ends at `expected_end`. `fill_to` is where the log must end if that is past the
     batches. `probe_offset` requests `is_blank`. An empty `metadata_problem` clears the last one. `is_leaving` says
-    that the copier is about to exit. `copies_all_groups` accompanies a `metadata_problem`, even an empty one.
+    that the copier is about to exit.
     """
 
     expected_end: int = int64(default=-1)
@@ -37,8 +37,7 @@ class CopiedPartition(Struct):
     probe_offset: int = int64(default=-1)
     problem: str | None = string(nullable="0+", default=None)
     metadata_problem: str | None = string(nullable="0+", default=None)
-    is_leaving: bool = boolean(tag=0)
-    copies_all_groups: bool = boolean(tag=1)
+    is_leaving: bool = boolean(tag=0)  # tag 1 has been used
 
 
 class ChangedTopic(Struct):
@@ -53,20 +52,24 @@ class ChangedTopic(Struct):
 class MirrorRequest(Message, versions="0", flexible="0+"):
     """Partitions to copy or describe, and changes to the metadata. All `topics` change together or none does.
 
-    `skips_schema_ids` makes the registry leave a gap in its ids.
+    `skips_schema_ids` makes the registry leave a gap in its ids. `added_access` and `removed_access` change the record
+    of the ACLs and quotas that the copier has made, and `reads_access` asks for that record.
     """
 
     partitions: list[CopiedPartition] = array(CopiedPartition)
     topics: list[ChangedTopic] = array(ChangedTopic)
     producer_ids_above: int = int64(default=-1)
     skips_schema_ids: bool = boolean(tag=0)
+    reads_access: bool = boolean(tag=1)
+    added_access: list[int] = array(int64, tag=2)
+    removed_access: list[int] = array(int64, tag=3)
 
 
 class MirrorPartitionState(Struct):
     """A partition as its leader sees it. `source_end` is -1 until a copier has reported to this leader.
 
     `is_blank` means that no batch lies between `probe_offset` and the high watermark. `is_unattended` means that no
-    copier has reported lately. `copies_all_groups` is from the last report, and false without one.
+    copier has reported lately.
     """
 
     is_mirror: bool = boolean()
@@ -79,8 +82,7 @@ class MirrorPartitionState(Struct):
     lag_ms: int = int64(default=-1)
     problem: str | None = string(nullable="0+", default=None)
     metadata_problem: str | None = string(nullable="0+", default=None)
-    is_unattended: bool = boolean(tag=0)
-    copies_all_groups: bool = boolean(tag=1)
+    is_unattended: bool = boolean(tag=0)  # tag 1 has been used
 
 
 class MirrorResponse(Message, versions="0", flexible="0+"):
@@ -96,6 +98,7 @@ class MirrorResponse(Message, versions="0", flexible="0+"):
     mirror_count: int = int32()
     partitions: list[MirrorPartitionState] = array(MirrorPartitionState)
     is_read_only: bool = boolean(tag=0)
+    copied_access: list[int] = array(int64, tag=1)
 
 
 def as_tags(message: Message) -> Sequence[UnknownTag]:

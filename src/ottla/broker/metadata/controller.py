@@ -362,6 +362,12 @@ class MetadataController(ABC):
         """Make the registry leave a gap in its ids, as after a restore."""
         return self.change(partial(decide_schema_id_gap, self._state, now_ms), needs_space=True)
 
+    def note_copied_access(self, added: Sequence[int], removed: Sequence[int]) -> Steps[Committed[None]]:
+        """Change the record of the ACLs and quotas that a mirror's copier has made."""
+        from ottla.broker.metadata.copied_access import decide_copied_access
+
+        return self.change(partial(decide_copied_access, added, removed))
+
     def next_producer_id(self) -> Steps[Committed[int]]:
         """Allocate a producer id, with the ticket of its block if that is not durable yet."""
         lowest_id = read_restore_mark(self._state).first_producer_id

@@ -208,10 +208,11 @@ def status(*, source: SourceOptions, selection: Selection, by_partition: bool, a
             rows, code = await _check_status(source, target, selection, mirrors)
         if as_json:
             print_json([row._asdict() for row in rows])
-        elif not rows:
-            say("there are no mirrors")
-        else:
+        elif rows:
             _print_status(rows, by_partition=by_partition)
+        if not rows:
+            say_error("the target has no mirrors, so there is no copy; `ottla mirror run` makes one")
+            return code or FAILED
         problems = describe({TopicPartition(row.topic, row.partition): row.problem for row in rows if row.problem})
         for problem in problems:
             say_error(problem)
@@ -234,11 +235,11 @@ async def _check_status(
                 raise MirrorError("the source's address is unknown; name it with --source")
             async with timeout_after(LOST_SOURCE_SECONDS):
                 await reach_source(source)
-            rows, unmatched = await check_status(source, target, selection, Messages(say, warn))
+            rows, problems = await check_status(source, target, selection, Messages(say, warn))
             await _warn_of_missing_users(source, target)
-        for problem in unmatched:
+        for problem in problems:
             say_error(problem)
-        return rows, FAILED if unmatched else DONE
+        return rows, FAILED if problems else DONE
     except (KafkaError, MirrorError, TimeoutError) as error:
         cause = str(error) or "the source does not respond"
         say_error(f"the copy cannot be verified, and the lag is that of the copier's last report: {cause}")

@@ -53,7 +53,7 @@ def _describe_settings(metadata: MetadataState) -> Iterator[str]:
     for kind in (ResourceType.BROKER, ResourceType.TOPIC):
         for resource in metadata.config_resources(kind):
             if (kind, resource) == (ResourceType.BROKER, NO_BROKER):
-                continue  # a restore keeps its mark there, which is no setting and cannot be removed
+                continue  # a restore and a mirror keep their marks there, which are no settings
             for name, value in metadata.configs(kind, resource).items():
                 if name.startswith("ottla.") and value:
                     yield f"{name} of {kind.name.lower()} {resource or 'default'}"

@@ -10,6 +10,7 @@ from typing import Final, cast
 
 from ottla.acls import Operation, Resource
 from ottla.broker.metadata.change_mirrors import MirrorChange
+from ottla.broker.metadata.copied_access import read_copied_access
 from ottla.broker.mirror import append_copies, copying_state, finish_copy, is_blank_from
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
@@ -48,6 +49,7 @@ from ottla.protocol.primitives import DecodeError
 
 MAX_PAYLOAD_BYTES: Final = 2 * 1024 * 1024
 """The tagged field is decoded in one step."""
+_READERS_OF_ACCESS: Final = (Operation.CLUSTER_ACTION, Operation.DESCRIBE)
 
 
 def handle_copy(request: ProduceRequest, payload: bytes, context: RequestContext) -> Steps[Settled]:
@@ -69,6 +71,8 @@ def handle_copy(request: ProduceRequest, payload: bytes, context: RequestContext
             yield
         yield from pending.wait(context.broker, request.timeout_ms)
         result.partitions = [entry.state for entry in entries]
+        if mirror.reads_access:
+            result.copied_access = read_copied_access(context.broker.metadata.view)
     result.next_producer_id = context.broker.image.next_producer_id
     result.is_read_only = context.broker.metadata.is_read_only
     if not request.topic_data:
@@ -91,9 +95,12 @@ def _decode(request: ProduceRequest, payload: bytes, context: RequestContext) ->
     if len(mirror.partitions) != sum(len(topic.partition_data) for topic in request.topic_data):
         raise InvalidRequest("The mirror's tagged field does not match the request's partitions.")
     changes_ids = mirror.producer_ids_above >= 0 or mirror.skips_schema_ids
-    is_change = mirror.topics or changes_ids or any(map(_is_report, mirror.partitions))
+    changes_access = mirror.added_access or mirror.removed_access
+    is_change = mirror.topics or changes_ids or changes_access or any(map(_is_report, mirror.partitions))
     if is_change and not context.allows(Operation.CLUSTER_ACTION, Resource.CLUSTER):
         raise ClusterAuthorizationFailed("Copying to a mirror, or changing it, needs CLUSTER_ACTION on the cluster.")
+    if mirror.reads_access and not any(context.allows(one, Resource.CLUSTER) for one in _READERS_OF_ACCESS):
+        raise ClusterAuthorizationFailed("Listing the copied ACLs and quotas needs DESCRIBE on the cluster.")
     return mirror
 
 
@@ -111,6 +118,8 @@ def _change_metadata(mirror: MirrorRequest, context: RequestContext) -> Steps[No
     if mirror.skips_schema_ids:
         yield from durably(metadata.skip_schema_ids(context.broker.clock.wall_ms()))
         log_change(AuditEntry("schema ids skipped", {}), context.principal, context.peer.host)
+    if mirror.added_access or mirror.removed_access:
+        yield from durably(metadata.note_copied_access(mirror.added_access, mirror.removed_access))
     if mirror.topics:
         changes = [MirrorChange(TopicId(t.topic_id), t.expected_mark, t.mark, t.partitions) for t in mirror.topics]
         try:
@@ -169,7 +178,6 @@ class _MirrorEntry:
                 copying_state(self._partition()).reported_at = None if copied.is_leaving else now
             if copied.metadata_problem is not None:
                 copying_state(self._partition()).metadata_problem = copied.metadata_problem or None
-                copying_state(self._partition()).copies_all_groups = copied.copies_all_groups
             if copied.problem is not None:
                 copying_state(self._partition()).problem = copied.problem
             elif copied.expected_end >= 0:
@@ -196,6 +204,5 @@ class _MirrorEntry:
             state.is_mirror, state.is_copying = True, mirror.is_copying
             state.source_end, state.problem = mirror.source_end, mirror.problem
             state.metadata_problem = mirror.metadata_problem if mirror.is_copying else None
-            state.copies_all_groups = mirror.copies_all_groups
             state.is_unattended = mirror.is_unattended(broker.clock.monotonic())
             state.lag_ms = int(mirror.lag_seconds(broker.clock.monotonic()) * 1000)
