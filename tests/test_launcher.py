@@ -3,6 +3,8 @@
 import asyncio
 import logging
 import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
@@ -101,3 +103,26 @@ def test_a_silent_child_that_computes_is_killed_only_as_an_endless_loop(monkeypa
     monkeypatch.setattr(launcher, "program", lambda _: ["-c", "import time; time.sleep(600)"])
     assert "did not respond" in asyncio.run(supervisor.run_child("slow", [], {}))
     assert max(readings, default=0) > 300
+
+
+def test_a_killed_child_is_collected_even_if_its_task_is_cancelled_while_no_thread_is_free(monkeypatch):
+    async def serve_and_cancel(*_):
+        asyncio.get_running_loop().run_in_executor(None, is_thread_free.wait, 90)
+        asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)
+
+    def start_and_note(*arguments, **options):
+        children.append(start(*arguments, **options))
+        return children[-1]
+
+    async def run():
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(max_workers=1))
+        with pytest.raises(asyncio.CancelledError):
+            await asyncio.create_task(supervisor.run_child("slow", [], {}))
+        is_thread_free.set()
+
+    children, start, is_thread_free = [], launcher.start, threading.Event()
+    monkeypatch.setattr(launcher, "program", lambda _: ["-c", "import time; time.sleep(600)"])
+    monkeypatch.setattr(launcher, "start", start_and_note)
+    monkeypatch.setattr(supervisor, "serve_calls", serve_and_cancel)
+    asyncio.run(run())
+    assert children[0].returncode is not None

@@ -107,7 +107,8 @@ async def run_child(
         finally:
             watching.cancel()
             process.kill()  # it has nothing to save
-            status = await asyncio.to_thread(process.wait)
+            # Without the shield, a cancellation would drop a call that waits for a thread, and leave a zombie.
+            status = await asyncio.shield(asyncio.get_running_loop().run_in_executor(None, process.wait))
     return watchdog.describe_exit(status)
 
 
