@@ -49,25 +49,6 @@ def log_mismatch(group_id: str, client_id: str, offered: str, expected: str) -> 
     _log.info("member refused: it shares no assignor with the group", extra=_shorten(fields))
 
 
-def warn_of_lost_user_data(group_id: str, assignor: str) -> None:
-    """Warn that an upgrade has discarded what a custom assignor sent to its members."""
-    _log.warning(
-        "a member with group.protocol=consumer converted a classic group, whose custom assignor no longer runs and "
-        "whose assignments lost their user data. Apache Kafka refuses such a member; to keep the assignor, restart "
-        "the member with group.protocol=classic",
-        extra=_shorten({"group": group_id, "assignor": assignor}),
-    )
-
-
-def warn_of_disabled_migration(group_id: str, client_id: str) -> None:
-    """Warn that a classic member was admitted to a consumer group against the migration policy."""
-    _log.warning(
-        "a classic member joined a consumer group although group.consumer.migration.policy is disabled. Apache Kafka "
-        "refuses such a member; give it group.protocol=consumer, or change the policy",
-        extra=_shorten({"group": group_id, "client": client_id}),
-    )
-
-
 def replacing(member_id: str) -> str:
     """Return why a restarted static member joined."""
     return f"it replaces static member {member_id}"

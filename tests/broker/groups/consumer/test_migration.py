@@ -356,27 +356,26 @@ def test_a_static_member_restarts_in_a_full_group_with_either_protocol() -> None
 # -- mixtures that Kafka refuses --------------------------------------------------------------------------------------
 
 
-def warned_groups(caplog: pytest.LogCaptureFixture, text: str) -> list[str]:
-    return [one.group for one in caplog.records if one.levelname == "WARNING" and text in one.getMessage()]
-
-
-@pytest.mark.parametrize(("user_data", "warned"), [(b"state", ["g"]), (b"", []), (None, [])])
-def test_an_upgrade_warns_once_if_it_discards_an_assignors_data(harness, caplog, user_data, warned) -> None:
+@pytest.mark.parametrize(("user_data", "is_admitted"), [(b"state", False), (b"", True), (None, True)])
+def test_a_group_is_not_upgraded_if_its_assignor_keeps_data(harness, user_data, is_admitted) -> None:
     leader = harness.member().join()
     harness.advance(0)
     leader.sync(**{leader.member_id: encode_versioned(ConsumerProtocolAssignment(user_data=user_data), 1)})
 
-    assert harness.consumer("n", "t").join().beat().reads("t")
+    newcomer = harness.consumer("n", "t").join()
 
-    assert warned_groups(caplog, "custom assignor") == warned
+    if is_admitted:
+        assert newcomer.beat().reads("t")
+    else:
+        assert isinstance(newcomer.error, GroupIdNotFound)
 
 
-@pytest.mark.parametrize(("policy", "warned"), [("disabled", ["g"]), ("upgrade", []), ("downgrade", [])])
-def test_a_classic_member_is_admitted_with_one_warning_if_migration_is_disabled(caplog, policy, warned) -> None:
+@pytest.mark.parametrize("policy", ["disabled", "upgrade", "downgrade", "bidirectional"])
+def test_a_classic_member_joins_a_consumer_group_unless_migration_is_disabled(policy) -> None:
     harness = ConsumerHarness(group_consumer_migration_policy=policy)
     harness.topic("t", 4)
     harness.consumer("n", "t").join()
 
-    assert rejoin(rejoin(harness.member())).joined.error is None
+    error = harness.member().join().joined.error
 
-    assert warned_groups(caplog, "group.consumer.migration.policy") == warned
+    assert isinstance(error, InconsistentGroupProtocol) == (policy == "disabled")

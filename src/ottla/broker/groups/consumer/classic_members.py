@@ -29,7 +29,7 @@ from ottla.broker.groups.consumer.heartbeat import HeartbeatContext, maybe_assig
 from ottla.broker.groups.consumer.member import ClassicMetadata, ConsumerMember
 from ottla.broker.groups.consumer.service import ConsumerProtocol
 from ottla.broker.groups.group import GroupType
-from ottla.broker.groups.member_log import log_join, log_leave, warn_of_disabled_migration
+from ottla.broker.groups.member_log import log_join, log_leave
 from ottla.broker.groups.modern.draft import Draft, check_size
 from ottla.broker.groups.modern.member import MemberState
 from ottla.broker.groups.modern.membership import take_over_instance
@@ -71,6 +71,10 @@ class ClassicMembers:
         )
 
     def _join(self, group: ConsumerGroup, request: JoinRequest) -> JoinOutcome:
+        if self._consumer.settings.migration_policy == "disabled":
+            raise InconsistentGroupProtocol(
+                f"group {group.group_id} is a consumer group, and group.consumer.migration.policy is disabled"
+            )
         context = self._consumer.heartbeat_context(group.group_id)
         check_size(group, request.member_id, context.max_size, request.group_instance_id)
         _check_protocols(group, request)
@@ -103,8 +107,6 @@ class ClassicMembers:
         member = self._commit_join(draft, before, updated, owned_partitions(subscription, context.topics), context)
         if reason is not None:
             log_join(group.group_id, GroupType.CLASSIC, member, reason, request.reason)
-            if self._consumer.settings.migration_policy == "disabled":
-                warn_of_disabled_migration(group.group_id, request.client_id)
         return JoinOutcome(
             member_id=member.member_id,
             generation_id=member.member_epoch,

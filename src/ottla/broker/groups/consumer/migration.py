@@ -10,7 +10,12 @@ from __future__ import annotations
 from typing import Final
 
 from ottla.broker.groups.classic.group import ClassicGroup, ClassicMember, ClassicState
-from ottla.broker.groups.consumer.classic_codec import decode_assignment, decode_subscription, encode_assignment
+from ottla.broker.groups.consumer.classic_codec import (
+    decode_assignment,
+    decode_subscription,
+    encode_assignment,
+    has_user_data,
+)
 from ottla.broker.groups.consumer.group import PROTOCOL_TYPE, ConsumerGroup
 from ottla.broker.groups.consumer.member import ClassicMetadata, ConsumerMember, of_topics
 from ottla.broker.groups.group_topics import GroupTopics
@@ -37,7 +42,8 @@ def check_upgrade(group: ClassicGroup, policy: str, max_size: int) -> None:
 def upgrade_records(group: ClassicGroup, topics: GroupTopics) -> list[CoordinatorRecord]:
     """Return the records that upgrade a classic group; its generation becomes the epoch.
 
-    Raises `GroupIdNotFound` if a subscription or assignment is unreadable.
+    Raises `GroupIdNotFound` if a subscription or assignment is unreadable, or if the upgrade would lose
+    the data of a custom assignor, such as that of Kafka Streams.
     """
     upgraded = ConsumerGroup(group.group_id, group_epoch=group.generation_id, assignment_epoch=group.generation_id)
     for member in group.members.values():
@@ -45,6 +51,11 @@ def upgrade_records(group: ClassicGroup, topics: GroupTopics) -> list[Coordinato
             upgraded.members[member.member_id] = moved = _upgrade_member(group, member, topics)
         except DecodeError as error:
             raise GroupIdNotFound(f"group {group.group_id} cannot become a consumer group: {error}") from None
+        if has_user_data(member.assignment):
+            raise GroupIdNotFound(
+                f"group {group.group_id} cannot become a consumer group, because its assignor {group.protocol_name!r} "
+                "keeps data of its own; join with group.protocol=classic, or use another group"
+            )
         upgraded.targets[member.member_id] = frozenset(moved.assigned)
     names = {name for member in upgraded.members.values() for name in member.subscribed_topics}
     subscribed = of_topics((topic.topic_id, range(len(topic.partitions))) for topic in topics.find(names))

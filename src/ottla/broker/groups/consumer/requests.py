@@ -28,7 +28,7 @@ class Heartbeat(OwnerHeartbeat[TopicIdPartition]):
     def is_complete(self) -> bool:
         """Whether this is a full heartbeat, as sent after an error; it gets a full response."""
         has_topics = self.subscribed_topics is not None or self.subscribed_pattern is not None
-        return self.rebalance_timeout_ms is not None and has_topics and self.owned is not None
+        return self.rebalance_timeout_ms is not None and has_topics
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,7 +16,6 @@ from uuid import UUID
 
 from ottla.broker.groups.classic.group import ClassicGroup
 from ottla.broker.groups.classic.rebalance import ClassicProtocol, GroupServices
-from ottla.broker.groups.consumer.classic_codec import has_user_data
 from ottla.broker.groups.consumer.group import ConsumerGroup
 from ottla.broker.groups.consumer.heartbeat import (
     HeartbeatContext,
@@ -29,7 +28,7 @@ from ottla.broker.groups.consumer.migration import DOWNGRADING, check_upgrade, d
 from ottla.broker.groups.consumer.requests import Heartbeat, HeartbeatOutcome
 from ottla.broker.groups.group_settings import LiveGroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
-from ottla.broker.groups.member_log import log_join, warn_of_lost_user_data
+from ottla.broker.groups.member_log import log_join
 from ottla.broker.groups.modern.draft import Draft, decide_after_removal
 from ottla.broker.groups.modern.group import NEVER
 from ottla.broker.groups.modern.member import JOIN_EPOCH, MemberState
@@ -62,6 +61,8 @@ class ConsumerProtocol(ModernProtocol[ConsumerGroup, ConsumerMember]):
         self._classic = classic
         self._matching: set[str] = set()
         self._matched_versions: dict[str, int] = {}
+        self._unconfirmed: set[tuple[str, str]] = set()
+        """The group and id of each member that has not yet reported the assignment which it got within its epoch."""
 
     # -- groups ---------------------------------------------------------------------------------------------------
 
@@ -90,8 +91,10 @@ class ConsumerProtocol(ModernProtocol[ConsumerGroup, ConsumerMember]):
             raise
         for member in draft.group.members.values():
             self.start_session(group_id, member)
-        if any(has_user_data(classic.assignment) for classic in replaced.members.values()):
-            warn_of_lost_user_data(group_id, replaced.protocol_name or "")
+
+    def _forget_member(self, group_id: str, member_id: str) -> None:
+        super()._forget_member(group_id, member_id)
+        self._unconfirmed.discard((group_id, member_id))
 
     def _forget_group(self, group_id: str) -> None:
         super()._forget_group(group_id)
@@ -115,14 +118,29 @@ class ConsumerProtocol(ModernProtocol[ConsumerGroup, ConsumerMember]):
         self.start_session(beat.group_id, member)
         self.watch_revocation(beat.group_id, before, member)
         self._maybe_match_patterns(self.get(beat.group_id), beat.may_describe)
-        has_changed = before.assigned.keys() != member.assigned.keys()
-        sends_assignment = beat.member_epoch == JOIN_EPOCH or beat.is_complete or has_changed
+        sends_assignment = self._must_tell_assignment(beat, before, member)
         return HeartbeatOutcome(
             member_id=member.member_id,
             member_epoch=member.member_epoch,
             heartbeat_interval_ms=self.settings.integer(beat.group_id, "consumer.heartbeat.interval.ms"),
             assigned=member.assigned.keys() if sends_assignment else None,
         )
+
+    def _must_tell_assignment(self, beat: Heartbeat, before: ConsumerMember, member: ConsumerMember) -> bool:
+        """Return whether the member may not know its assignment, and note what this heartbeat shows about that.
+
+        A response can be lost, as when a client gives up on a broker that has stalled. If that response raised the
+        member's epoch, the next heartbeat has the old one. Otherwise nothing shows the loss: librdkafka just repeats
+        its request. So such an assignment is repeated until the member reports that it owns those partitions.
+        """
+        key = beat.group_id, member.member_id
+        has_changed = before.assigned.keys() != member.assigned.keys()
+        if beat.owned is not None and beat.owned == member.assigned.keys():
+            self._unconfirmed.discard(key)
+        elif has_changed and member.member_epoch == before.member_epoch:
+            self._unconfirmed.add(key)
+        has_missed_epoch = beat.member_epoch != before.member_epoch
+        return beat.is_joining or beat.is_complete or has_changed or has_missed_epoch or key in self._unconfirmed
 
     def _draft_for(self, beat: Heartbeat) -> Draft[ConsumerGroup]:
         """Return a draft of the existing, new or upgraded group."""

@@ -159,9 +159,12 @@ class ModernProtocol(Generic[GroupT, MemberT]):
             self._shard.groups[key.group_id] = cast(Group, group)
         group.replay(record)
         if record.value is None and type(key) is group.KEYS.subscription:
-            self._timers.pop((key.group_id, key.member_id), MemberTimers()).cancel_all()
+            self._forget_member(key.group_id, key.member_id)
         elif record.value is None and type(key) is group.KEYS.epoch:
             self._forget_group(key.group_id)
+
+    def _forget_member(self, group_id: str, member_id: str) -> None:
+        self._timers.pop((group_id, member_id), MemberTimers()).cancel_all()
 
     def _forget_group(self, group_id: str) -> None:
         del self._shard.groups[group_id]

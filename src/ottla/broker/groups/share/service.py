@@ -64,7 +64,9 @@ class ShareProtocol(ModernProtocol[ShareGroup, ShareMember]):
             log_join(group_id, ShareGroup.TYPE, member, reason)
         self.start_session(group_id, member)
         self._offsets.initialize_missing(self.get(group_id))
-        sends_assignment = beat.subscribed_topics is not None or member.assigned != before.assigned
+        has_missed_response = beat.member_epoch != before.member_epoch
+        has_changed = member.assigned != before.assigned
+        sends_assignment = beat.subscribed_topics is not None or has_changed or has_missed_response
         return HeartbeatOutcome(
             member_id=member.member_id,
             member_epoch=member.member_epoch,
