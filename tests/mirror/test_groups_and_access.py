@@ -65,7 +65,7 @@ def test_a_group_waits_at_the_end_of_a_copy_that_is_behind_and_then_catches_up(o
 def test_a_group_that_consumes_the_standby_keeps_its_offsets_only_while_it_has_members(orders):
     commit(orders.source, "billing", 1)
     orders.copy()
-    with sync.Consumer(orders.target.address, group="billing") as consumer:
+    with sync.Consumer(orders.target.address, group="billing", enable_auto_commit=False) as consumer:
         consumer.subscribe("orders")
         assert consumer.next_batch(60_000).records[0].offset == 1
         consumer.commit({ORDERS: 3})
@@ -79,7 +79,7 @@ def test_a_group_that_consumes_the_standby_keeps_its_offsets_only_while_it_has_m
 def test_a_promotion_warns_of_consumers_that_remain_on_the_source(orders):
     commit(orders.source, "billing", 1)
     orders.copy()
-    with sync.Consumer(orders.source.address, group="billing") as consumer:
+    with sync.Consumer(orders.source.address, group="billing", enable_auto_commit=False) as consumer:
         consumer.subscribe("orders")
         assert consumer.next_batch(60_000)
         assert "still have members on the source" in orders.promote().err

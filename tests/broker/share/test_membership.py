@@ -63,6 +63,18 @@ async def test_a_member_is_fenced_unless_it_has_its_current_or_previous_epoch(br
 
 
 @on_manual_clock()
+async def test_a_member_that_has_missed_a_response_gets_its_assignment_again(broker):
+    queue = await Queue.create(broker)
+    await queue.join("a")
+    known = (await queue.heartbeat("a")).member_epoch
+    await queue.join("b")
+    lost = await queue.heartbeat("a", known)
+    assert lost.member_epoch > known
+    assert (await queue.heartbeat("a", known)).assignment.topic_partitions
+    assert (await queue.heartbeat("a", lost.member_epoch)).assignment is None
+
+
+@on_manual_clock()
 async def test_added_partitions_are_read_from_their_beginning(broker):
     queue = await Queue.create(broker, start=None)
     await queue.join("a")
