@@ -14,7 +14,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from ottla.cluster.errors import CorruptData, MissingObject, StoreError, StoreRefused, StoreSilent
+from ottla.cluster.errors import ClusterError, CorruptData, MissingObject, StoreError, StoreRefused, StoreSilent
 from ottla.cluster.limits import COMMAND_LIMITS, Limits
 from ottla.cluster.services import open_services
 from ottla.cluster.store.interface import PART_BYTES
@@ -454,11 +454,14 @@ class MarkerOnly(Forgetful):
 
 
 @pytest.mark.parametrize("range_status", [200, 206, 403])
-def test_a_store_that_cannot_return_records_is_named_before_it_has_any(monkeypatch, caplog, database_url, range_status):
+def test_a_store_that_cannot_return_records_is_refused_before_it_has_any(monkeypatch, database_url, range_status):
     """`rclone serve s3` 1.73 responds with 200. Any other failure may pass, and is left to the brokers' probes."""
-    with bucket_at(monkeypatch, MarkerOnly, range_status=range_status, content=b"", etag="1") as (_, server):
+    refusal = pytest.raises(ClusterError, match="its records cannot be read back")
+    with (
+        bucket_at(monkeypatch, MarkerOnly, range_status=range_status, content=b"", etag="1") as (_, server),
+        refusal if range_status == 200 else nullcontext(),
+    ):
         asyncio.run(open_services(database_url, f"s3://bucket?endpoint=http://127.0.0.1:{server.server_port}"))
-    assert ("its records cannot be read back" in caplog.text) == (range_status == 200)
 
 
 @pytest.mark.parametrize(("brokers", "uploads"), [(1, 1), (6, 1), (3, 4)])

@@ -4,6 +4,7 @@ import pytest
 
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.near_misses import check_near_misses
+from ottla.config.sources import SettingsSource, merge_sources
 from ottla.config.values import ConfigError
 from tests.support.process import OTTLA, refused
 
@@ -114,3 +115,14 @@ def test_a_restriction_of_access_needs_an_authorizer_or_an_empty_setting(setting
     with pytest.raises(ConfigError, match="without an authorizer, everyone may do everything"):
         BrokerConfig.from_properties(settings)
     assert BrokerConfig.from_properties(settings | {"authorizer.class.name": ""}).warnings == []
+
+
+def test_a_longer_retention_that_an_earlier_sources_unit_would_hide_is_refused():
+    def merge(hours):
+        file, flags = {"log.retention.ms": "7200000"}, {"log.retention.hours": hours}
+        return merge_sources([SettingsSource("the file", file), SettingsSource("-o", flags)])
+
+    for hours in ("3", "-1"):
+        with pytest.raises(ConfigError, match=r"log\.retention\.hours from -o would not apply"):
+            merge(hours)
+    assert merge("2")[1] == ["log.retention.ms from the file overrides log.retention.hours from -o"]

@@ -78,6 +78,7 @@ class Host:
             self.write(name, "")
         done = self.run("--wheel", wheel, can_start=can_start)
         assert (done.returncode == 0) == can_start, done.stderr
+        return done.stderr
 
     def version(self):
         return (self.root / "opt/ottla").resolve(strict=True).name.removesuffix("-sum")
@@ -180,6 +181,31 @@ def test_a_rollback_is_refused_if_the_previous_release_lacks_a_setting_that_was_
         admin.alter_configs({ConfigResource.broker(None): {POLICY: "block", "ottla.log.max.total.bytes": "9000000"}})
         ignored = re.findall("release ignores (.*)", refuses_rollback(host))
     assert ignored == ["ottla.required.groups of topic orders", f"{POLICY} of broker default"]
+
+
+def give_deleting_cap(host, version):
+    """As in 0.14.0. Both releases can read the settings, which only the clone's code does."""
+    text = f'Setting("{POLICY}", STRING, "delete", "ottla.log.max.total.bytes")'
+    host.write(f"opt/ottla-releases/{version}-sum/lib/python3/site-packages/ottla/config/broker_settings.py", text)
+    for release in ("1", "2"):
+        host.write(f"opt/ottla-releases/{release}-sum/bin/python", REAL_PYTHON)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_cap", [True, False])
+def test_an_upgrade_says_that_a_cap_stops_deleting_and_a_rollback_needs_the_policy_block(host, has_cap):
+    host.install("1")
+    give_deleting_cap(host, "1")
+    with started(host.root / "var/lib/ottla") as broker, sync.Admin(broker.address) as admin:
+        if has_cap:
+            admin.alter_configs({ConfigResource.broker(None): {"ottla.log.max.total.bytes": "9000000"}})
+        assert ("refuses new records for the largest topics" in host.install("2")) == has_cap
+        for policy in (None, "delete") if has_cap else ():
+            admin.alter_configs({ConfigResource.broker(None): {POLICY: policy}})
+            assert f"First set {POLICY}=block" in refuses_rollback(host)
+        if has_cap:
+            admin.alter_configs({ConfigResource.broker(None): {POLICY: "block"}})
+        assert host.roll_back() == "1"
 
 
 @pytest.mark.slow

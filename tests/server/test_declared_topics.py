@@ -37,13 +37,26 @@ def test_existing_topics_are_left_alone_and_differences_are_reported(tmp_path, c
 
     with start("a:3,b:1:1:compact,same:2:1:compact,delete,gone"):
         assert warnings(caplog) == []
-    with start("a:2:3,b:2:1:delete:retention.ms=5,same:2:1:delete,compact:retention.ms=+604800000,new") as broker:
+    with start(
+        "a:2:3,b:2:1:delete,compact:retention.ms=5,same:2:1:delete,compact:retention.ms=+604800000,new"
+    ) as broker:
         assert partition_counts(broker.address) == {"a": 3, "b": 1, "same": 2, "gone": 1, "new": 1}
     assert [text.replace(" differs from its declaration and is left as it is", "") for text in warnings(caplog)] == [
         "topic a: it has 3 partition(s), not 2; it has 1 replica, not 3, because there is one broker",
-        "topic b: it has 1 partition(s), not 2; cleanup.policy is compact, not delete; "
+        "topic b: it has 1 partition(s), not 2; cleanup.policy is compact, not delete,compact; "
         "retention.ms is 604800000, not 5",
     ]
+
+
+@pytest.mark.parametrize(
+    "setting", ["retention.ms=-1", "retention.bytes=2000001", "cleanup.policy=compact", "ottla.required.groups=billing"]
+)
+def test_startup_fails_if_a_topic_would_lose_records_that_its_declaration_keeps(tmp_path, setting):
+    with broker_in_thread({"log.dirs": str(tmp_path), "ottla.topics": "a:retention.bytes=2000000"}):
+        pass
+    settings = {"log.dirs": str(tmp_path), "ottla.topics": f"a:{setting}"}
+    with pytest.raises(RuntimeError, match=f"topic a exists without {setting}"), broker_in_thread(settings):
+        pass
 
 
 def test_more_replicas_than_brokers_are_reported_but_do_not_prevent_the_topic(caplog):

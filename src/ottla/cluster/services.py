@@ -99,7 +99,7 @@ async def open_services(
     finally:
         database.close()
     _require_marker(services)
-    await _warn_of_ignored_ranges(store)
+    await _check_serves_ranges(store)
     return services
 
 
@@ -151,11 +151,11 @@ async def restore_marker(services: Services, session: DatabaseSession) -> bool:
         if not await connection.fetchval("select true from claim where writer = $1", writer):
             return False
     await store.put_if_absent(MARKER_KEY, _marker(services))
-    _log.warning(
-        "%s had lost %s, which was written again. Remove any lifecycle rule that expires current objects, because it "
-        "also deletes records, and run `ottla cluster check`",
-        *(store.name, MARKER_KEY),
+    store.early_loss = (
+        f"{store.name} had lost {MARKER_KEY}, which was written again. Remove any lifecycle rule that expires current "
+        "objects, because it also deletes records, and run `ottla cluster check`"
     )
+    _log.warning("%s", store.early_loss)
     return True
 
 
@@ -175,14 +175,12 @@ async def _warn_of_ambiguities(session: DatabaseSession, store: Store, ambiguiti
     )
 
 
-async def _warn_of_ignored_ranges(store: Store) -> None:
+async def _check_serves_ranges(store: Store) -> None:
     """Leaders serve from their caches, so such a store seems to work until the first partition moves."""
     if isinstance(store, ObjectStore) and await store.ignores_ranges(MARKER_KEY):
-        _log.warning(
-            "%s does not respond to the header Range with status 206, so its records cannot be read back, and "
-            "partitions will be unavailable after a restart or a leader change. Use another store, or correct the "
-            "proxy before it",
-            store.name,
+        raise ClusterError(
+            f"{store.name} does not respond to the header Range with status 206, so its records cannot be read back; "
+            "use another store, or correct the proxy before it"
         )
 
 

@@ -23,7 +23,7 @@ from ottla.config.broker_config import SINGLE_CAP_IN_CLUSTER, BrokerConfig
 from ottla.config.size_cap import SINGLE_CAP
 from ottla.engine import Offload, RetentionGuard
 from ottla.engines.base import EngineParts, ObserverFactory, StartError
-from ottla.health.health import Health
+from ottla.health.health import Health, Problem, ProblemKind
 from ottla.records.compression import Codec
 
 if TYPE_CHECKING:
@@ -72,6 +72,7 @@ class ClusterEngine:
             self._cleanup.callback(cache.close)
             self.log = ClusterLog(config, self._clock, self._offload, services, cache)
             self.health.add_check(self.log.problems)
+            self.health.add_check(self._check_store)
             self._cleanup.push_async_callback(self.log.close)
             self.control = ControlPlane(
                 config, self._offload, services, self.log, health=self.health, probe_cache=cache.probe
@@ -106,6 +107,10 @@ class ClusterEngine:
         self.control.metadata.settings.watch(self._warn_of_ignored_cap)
         self.log.consult(guard())  # now, because a failed import in a job would end the lease
         self.log.start_maintenance()
+
+    def _check_store(self) -> Iterator[Problem]:
+        if loss := self.services.store.early_loss:
+            yield Problem(ProblemKind.STORE, "marker", f"{loss}; then restart this broker")
 
     def _warn_of_ignored_cap(self, settings: BrokerConfig) -> None:
         previous, self._ignored_cap = self._ignored_cap, settings.integer(SINGLE_CAP)

@@ -111,8 +111,8 @@ class ProblemKind(StrEnum):
     """Outage: a partition of groups, transactions or share state cannot be loaded; a corrupt one needs a repair.
     Warning: a transaction marker, timeout or expiry cannot be written."""
     DEAD_LETTERS = "dead-letters"
-    """Warning: a share group cannot write to its dead letter topic. Ends with the next dead letter, or when the workers
-    leave."""
+    """Warning: a share group cannot write to its dead letter topic, so those jobs stay unfinished, and the queue stops
+    in the end. Ends with the next dead letter."""
     DESCRIPTORS = "descriptors"
     """Outage: the process is at its limit of open files, and accepts no connections."""
     DIRECTORY = "directory"

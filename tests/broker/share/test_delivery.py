@@ -432,19 +432,24 @@ async def test_dead_letters(broker, copies):
     assert [dict(record.headers)["__dlq.errors.delivery.count"] for record in letters] == [b"1", b"2"]
 
 
-@pytest.mark.parametrize(("name", "is_enabled"), [("dlq.q", "false"), ("payments", "true")])
+@pytest.mark.parametrize(("name", "is_enabled", "remedy"), [("dlq.q", "false", "dlq.other"), ("payments", "true", "")])
 @on_manual_clock()
-async def test_dead_letters_go_only_to_topics_that_allow_them(broker, caplog, name, is_enabled):
+async def test_a_record_waits_until_a_topic_allows_its_dead_letter_or_the_group_needs_none(
+    broker, name, is_enabled, remedy
+):
     await broker.create(name, configs={"errors.deadletterqueue.group.enable": is_enabled})
+    await broker.create("dlq.other", configs={"errors.deadletterqueue.group.enable": "true"})
     queue = await Queue.create(broker, {"errors.deadletterqueue.topic.name": name})
     await queue.add(1)
     worker = await queue.worker()
     await worker.fetch()
     await worker.ack((0, 0, REJECT))
-    await queue.finished()
-    assert await broker.read_all(name) == []
-    assert "without dead letters" in caplog.text
     health = broker.running.server.broker.health
+    await until(health.problems)
     assert [problem.kind for problem in health.problems()] == ["dead-letters"]
-    await worker.close()
+
+    await queue.configure({"errors.deadletterqueue.topic.name": remedy})
+    broker.running.advance(2)
+    await queue.finished()
+    assert (len(await broker.read_all("dlq.other")), await broker.read_all(name)) == (bool(remedy), [])
     assert not health.problems()

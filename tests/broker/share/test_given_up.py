@@ -76,13 +76,11 @@ async def test_a_workers_own_decision_on_the_last_attempt_does_not_count(broker,
     assert (counts(broker), lines(caplog)) == ({}, [])
 
 
-@pytest.mark.parametrize(("has_topic", "discarded"), [(True, 0), (False, 1)])
 @on_manual_clock()
-async def test_a_record_counts_as_discarded_only_without_its_dead_letter(broker, caplog, has_topic, discarded):
-    if has_topic:
-        await broker.create("dlq.q", configs={"errors.deadletterqueue.group.enable": "true"})
+async def test_a_record_with_a_dead_letter_does_not_count_as_discarded(broker, caplog):
+    await broker.create("dlq.q", configs={"errors.deadletterqueue.group.enable": "true"})
     await give_up(await Queue.create(broker, LIMITS | LETTERS))
-    assert counts(broker) == {("q", "q"): (1, discarded)}
+    assert counts(broker) == {("q", "q"): (1, 0)}
     assert len(lines(caplog)) == 1
 
 

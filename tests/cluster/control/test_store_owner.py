@@ -242,6 +242,7 @@ async def test_an_expired_marker_is_written_again_by_a_running_or_a_starting_bro
     await store.delete([MARKER_KEY])
     await until(lambda: "lifecycle rule" in caplog.text)
     assert await store.get(MARKER_KEY) == marker
+    assert any("lifecycle rule" in one.message and not one.is_outage for one in node.broker.health.problems())
 
     await nodes.stop(node)
     await store.delete([MARKER_KEY])

@@ -1,8 +1,10 @@
 """Create the topics of `ottla.topics` at startup, and report how existing ones differ from their declarations.
 
 An existing topic keeps its partitions and settings: more partitions would move keys, and other settings could delete
-records. Every broker of a cluster runs this after it has joined, so any of them may be the one that creates a topic.
-All brokers must therefore have the same declarations. A topic never gets more replicas than there are brokers.
+records. But if the topic would lose records that its declaration keeps, the broker does not start.
+
+Every broker of a cluster runs this after it has joined, so any of them may be the one that creates a topic. All
+brokers must therefore have the same declarations. A topic never gets more replicas than there are brokers.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.declared_topics import DECLARED_TOPICS, DeclaredTopic, parse_declared_topics
+from ottla.config.log_config import LogConfig
 from ottla.config.required_groups import describe_misspelling, looks_misspelled, parse_groups, stored_form
 from ottla.config.topic_settings import REQUIRED_GROUPS, TOPIC_SETTINGS
 from ottla.config.values import ConfigError, Value
@@ -32,7 +35,10 @@ _log = logging.getLogger(__name__)
 
 
 def create_declared_topics(metadata: MetadataController) -> Steps[None]:
-    """Create the missing topics durably, unless the broker is read-only. Raises `ConfigError` if that fails."""
+    """Create the missing topics durably, unless the broker is read-only.
+
+    Raises `ConfigError` if that fails, or if an existing topic keeps less than it is declared to.
+    """
     config = metadata.settings.values
     declared = parse_declared_topics(config.text(DECLARED_TOPICS) or "")
     if not metadata.is_read_only:
@@ -43,6 +49,11 @@ def create_declared_topics(metadata: MetadataController) -> Steps[None]:
     for topic in declared:
         if (existing := metadata.view.topic(topic.name)) is None:
             _log.warning("the declared topic %s is not created, because the broker is read-only", topic.name)
+        elif not metadata.is_read_only and (lacking := ", ".join(_lacking_protection(metadata, topic, existing))):
+            raise ConfigError(
+                f"topic {topic.name} exists without {lacking}, so it would lose records that its declaration keeps; "
+                "remove that from the declaration, and set it with `ottla topics alter` if you need it"
+            )
         elif differences := "; ".join(_differences(metadata, topic, existing)):
             _log.warning("topic %s differs from its declaration and is left as it is: %s", topic.name, differences)
 
@@ -109,6 +120,24 @@ def _differences(metadata: MetadataController, topic: DeclaredTopic, existing: T
         for name, text in topic.configs.items():
             if _comparable(name, actual.get(name)) != _comparable(name, stored_form(name, text)):
                 yield f"{name} is {actual.get(name)}, not {text}"
+
+
+def _lacking_protection(metadata: MetadataController, topic: DeclaredTopic, existing: TopicImage) -> Iterator[str]:
+    """Yield each declared setting without which the topic deletes more."""
+    actual = metadata.settings.log_config(existing.configs)
+    for name, text in topic.configs.items():
+        if _keeps_more(metadata.settings.log_config({**existing.configs, name: stored_form(name, text)}), actual):
+            yield f"{name}={text}"
+
+
+def _keeps_more(declared: LogConfig, actual: LogConfig) -> bool:
+    if not actual.cleanup_policy <= declared.cleanup_policy:
+        return True
+    if "delete" not in actual.cleanup_policy:
+        return False
+    limits = ((declared.retention_ms, actual.retention_ms), (declared.retention_bytes, actual.retention_bytes))
+    has_higher_limit = any(limit >= 0 and not 0 <= wanted <= limit for wanted, limit in limits)
+    return has_higher_limit or not set(declared.ottla_required_groups) <= set(actual.ottla_required_groups)
 
 
 def _comparable(name: str, text: str | None) -> Value:

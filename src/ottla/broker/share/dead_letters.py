@@ -1,7 +1,8 @@
 """Dead letter topics (KIP-1191): one record for each that was rejected or reached its delivery limit.
 
 The `ARCHIVING` state is stored first, then the dead letter, then `ARCHIVED`. A crash can so repeat a dead letter, but
-not lose it. As in Kafka, records are archived without one if the topic is misconfigured.
+not lose it. If a letter cannot be written, as when its topic is misconfigured, the record stays `ARCHIVING`, and the
+write is repeated. Only a group that has given up its dead letter topic archives such records without a letter.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from ottla.broker.share.settings import Rules
 from ottla.broker.share.state_writer import Outcome
 from ottla.broker.share.window import Window
 from ottla.broker.view import BrokerView
+from ottla.config.group_settings import DEAD_LETTER_TOPIC
 from ottla.errors import CorruptMessage, InvalidConfig, KafkaError, NotLeaderOrFollower, OffsetOutOfRange
 from ottla.health.health import Problem, ProblemKind
 from ottla.model import IsolationLevel
@@ -67,24 +69,24 @@ class DeadLetters:
         window.has_dead_letters = bool(letters)
         if not letters or (yield from stored.wait()) is not None:
             return
+        topic = self._source.topic_partition.topic
         try:
-            written_count = yield from self._write(letters, rules)
-            letters = letters[:written_count]  # the others did not fit, and must stay ARCHIVING for the next batch
+            if rules.dead_letter_topic:
+                written_count = yield from self._write(letters, rules)
+                letters = letters[:written_count]  # the others did not fit, and must stay ARCHIVING for the next batch
+            else:
+                self._given_up.note_without_letters(self._group_id, topic, len(letters))
         except KafkaError as error:
-            if not self._calls.is_wanted():
-                return
-            where = {"group": self._group_id, "partition": str(self._source.topic_partition), "offset": letters[0][0]}
-            message = f"cannot write the dead letters of {self._subject}: {error}"
-            topic = self._source.topic_partition.topic
-            problem = Problem(ProblemKind.DEAD_LETTERS, self._subject, message, topic=topic, group=self._group_id)
-            self._broker.health.report(problem, _log)
-            if error.retriable and not isinstance(error, CorruptMessage):
+            if self._calls.is_wanted():
+                message = (
+                    f"cannot write the dead letters of {self._subject}, so their records stay unfinished: {error}; "
+                    f"correct that, or unset the group's {DEAD_LETTER_TOPIC} to discard them"
+                )
+                problem = Problem(ProblemKind.DEAD_LETTERS, self._subject, message, topic=topic, group=self._group_id)
+                self._broker.health.report(problem, _log)
                 yield from self._calls.sleep(RETRY_MS)
-                return
-            _log.error("archiving %d records without dead letters: %s", len(letters), error, extra=where)
-            self._given_up.note_without_letters(self._group_id, topic, len(letters))
-        else:
-            self.resolve_problem()
+            return
+        self.resolve_problem()
         for offset, _ in letters:
             window.archive(offset, offset + 1, ARCHIVING)
 
@@ -121,7 +123,7 @@ class DeadLetters:
     def _find_target(self, name: str) -> Steps[Partition]:
         broker = self._broker
         prefix = broker.config.text("errors.deadletterqueue.topic.name.prefix") or ""
-        if not name or not name.startswith(prefix):
+        if not name.startswith(prefix):
             raise InvalidConfig(f"the name of dead letter topic {name!r} must start with {prefix!r}")
         if broker.image.topic(name) is None and broker.config.get("errors.deadletterqueue.auto.create.topics.enable"):
             topic = TopicSpec(name, configs=[(TOPIC_SETTING, "true"), ("message.timestamp.type", "CreateTime")])

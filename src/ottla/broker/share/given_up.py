@@ -65,7 +65,7 @@ class GivenUp:
             self._begin_interval(key)
 
     def note_without_letters(self, group_id: str, topic: str, count: int) -> None:
-        """Count records whose dead letters cannot be written. The caller logs the cause."""
+        """Count records that still awaited their dead letters when the group gave up its dead letter topic."""
         key = (group_id, topic)
         tally = self.tallies.setdefault(key, Tally(self._clock.wall_ms()))
         tally.discarded += count

@@ -31,6 +31,7 @@ from ottla.config.jafka_properties import from_jafka, is_jafka
 from ottla.config.listen_flag import listen_properties
 from ottla.config.near_misses import check_near_misses
 from ottla.config.properties import read_properties, syntax_warnings
+from ottla.config.size_cap import POLICY_SETTING, SINGLE_CAP
 from ottla.config.sources import SettingsSource, merge_sources
 from ottla.config.values import ConfigError
 from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER, META_PROPERTIES
@@ -41,7 +42,15 @@ _CLUSTER_MODE: Final = (
     "Ottla brokers form a cluster only in cluster mode: set ottla.cluster.database and ottla.cluster.store "
     "(see docs/cluster/README.md)"
 )
-_STORAGE_PREFIXES: Final = ("log.", "metadata.log.dir", "offsets.retention.", "ottla.cluster.", "config.providers")
+_STORAGE_PREFIXES: Final = (
+    "log.",
+    "metadata.log.dir",
+    "offsets.retention.",
+    "ottla.cluster.",
+    "config.providers",
+    SINGLE_CAP,
+    POLICY_SETTING,
+)
 _FLAG_SETTINGS: Final = {
     "--data": "log.dirs",
     "--read-only": "log.dirs",

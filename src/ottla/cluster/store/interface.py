@@ -42,6 +42,8 @@ class Store(ABC):
         """`name` with the host or endpoint that it is relative to."""
         self.ambiguity: str | None = None
         """Set if the URL names another server than the one that is used."""
+        self.early_loss: str | None = None
+        """Set once the store has lost its oldest object, since the records are likely to be next."""
         self.on_upload: Callable[[float], None] = lambda seconds: None
         self.requests: Counter[str] = Counter()
         """The number of operations so far: `put`, `get`, `list` and `delete`."""

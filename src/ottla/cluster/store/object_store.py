@@ -155,7 +155,7 @@ class ObjectStore(Store):
                 async with timeout_after(self._request_seconds):
                     await self._store.get_range_async(key, start=0, length=1)
             except (BaseError, OSError) as error:
-                return is_whole_object(str(error))  # it only serves a warning, so any other failure means no
+                return is_whole_object(str(error))  # any other failure may pass, and is left to the probes
         return False
 
     async def probe(self, key: str, size_bytes: int, seconds: float) -> None:

@@ -102,6 +102,7 @@ async def read_health(services: Services) -> ClusterHealth:
     if problems and services.state == ACTIVE:
         problems = await explain_silent_leases(services.database, session, problems)
     problems += [f"{row}; `ottla cluster check` names its partitions" for row in damaged_rows]
+    problems += filter(None, [services.store.early_loss])
     problems += describe_shared_addresses(one for one in metadata.brokers() if one.node_id in found)
     problems += [f"broker {node_id}: {problem}" for node_id, report in reports.items() for problem in report.problems]
     if (claim := await read_claim(services)) is not None and not await is_known(session, claim):

@@ -36,8 +36,8 @@ _SETTINGS: Final = """\
 # After a change, run: systemctl restart ottla
 log.dirs={data}
 log.retention.hours=168
-# Above this size, the oldest records are deleted, whether or not they were consumed. The policy makes an exception for
-# records that a required group has not finished, and for topics with retention.ms=-1: their producers wait instead.
+# Above this size, the broker refuses new records for the largest topics. The policy `delete` would first delete the
+# oldest records, even unread ones, except those of required groups and of topics with retention.ms=-1.
 ottla.log.max.total.bytes={max_bytes}
 ottla.size.cap.policy=block
 auto.create.topics.enable=false

@@ -2,7 +2,8 @@
 
 The arguments and the environment are those of the service's `ottla serve`, since either can say where the metadata is.
 Each line of the output has a setting's name and the place where it is set, such as `ottla.required.groups of topic
-orders`. The exit code is 1 if the metadata cannot be read.
+orders`. If there is a size cap, a last line such as `# size cap: block` has its policy, or `unset`. The exit code
+is 1 if the metadata cannot be read.
 """
 
 from __future__ import annotations
@@ -15,7 +16,9 @@ from ottla.broker.metadata.restore_mark import NO_BROKER
 from ottla.broker.metadata.state import MetadataState
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_storage_config
+from ottla.config.broker_config import BrokerConfig
 from ottla.config.resource_type import ResourceType
+from ottla.config.size_cap import CLUSTER_CAP, POLICY_SETTING, SINGLE_CAP
 from ottla.engines.expected_logs import read_metadata
 from ottla.storage.fs.read_only import read_only_filesystem
 from ottla.storage.partitions.registry import directory_paths
@@ -28,10 +31,10 @@ def find_dynamic_settings(serve_arguments: Sequence[str]) -> list[str] | None:
     """
     config = read_storage_config(serve_parser().parse_args(serve_arguments))
     if database_url := config.text("ottla.cluster.database"):
-        return sorted(_describe_settings(asyncio.run(_read_cluster_metadata(database_url))))
+        return _describe(asyncio.run(_read_cluster_metadata(database_url)), config, CLUSTER_CAP)
     for directory in directory_paths(config):
         if (metadata := read_metadata(read_only_filesystem(), directory)) is not None:
-            return sorted(_describe_settings(metadata))
+            return _describe(metadata, config, SINGLE_CAP)
     return None
 
 
@@ -47,6 +50,15 @@ async def _read_cluster_metadata(database_url: str) -> MetadataState:
             return await load_state(connection, cluster_id="")
     finally:
         database.close()
+
+
+def _describe(metadata: MetadataState, config: BrokerConfig, cap_setting: str) -> list[str]:
+    lines = sorted(_describe_settings(metadata))
+    for broker in ("", str(config.node_id)):
+        config = config.with_changes(metadata.configs(ResourceType.BROKER, broker))
+    if config.integer(cap_setting) >= 0:
+        lines.append(f"# size cap: {config.explicit(POLICY_SETTING) or 'unset'}")
+    return lines
 
 
 def _describe_settings(metadata: MetadataState) -> Iterator[str]:
