@@ -9,14 +9,13 @@ import jwt
 from ottla.client import Admin, ClientProperties, ClusterSettings, ConnectionSettings
 from ottla.client.registry import RegistryClient, RegistrySettings, Schema
 from ottla.client.security import SaslOAuthBearer
-from ottla.security.sasl.jaas import format_jaas_config
 from ottla.testing.cluster import running_broker
 from tests.client.registry.scripted import scripted_registry
-from tests.security.support import SASL, login
+from tests.security.support import SASL, UNSIGNED_JAAS, login
 
 SETTINGS = SASL | {
     "sasl.enabled.mechanisms": "SCRAM-SHA-256,OAUTHBEARER",
-    "listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config": format_jaas_config("OAUTHBEARER", {}),
+    "listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config": UNSIGNED_JAAS,
 }
 
 

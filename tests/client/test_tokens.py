@@ -13,13 +13,12 @@ import pytest
 from ottla.client import ConnectionSettings
 from ottla.client.security import SaslOAuthBearer, oauth, tokens
 from ottla.errors import SaslAuthenticationFailed
-from ottla.security.sasl.jaas import format_jaas_config
 from ottla.testing.cluster import running_broker
-from tests.security.support import SASL, principal
+from tests.security.support import SASL, UNSIGNED_JAAS, principal
 
 UNSIGNED = SASL | {
     "sasl.enabled.mechanisms": "OAUTHBEARER",
-    "listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config": format_jaas_config("OAUTHBEARER", {}),
+    "listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config": UNSIGNED_JAAS,
 }
 PROPERTIES = {
     oauth.TOKEN_URL: "http://127.0.0.1:1/token",

@@ -21,6 +21,7 @@ BROKER = issue_certificate(CA, "broker", LOCAL_HOSTS)
 TRUST = {"ssl.truststore.certificates": CA.certificate}
 TLS_CLIENT = {"security.protocol": "SSL", **TRUST}
 PLAIN_JAAS = "listener.name.sasl_plaintext.plain.sasl.jaas.config"
+UNSIGNED_JAAS = format_jaas_config("OAUTHBEARER", {"unsecuredLoginStringClaim_sub": "broker"})
 SASL = {
     "listeners": "SASL_PLAINTEXT://127.0.0.1:0",
     "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512",

@@ -11,7 +11,7 @@ from ottla.client.config.properties import ClientProperties
 from ottla.config.broker_config import STANDARD_AUTHORIZER, BrokerConfig, ConfigError, environment_properties
 from ottla.config.java_classes import BUILT_IN_CLASSES
 from ottla.config.properties import read_properties
-from ottla.errors import SaslAuthenticationFailed
+from ottla.errors import SaslAuthenticationFailed, UnsupportedSaslMechanism
 from ottla.security.development import create_setup
 from ottla.security.sasl.jaas import KERBEROS_MODULE, LOGIN_MODULES
 from ottla.server import StartError
@@ -24,6 +24,8 @@ PROVIDERS = {"config.providers": "File, EnvVar,Directory"} | {
     f"config.providers.{name}.class": f"org.apache.kafka.common.config.provider.{name}ConfigProvider"
     for name in ("File", "EnvVar", "Directory")
 }
+OAUTH = LOGIN_MODULES["OAUTHBEARER"]
+OAUTH_JAAS = "listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config"
 
 
 @pytest.mark.parametrize(
@@ -42,10 +44,13 @@ PROVIDERS = {"config.providers": "File, EnvVar,Directory"} | {
         (SASL | {PLAIN_JAAS: PLAIN + ' required user_a="${env:A}";'}, "unresolved placeholder"),
         ({"authorizer.class.name": STANDARD_AUTHORIZER, "principal.builder.class": "com.X"}, "com.X"),
         (TLS | {"listener.name.ssl.ssl.engine.factory.class": "com.X"}, "com.X"),
-        (SASL | {"ottla.scram.initial.users": 'SCRAM-SHA-256=[name=a,password="${env:A}"]'}, "unresolved placeholder"),
-        (SASL | {"delegation.token.secret.key": "${env:A}"}, "unresolved placeholder"),
-        ({"listeners": "JAFKA://127.0.0.1:0", "ottla.jafka.password": "${env:A}"}, "unresolved placeholder"),
+        (SASL | {"ottla.scram.initial.users": 'SCRAM-SHA-256=[name=a,password="${env:A}"]'}, "not expanded"),
+        (SASL | {"delegation.token.secret.key": "${env:A}"}, "not expanded"),
+        ({"listeners": "JAFKA://127.0.0.1:0", "ottla.jafka.password": "${env:A}"}, "not expanded"),
         (TLS_LISTENER, "requires a key store"),
+        (TLS | {"ssl.client.auth": "required", "ssl.truststore.certificates": ""}, "needs a trust store"),
+        (TLS | {"ssl.client.auth": "requested", "ssl.truststore.certificates": ""}, "needs a trust store"),
+        (SASL | {"sasl.enabled.mechanisms": "PLAIN,OAUTHBEARER", OAUTH_JAAS: f"{OAUTH} required;"}, "cannot verify"),
         (TLS | {"ssl.keystore.type": "PKCS11"}, "PKCS11"),
         (TLS | {"ssl.enabled.protocols": "TLSv1.1"}, "ssl.enabled.protocols"),
         (TLS | {"ssl.principal.mapping.rules": "RULE:(/x/"}, "ssl.principal.mapping.rules"),
@@ -88,6 +93,43 @@ def test_a_placeholder_inside_a_secret_draws_a_warning(secret):
         (warning,) = warnings
         assert warning.startswith(f"{name}: an unresolved placeholder")
         assert secret not in warning
+
+
+def with_password(mechanism, password):
+    if mechanism == "PLAIN":
+        return SASL | {PLAIN_JAAS: f'{PLAIN} required user_alice="{password}";'}
+    return SASL | {"ottla.scram.initial.users": f'{mechanism}=[name=alice,password="{password}"]'}
+
+
+@pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-512"])
+@pytest.mark.parametrize(
+    "password", ["${secret}", "${PW:-x}", "$${PW}", "$ADMIN_PW", "$PW", "$password", "$(PW)", "{{ pw }}", "a-${SECRET}"]
+)
+@pytest.mark.filterwarnings("ignore:.*an unresolved placeholder is part of the secret")
+@asynchronous
+async def test_a_variable_that_was_not_expanded_does_not_become_a_password(mechanism, password):
+    with pytest.raises((ConfigError, StartError), match=r"password of alice is a variable|unresolved placeholder"):
+        async with running_broker(with_password(mechanism, password)):
+            pass
+
+
+@pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-512"])
+@pytest.mark.parametrize("password", ["pa$$word", "$ecret", "$K7XQ2", "$uper_Secret", "$2a$10$x", "a${b}c$"])
+@asynchronous
+async def test_a_password_may_have_a_dollar_sign(mechanism, password):
+    async with running_broker(with_password(mechanism, password)) as running:
+        assert await principal(running, login(mechanism, password=password)) == "alice"
+
+
+@pytest.mark.parametrize("mechanism", ["PLAIN", "OAUTHBEARER"])
+@asynchronous
+async def test_nobody_logs_in_with_a_mechanism_that_has_no_jaas_entry(tmp_path, caplog, mechanism):
+    settings = with_jaas_file(tmp_path, f"KafkaServer {{ {LOGIN_MODULES['SCRAM-SHA-256']} required; }};")
+    async with running_broker(settings | {"sasl.enabled.mechanisms": f"SCRAM-SHA-256,{mechanism}"}) as running:
+        assert await principal(running, login("SCRAM-SHA-256")) == "alice"
+        with pytest.raises(UnsupportedSaslMechanism):
+            await principal(running, login(mechanism, unsecuredLoginStringClaim_sub="alice"))
+    assert f"nobody can log in with {mechanism}" in caplog.text
 
 
 def test_a_resolved_placeholder_or_a_dollar_sign_draws_no_warning(monkeypatch):

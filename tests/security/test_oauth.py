@@ -15,17 +15,16 @@ from ottla.client.config.properties import ClientProperties
 from ottla.client.errors import ConnectionLost
 from ottla.client.security import SaslOAuthBearer
 from ottla.errors import SaslAuthenticationFailed
-from ottla.security.sasl.jaas import format_jaas_config
 from ottla.server import StartError
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import running_broker
-from tests.security.support import SASL, asynchronous, connected, create_token, login, principal
+from tests.security.support import SASL, UNSIGNED_JAAS, asynchronous, connected, create_token, login, principal
 from tests.support.polling import until
 
 KEYS = {"RS256": rsa.generate_private_key(65537, 2048), "ES256": ec.generate_private_key(ec.SECP256R1())}
 UNSIGNED = SASL | {
     "sasl.enabled.mechanisms": "OAUTHBEARER",
-    "listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config": format_jaas_config("OAUTHBEARER", {}),
+    "listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config": UNSIGNED_JAAS,
 }
 
 

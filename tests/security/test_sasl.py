@@ -11,6 +11,10 @@ from ottla.client.config.properties import ClientProperties
 from ottla.client.errors import ConnectionLost
 from ottla.errors import IllegalSaslState, SaslAuthenticationFailed, UnsupportedSaslMechanism
 from ottla.protocol.apis import API, ApiKey
+from ottla.protocol.messages.alter_user_scram_credentials import (
+    AlterUserScramCredentialsRequest,
+    ScramCredentialDeletion,
+)
 from ottla.protocol.messages.api_versions import ApiVersionsRequest
 from ottla.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResource
 from ottla.protocol.messages.metadata import MetadataRequest
@@ -19,7 +23,18 @@ from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from ottla.security.sasl import scram
 from ottla.testing.clock import START_WALL_MS, ManualClock
 from ottla.testing.cluster import running_broker
-from tests.security.support import PASSWORD, SASL, asynchronous, connected, create_token, login, plain_login, principal
+from tests.security.support import (
+    PASSWORD,
+    SASL,
+    asynchronous,
+    connected,
+    create_token,
+    login,
+    plain_login,
+    principal,
+    scram_login,
+)
+from tests.support.acls import delete_user
 from tests.support.batches import batch
 from tests.support.polling import until
 from tests.support.wire import frame, on_broker, produce_request
@@ -243,3 +258,31 @@ async def test_the_admin_client_manages_tokens(broker):
         assert await admin.tokens.renew(token.hmac) == token.max_timestamp_ms == broker.wall_ms() + 5000
         await admin.tokens.expire(token.hmac)
         assert await admin.tokens.describe() == []
+
+
+@on_broker(SASL)
+async def test_deleting_a_user_closes_only_the_connections_that_used_its_stored_password(broker):
+    by_plain = await broker.connect()
+    await plain_login(by_plain)
+    await scram_login(broker.peer)
+    delete_user(broker.running.server.broker, "alice")
+    assert await broker.peer.is_ended()
+    assert (await by_plain.request(METADATA, 9)).brokers
+
+
+@on_broker(SASL)
+async def test_a_user_who_deletes_its_own_password_gets_the_response_first(broker):
+    await scram_login(broker.peer)
+    request = AlterUserScramCredentialsRequest(deletions=[ScramCredentialDeletion(name="alice", mechanism=1)])
+    assert [row.error_code for row in (await broker.peer.request(request, 0)).results] == [0]
+    assert await broker.peer.is_ended()
+
+
+@on_broker(SASL)
+async def test_a_login_fails_if_its_user_is_deleted_halfway(broker):
+    client = scram.ScramClient("SCRAM-SHA-256", "alice", PASSWORD)
+    await broker.peer.request(SaslHandshakeRequest(mechanism="SCRAM-SHA-256"), 1)
+    challenge = await broker.peer.request(SaslAuthenticateRequest(auth_bytes=client.first_message()), 2)
+    delete_user(broker.running.server.broker, "alice")
+    proof = SaslAuthenticateRequest(auth_bytes=client.final_message(bytes(challenge.auth_bytes)))
+    assert (await broker.peer.request(proof, 2)).error_code == SaslAuthenticationFailed.code

@@ -14,12 +14,12 @@ from ottla.console.app import Console
 from ottla.console.settings import ConsoleSettings
 from ottla.registry.app import Registry
 from ottla.registry.storage.kafka_topic import KafkaTopic
-from ottla.security.sasl.jaas import format_jaas_config
 from ottla.testing.clock import ManualClock
 from ottla.testing.cluster import RunningBroker, running_broker
 from ottla.web.listening import listen, url_of
 from ottla.web.logins import LoginListener, log_in
 from tests.console.support import PATIENT, with_registry
+from tests.security.support import UNSIGNED_JAAS
 from tests.support.acls import AUTHORIZER
 from tests.support.registry import FREE, basic
 
@@ -27,7 +27,7 @@ ANN, PASSWORD, SCRAM, OAUTH = "User:ann", "secret", "SCRAM-SHA-256", "OAUTHBEARE
 SETTINGS = AUTHORIZER | {
     "listeners": f"SASL_PLAINTEXT://{FREE}",
     "sasl.enabled.mechanisms": f"{SCRAM},{OAUTH}",
-    "listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config": format_jaas_config(OAUTH, {}),
+    "listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config": UNSIGNED_JAAS,
     "ottla.scram.initial.users": ",".join(f"{SCRAM}=[name={name},password={PASSWORD}]" for name in ("root", "ann")),
     "super.users": "User:root",
     "connection.failed.authentication.delay.ms": "0",

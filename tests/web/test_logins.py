@@ -5,7 +5,6 @@ import pytest
 from ottla.errors import ClusterAuthorizationFailed, SaslAuthenticationFailed
 from ottla.web.logins import log_in, log_in_again
 from tests.security.support import asynchronous
-from tests.support.acls import delete_user
 from tests.support.secured import OAUTH, PASSWORD, SCRAM, secured
 
 
@@ -30,13 +29,13 @@ async def test_only_an_offered_mechanism_logs_in():
 
 
 @asynchronous
-async def test_a_second_login_notices_a_deleted_user_whose_connections_still_work():
+async def test_a_second_login_notices_a_changed_password_whose_connections_still_work():
     async with secured() as services:
         bootstrap, admin = await log_in([services.listener], SCRAM, "ann", PASSWORD)
         services.stack.push_async_callback(admin.close)
         await log_in_again(bootstrap, admin)
         await admin.list_topics()
-        delete_user(services.broker, "ann")
+        await services.admin.users.set_password("ann", "changed")
         assert not await admin.list_topics()
         with pytest.raises(SaslAuthenticationFailed):
             await log_in_again(bootstrap, admin)

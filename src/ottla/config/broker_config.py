@@ -24,6 +24,7 @@ from ottla.config.broker_settings import (
 )
 from ottla.config.effects import REFUSED, ignored_settings, is_known_setting, unknown_setting
 from ottla.config.environment import environment_properties
+from ottla.config.initial_users import INITIAL_USERS, scram_entries
 from ottla.config.jafka_properties import from_jafka, is_jafka
 from ottla.config.java_classes import is_custom_class, reject_custom_class
 from ottla.config.listeners import JAFKA, OTHER_DIALECTS, Listener, check_ports, parse_listeners, parse_protocol_map
@@ -31,7 +32,8 @@ from ottla.config.memory_budgets import default_here
 from ottla.config.redaction import placeholder_warnings, without_value
 from ottla.config.setting import READ_ONLY
 from ottla.config.topic_settings import TOPIC_SETTINGS
-from ottla.config.values import UNRESOLVED_PLACEHOLDER, ConfigError, Value
+from ottla.config.unexpanded import check_expanded
+from ottla.config.values import ConfigError, Value
 
 __all__ = ["BrokerConfig", "ConfigError", "environment_properties", "is_known_setting", "parse_overrides"]
 
@@ -332,11 +334,7 @@ class BrokerConfig:
             raise ConfigError("process.roles: controller-only nodes are not supported; add broker")
         self.check_limits()
         self._check_authorizer()
-        self._check_resolved("ottla.scram.initial.users")
-        if any(listener.uses_sasl for listener in self.listeners):
-            self._check_resolved("delegation.token.secret.key")
-        if any(listener.security_protocol == JAFKA for listener in self.listeners):
-            self._check_resolved("ottla.jafka.password")
+        self._check_secrets()
         self._check_cluster()
         self._check_topic_defaults()
         if topics := self.text("ottla.topics"):
@@ -402,10 +400,15 @@ class BrokerConfig:
         is_used = listener.uses_tls if name.startswith("ssl.") else listener.is_secured
         return ["", own] if is_used else []
 
-    def _check_resolved(self, name: str) -> None:
-        """The placeholder of an undeclared config provider would become a guessable secret."""
-        if re.search(UNRESOLVED_PLACEHOLDER, self.text(name) or ""):
-            raise ConfigError(f"{name}: the value has an unresolved placeholder; check config.providers")
+    def _check_secrets(self) -> None:
+        """The passwords of PLAIN are checked when a listener loads them, since they may be in a JAAS file."""
+        if users := self.text(INITIAL_USERS):
+            for _, fields in scram_entries(users):
+                check_expanded(f"{INITIAL_USERS}: the password of {fields.get('name')}", fields.get("password", ""))
+        if any(listener.uses_sasl for listener in self.listeners):
+            check_expanded("delegation.token.secret.key", self.text("delegation.token.secret.key") or "")
+        if any(listener.security_protocol == JAFKA for listener in self.listeners):
+            check_expanded("ottla.jafka.password", self.text("ottla.jafka.password") or "")
 
     def _check_authorizer(self) -> None:
         authorizer = self.text("authorizer.class.name")

@@ -77,7 +77,7 @@ class Sessions:
         return session
 
     async def verify(self, session: VisitorSession, *, is_refresh: bool) -> None:
-        """Log in again, because open connections outlive a deleted user or a changed password. Raises `KafkaError`."""
+        """Log in again, because open connections outlive a changed password. Raises `KafkaError`."""
         now = self._clock.monotonic()
         if session.user is None or (is_refresh and now - session.verified_at < VERIFY_SECONDS):
             return

@@ -66,11 +66,11 @@ class OwnListeners:
     def _verifying_mechanisms(self, listener: Listener) -> list[str]:
         from ottla.security.sasl.server import checks_signatures
 
-        config = self._broker.config.for_listener(listener.name)
+        assert self._secure is not None
         return [
             name
-            for name in config.items("sasl.enabled.mechanisms")
-            if name != "OAUTHBEARER" or checks_signatures(config.for_listener(listener.name, name))
+            for name in self._secure.sasl[listener.name].mechanisms
+            if name != "OAUTHBEARER" or checks_signatures(self._broker.config.for_listener(listener.name, name))
         ]
 
     def _is_usable(self, listener: Listener) -> bool:

@@ -15,6 +15,7 @@ from ottla.config.listeners import Listener
 from ottla.config.values import ConfigError
 from ottla.dialects.kafka.authentication import SaslDialect
 from ottla.dialects.kafka.dialect import KafkaDialect
+from ottla.dialects.kafka.scram_logins import ScramLogins
 from ottla.dialects.session import Dialect
 from ottla.dialects.work_queue import WorkQueue
 from ottla.engine import Offload
@@ -59,7 +60,7 @@ class SecureListeners:
         for mechanism in mechanisms.values():
             if mechanism.start is not None:
                 mechanism.start(broker.timers, broker.health.waits)
-        self.sasl[listener.name] = SaslDialect(kafka, mechanisms, self._sasl_workers)
+        self.sasl[listener.name] = SaslDialect(kafka, mechanisms, self._sasl_workers, ScramLogins(broker))
         return self.sasl[listener.name]
 
     def _with_tls(self, listener: Listener, inner: Dialect) -> TlsDialect:

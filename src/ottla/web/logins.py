@@ -55,7 +55,7 @@ async def log_in(
 
 
 async def log_in_again(bootstrap: str, admin: Admin) -> None:
-    """Check a client's credentials, because open connections outlive a deleted user. Raises `KafkaError`."""
+    """Check a client's credentials, because open connections outlive a changed password. Raises `KafkaError`."""
     live = [format_address(broker.host, broker.port) for broker in admin.cluster.brokers.values()]
     probe = Admin(",".join([*live, bootstrap]), cluster=admin.cluster.settings)
     try:

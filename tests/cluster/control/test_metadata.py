@@ -18,11 +18,16 @@ from ottla.errors import (
     TopicAuthorizationFailed,
 )
 from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.alter_user_scram_credentials import (
+    AlterUserScramCredentialsRequest,
+    ScramCredentialDeletion,
+)
 from ottla.protocol.messages.create_topics import CreatableTopic, CreateTopicsRequest
 from ottla.protocol.messages.init_producer_id import InitProducerIdRequest
 from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.messages.write_txn_markers import WriteTxnMarkersRequest
 from tests.cluster.control.harness import clustered
+from tests.security.support import SASL, plain_login, scram_login
 from tests.support.acls import AUTHORIZER
 from tests.support.batches import batch
 from tests.support.polling import until
@@ -106,6 +111,16 @@ async def test_acls_apply_on_all_brokers_but_not_between_them(nodes):
     await second.wire.request(MetadataRequest(), 9)
     assert (await second.wire.produce("closed", batch(b"v"), partition=1)).error_code == TopicAuthorizationFailed.code
     assert list(second.broker.image.scram_users) == ["admin"]
+
+
+@clustered
+async def test_every_broker_closes_the_connections_of_a_deleted_user(nodes):
+    deleting, other = await nodes.start_all(2, SASL)
+    await plain_login(deleting.wire.peer, "bob")
+    assert (await scram_login(other.wire.peer)).error_code == 0
+    request = AlterUserScramCredentialsRequest(deletions=[ScramCredentialDeletion(name="alice", mechanism=1)])
+    assert [row.error_code for row in (await deleting.wire.request(request, 0)).results] == [0]
+    assert await other.wire.peer.is_ended()
 
 
 @clustered

@@ -7,19 +7,21 @@ import jwt
 import pytest
 
 from ottla.acls import ANONYMOUS, Acl, Operation, Permission, Resource
+from ottla.broker.metadata.alter_scram_users import CredentialUpsertion
 from ottla.broker.metadata.create_topics import TopicSpec
+from ottla.broker.metadata.scram_users import ScramMechanism
+from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.errors import SaslAuthenticationFailed, TopicAuthorizationFailed
 from ottla.protocol.messages.fetch import FetchResponse
 from ottla.protocol.messages.metadata import MetadataRequest
 from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest
 from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest
 from ottla.protocol.messages.share_fetch import ShareFetchRequest, ShareFetchResponse
-from ottla.security.sasl.jaas import format_jaas_config
 from ottla.security.sasl.oauthbearer import client_message
 from ottla.testing.clock import START_WALL_MS, ManualClock
-from tests.security.support import SASL, plain_login, scram_login
+from tests.security.support import SASL, UNSIGNED_JAAS, plain_login, scram_login
 from tests.support import share
-from tests.support.acls import AUTHORIZER, Needs, delete_user, replace_acls
+from tests.support.acls import AUTHORIZER, Needs, replace_acls
 from tests.support.batches import batch
 from tests.support.share import call
 from tests.support.wire import fetch_request, on_broker, produce_request
@@ -27,7 +29,7 @@ from tests.support.wire import fetch_request, on_broker, produce_request
 SESSION_SECONDS = 20
 LOGINS = SASL | {
     "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,OAUTHBEARER",
-    "listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config": format_jaas_config("OAUTHBEARER", {}),
+    "listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config": UNSIGNED_JAAS,
     "delegation.token.secret.key": "key",
 }
 BOUNDED = LOGINS | {"connections.max.reauth.ms": str(SESSION_SECONDS * 1000)}
@@ -77,12 +79,13 @@ async def new_token(broker, **fields):
 
 
 @on_manual_clock(BOUNDED)
-async def test_a_deleted_user_keeps_only_the_rest_of_an_open_session(broker):
+async def test_an_old_password_keeps_only_the_rest_of_an_open_session(broker):
     renewing = await broker.connect()
     for peer in (broker.peer, renewing):
         assert (await scram_login(peer)).error_code == 0
     assert await seconds_served(broker, broker.peer, 5) == 5
-    delete_user(broker.running.broker, "alice")
+    changed = CredentialUpsertion("alice", ScramMechanism.SCRAM_SHA_256, 4096, b"salt", bytes(32))
+    run_to_completion(broker.running.broker.administration.alter_scram_users([changed]))
     for peer in (renewing, await broker.connect()):
         assert (await scram_login(peer)).error_code == REFUSED
         assert await peer.is_ended()

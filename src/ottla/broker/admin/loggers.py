@@ -76,6 +76,7 @@ MODULES: Final = (
     "ottla.dialects.kafka.authentication",
     "ottla.dialects.kafka.dialect",
     "ottla.dialects.kafka.errors",
+    "ottla.dialects.kafka.scram_logins",
     "ottla.dialects.kafka.session",
     "ottla.dialects.listener",
     "ottla.dialects.lite.handlers",

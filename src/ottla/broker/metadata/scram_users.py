@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from enum import IntEnum
 
 from ottla.broker.metadata.records import RemoveUserScramCredentialRecord, UserScramCredentialRecord
@@ -18,10 +18,12 @@ class ScramMechanism(IntEnum):
 class ScramUsers:
     """All credentials by user and mechanism, built by replay."""
 
-    __slots__ = ("_records",)
+    __slots__ = ("_records", "removal_watchers")
 
     def __init__(self) -> None:
         self._records: dict[str, dict[int, UserScramCredentialRecord]] = {}
+        self.removal_watchers: list[Callable[[str, int], None]] = []
+        """Called with the user and the mechanism of every removed credential."""
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._records)
@@ -41,6 +43,8 @@ class ScramUsers:
         credentials.pop(record.mechanism, None)
         if not credentials:
             self._records.pop(record.name, None)
+        for watcher in self.removal_watchers:
+            watcher(record.name, record.mechanism)
 
     def records(self) -> Iterator[UserScramCredentialRecord]:
         """Yield the records for a snapshot."""

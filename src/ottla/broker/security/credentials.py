@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import hmac
 import logging
-import re
 import secrets
 from base64 import b64decode, b64encode
-from collections.abc import Iterator
-from typing import Final
 
 from ottla.broker.metadata.alter_scram_users import MAX_ITERATIONS, CredentialUpsertion, decide_alter_scram_users
 from ottla.broker.metadata.controller import MetadataController
@@ -19,14 +16,10 @@ from ottla.broker.metadata.scram_users import ScramMechanism
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.security.delegation_tokens import DelegationTokens
 from ottla.clock import Clock
+from ottla.config.initial_users import EXPECTED_ENTRIES, INITIAL_USERS, has_only_entries, scram_entries
 from ottla.config.values import ConfigError
 from ottla.security.sasl.exchange import Identity
 from ottla.security.sasl.scram import HASHES, MIN_ITERATIONS, RANDOM_BYTES, ScramVerifier, salt_password
-
-INITIAL_USERS: Final = "ottla.scram.initial.users"
-
-_FIELD: Final = r'\s*(name|password|salt|saltedpassword|iterations)=(?:"([^"]+)"|([^",\]]+))(?:,|(?=\])|$)'
-_ENTRY: Final = rf"(?P<mechanism>SCRAM-SHA-(?:256|512))=\[(?P<fields>(?:{_FIELD})+)\][\s,;]*"
 
 _log = logging.getLogger(__name__)
 
@@ -39,7 +32,7 @@ class MetadataCredentials:
         self._tokens = DelegationTokens(metadata, clock)
 
     def user(self, mechanism: str, name: str) -> ScramVerifier | None:
-        record = self._metadata.view.scram_users.of(name).get(_mechanism_id(mechanism))
+        record = self._metadata.view.scram_users.of(name).get(mechanism_id(mechanism))
         if record is None:
             return None
         return ScramVerifier(record.salt, record.iterations, record.stored_key, record.server_key)
@@ -69,30 +62,25 @@ def create_initial_users(metadata: MetadataController, text: str) -> Steps[None]
         )
 
 
-def _entries(text: str) -> Iterator[tuple[str, dict[str, str]]]:
-    for entry in re.finditer(_ENTRY, text):
-        yield entry["mechanism"], {key: quoted or bare for key, quoted, bare in re.findall(_FIELD, entry["fields"])}
-
-
 def _are_stored(view: MetadataView, text: str) -> bool:
     """Whether all initial users exist with the given passwords."""
-    for mechanism, fields in _entries(text):
-        record = view.scram_users.of(fields.get("name", "")).get(_mechanism_id(mechanism))
+    for mechanism, fields in scram_entries(text):
+        record = view.scram_users.of(fields.get("name", "")).get(mechanism_id(mechanism))
         if record is None:
             return False
         salted = salt_password(mechanism, fields.get("password", ""), record.salt, record.iterations)
         if hmac.digest(salted, b"Server Key", HASHES[mechanism]) != record.server_key:
             return False
-    return not re.sub(_ENTRY, "", text)
+    return has_only_entries(text)
 
 
 def _decide_initial_users(view: MetadataView, text: str) -> Decision[bool]:
     if any(view.scram_users):
         return Decision((), False)
-    if re.sub(_ENTRY, "", text):
-        raise ConfigError(f"{INITIAL_USERS}: expected entries such as SCRAM-SHA-512=[name=admin,password=secret]")
+    if not has_only_entries(text):
+        raise ConfigError(f"{INITIAL_USERS}: {EXPECTED_ENTRIES}")
     records: list[MetadataRecord] = []
-    for mechanism, fields in _entries(text):
+    for mechanism, fields in scram_entries(text):
         added, errors = decide_alter_scram_users(view, [_upsertion(mechanism, fields)])
         if error := errors[fields["name"]]:
             raise ConfigError(f"{INITIAL_USERS}: {error}")
@@ -109,7 +97,7 @@ def _upsertion(mechanism: str, fields: dict[str, str]) -> CredentialUpsertion:
             salted = salt_password(mechanism, fields["password"], salt, min(iterations, MAX_ITERATIONS))
         else:
             salt, salted = b64decode(fields["salt"], validate=True), b64decode(fields["saltedpassword"], validate=True)
-        return CredentialUpsertion(fields["name"], _mechanism_id(mechanism), iterations, salt, salted)
+        return CredentialUpsertion(fields["name"], mechanism_id(mechanism), iterations, salt, salted)
     except (KeyError, ValueError):
         raise ConfigError(
             f"{INITIAL_USERS}: each entry needs a name, and a password or a base64 salt and saltedpassword; "
@@ -117,5 +105,6 @@ def _upsertion(mechanism: str, fields: dict[str, str]) -> CredentialUpsertion:
         ) from None
 
 
-def _mechanism_id(name: str) -> ScramMechanism:
+def mechanism_id(name: str) -> ScramMechanism:
+    """Return the code of a SASL mechanism such as SCRAM-SHA-256."""
     return ScramMechanism[name.replace("-", "_")]

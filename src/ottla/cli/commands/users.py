@@ -118,7 +118,7 @@ def list_(names: Sequence[str], as_json: bool, bootstrap: str) -> None:
 @json_option
 @bootstrap_option
 def delete(names: Sequence[str], mechanism: str | None, as_json: bool, bootstrap: str) -> None:
-    """Delete users' credentials. Their ACLs, quotas and open connections remain."""
+    """Delete users' credentials. An Ottla broker also closes their connections. Their ACLs and quotas remain."""
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:

@@ -19,6 +19,7 @@ from ottla.client.network.metadata import TopicInfo
 from ottla.config.required_groups import describe_misspelling, looks_misspelled, parse_groups, stored_form
 from ottla.config.size_cap import PLAUSIBLE_LIMIT_BYTES
 from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
+from ottla.config.unexpanded import is_unexpanded
 from ottla.errors import InvalidTopicException, InvalidTxnState, KafkaError, PolicyViolation
 from ottla.inputs.doubts import Refusal, doubt, one_value_each
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
@@ -107,6 +108,8 @@ def check_password(password: str) -> None:
     """Raise `UnsafeChange` for a password that clients could not be configured with."""
     if not 0 < len(password.encode()) <= MAX_PASSWORD_BYTES or not set(password).isdisjoint("\0\r\n"):
         raise UnsafeChange(f"the password must be one line of UTF-8 text with 1 to {MAX_PASSWORD_BYTES} bytes")
+    if is_unexpanded(password):
+        raise UnsafeChange("the password is a variable that was not expanded; give the password itself")
 
 
 def check_not_internal(topic: str, action: str) -> None:

@@ -196,7 +196,7 @@ class Users:
             await self.set_scram_password(user, password, mechanism, iterations)
 
     async def delete(self, user: str) -> None:
-        """Delete all SCRAM credentials of a user. Its ACLs, quotas and open connections remain.
+        """Delete all SCRAM credentials of a user. Its ACLs and quotas remain, and on Kafka its connections too.
 
         Args:
             user: The user name.

@@ -17,6 +17,7 @@ from ottla.clock import Timer
 from ottla.dialects.kafka.dialect import KafkaDialect
 from ottla.dialects.kafka.errors import CloseConnection, unsupported_request
 from ottla.dialects.kafka.responses import RequestContext
+from ottla.dialects.kafka.scram_logins import ScramLogins
 from ottla.dialects.kafka.session import KafkaSession
 from ottla.dialects.session import Channel, Part, Peer
 from ottla.dialects.work_queue import WorkQueue
@@ -29,6 +30,7 @@ from ottla.protocol.messages.api_versions import ApiVersionsRequest, ApiVersions
 from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse
 from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
 from ottla.security.sasl.exchange import Identity, Reply, ServerExchange
+from ottla.security.sasl.scram import HASHES
 from ottla.security.sasl.server import ServerMechanism
 
 MIN_REAUTHENTICATION_SECONDS: Final = 1.0
@@ -43,8 +45,16 @@ _log = logging.getLogger(__name__)
 class SaslDialect:
     """Serves the Kafka protocol to clients that authenticate. `failures` counts those that did not."""
 
-    def __init__(self, kafka: KafkaDialect, mechanisms: Mapping[str, ServerMechanism], workers: WorkQueue) -> None:
+    def __init__(
+        self,
+        kafka: KafkaDialect,
+        mechanisms: Mapping[str, ServerMechanism],
+        workers: WorkQueue,
+        logins: ScramLogins | None = None,
+    ) -> None:
+        """`logins` is None if the passwords are not those of the stored users, as between the brokers of a cluster."""
         self.kafka = kafka
+        self.logins = logins
         self.mechanisms = mechanisms
         self.workers = workers
         self.failures = 0
@@ -53,8 +63,10 @@ class SaslDialect:
 
     def connect(self, channel: Channel, peer: Peer) -> KafkaSession:
         context, reader = self.kafka.new_context(peer), self.kafka.new_reader()
-        context.authenticator = SaslAuthenticator(self, context, channel, reader)
-        return KafkaSession(self.kafka.router, context, channel, reader)
+        context.authenticator = authenticator = SaslAuthenticator(self, context, channel, reader)
+        session = KafkaSession(self.kafka.router, context, channel, reader)
+        authenticator.on_user_deleted = session.finish
+        return session
 
 
 class _State(Enum):
@@ -85,6 +97,8 @@ class SaslAuthenticator:
         self._header: RequestHeader | None = None  # of the frame in progress; None for a raw token
         self._done: Callable[[], None] = lambda: None
         self._timer: Timer | None = None
+        self.on_user_deleted: Callable[[], None] = channel.close
+        self._forget_login: Callable[[], None] = lambda: None
         self._restrict()
 
     def is_authenticated(self) -> bool:
@@ -120,6 +134,7 @@ class SaslAuthenticator:
         self._state = _State.CLOSED
         self._expires_at = -math.inf
         self._dialect.workers.cancel(self)
+        self._forget_login()
         self._cancel_timer()
 
     # -- requests -------------------------------------------------------------------------------------------------
@@ -238,6 +253,11 @@ class SaslAuthenticator:
         self._cancel_timer()
         self._state, self._exchange, self._identity = _State.COMPLETE, None, identity
         self._context.principal = identity.principal
+        self._forget_login()
+        logins = self._dialect.logins
+        if logins is not None and self._mechanism in HASHES and not identity.is_delegation_token:
+            user = identity.principal.removeprefix("User:")
+            self._forget_login = logins.add(user, self._mechanism, self.on_user_deleted)
         self._reader.minimum_bytes, self._reader.limit_bytes = self._frame_bounds
         self._expires_at = self._clock.monotonic() + lifetime_ms / 1000 if lifetime_ms else math.inf
         return lifetime_ms

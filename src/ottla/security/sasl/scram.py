@@ -123,6 +123,9 @@ class ScramServer:
             or not hmac.compare_digest(hashlib.new(digest, _xor(proof, signature)).digest(), credential.stored_key)
         ):
             raise self._invalid_credentials()
+        user = identity.principal.removeprefix("User:")
+        if not identity.is_delegation_token and self._store.user(self._mechanism, user) is None:
+            raise self._invalid_credentials()  # deleted since the challenge, when there was no login to end yet
         return Reply(b"v=" + b64encode(hmac.digest(credential.server_key, transcript, digest)), identity)
 
     def _invalid_credentials(self) -> SaslAuthenticationFailed:

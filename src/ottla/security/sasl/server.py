@@ -10,6 +10,7 @@ from typing import NamedTuple
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.files import read_text
+from ottla.config.unexpanded import check_expanded
 from ottla.config.values import ConfigError
 from ottla.health.waits import Waits
 from ottla.security.sasl import jaas
@@ -33,35 +34,72 @@ class ServerMechanism(NamedTuple):
 def load_mechanisms(
     config: BrokerConfig, listener: str, store: CredentialStore, clock: Clock
 ) -> dict[str, ServerMechanism]:
-    """Return a listener's mechanisms by name. May block to fetch a JWKS. Raises `ConfigError`."""
+    """Return the mechanisms with which clients can log in at a listener, by name.
+
+    May block to fetch a JWKS. Raises `ConfigError`.
+    """
     names = config.for_listener(listener).items("sasl.enabled.mechanisms")
     for name in names:
         jaas.check_mechanism("sasl.enabled.mechanisms", name)
-    return {name: _load(config.for_listener(listener, name), listener, name, store, clock) for name in sorted(names)}
+    mechanisms: dict[str, ServerMechanism] = {}
+    without_entry: list[str] = []
+    has_modules = False
+    for name in sorted(names):
+        own = config.for_listener(listener, name)
+        modules = _login_modules(own, listener, name)
+        has_modules = has_modules or bool(modules)
+        entries = [module.options for module in modules if module.class_name == jaas.LOGIN_MODULES[name]]
+        if entries or name in HASHES:  # SCRAM's users are in the metadata
+            # As in Kafka, each option comes from the first entry that has it.
+            options = {key: value for entry in reversed(entries) for key, value in entry.items()}
+            mechanisms[name] = _load(own, listener, name, options, store, clock)
+        else:
+            without_entry.append(name)
+    for name in without_entry:
+        problem = (
+            f"{_jaas_setting(listener, name)}: nobody can log in with {name}, which requires an entry for "
+            f"{jaas.LOGIN_MODULES[name]}, here or in the KafkaServer section of "
+            f"{config.text('ottla.jaas.file') or 'a JAAS file'}"
+        )
+        if not (mechanisms or has_modules):  # Kafka does not start either
+            raise ConfigError(problem)
+        _log.warning("%s", problem)
+    return mechanisms
 
 
-def _load(config: BrokerConfig, listener: str, mechanism: str, store: CredentialStore, clock: Clock) -> ServerMechanism:
+def _jaas_setting(listener: str, mechanism: str) -> str:
+    return f"listener.name.{listener}.{mechanism}.sasl.jaas.config".lower()
+
+
+def _load(
+    config: BrokerConfig,
+    listener: str,
+    mechanism: str,
+    options: Mapping[str, str],
+    store: CredentialStore,
+    clock: Clock,
+) -> ServerMechanism:
     max_session_ms = config.integer("connections.max.reauth.ms")
-    setting = f"listener.name.{listener}.{mechanism}.sasl.jaas.config".lower()
-    options = _jaas_options(config, setting, listener, mechanism)
     if mechanism in HASHES:
         return ServerMechanism(lambda: ScramServer(mechanism, store), max_session_ms)
-    if options is None:
-        raise ConfigError(
-            f"{setting}: {mechanism} requires an entry for {jaas.LOGIN_MODULES[mechanism]}, "
-            f"here or in the KafkaServer section of {config.text('ottla.jaas.file') or 'a JAAS file'}"
-        )
     if mechanism == "PLAIN":
-        users = {key.removeprefix("user_"): options[key] for key in options if key.startswith("user_")}
-        if not users:
-            _log.warning('%s: nobody can log in with PLAIN; add options of the form user_NAME="PASSWORD"', setting)
-        server = PlainServer(users)
+        server = PlainServer(_plain_users(_jaas_setting(listener, mechanism), options))
         return ServerMechanism(lambda: server, max_session_ms)
     return _load_oauthbearer(config, listener, options, clock, max_session_ms)
 
 
-def _jaas_options(config: BrokerConfig, setting: str, listener: str, mechanism: str) -> Mapping[str, str] | None:
+def _plain_users(setting: str, options: Mapping[str, str]) -> dict[str, str]:
+    users = {key.removeprefix("user_"): options[key] for key in options if key.startswith("user_")}
+    for name, password in users.items():
+        check_expanded(f"the PLAIN password of {name}", password)
+    if not users:
+        _log.warning('%s: nobody can log in with PLAIN; add options of the form user_NAME="PASSWORD"', setting)
+    return users
+
+
+def _login_modules(config: BrokerConfig, listener: str, mechanism: str) -> list[jaas.LoginModule]:
     """Look in the mechanism's own setting, then in the JAAS file, then in a less specific `sasl.jaas.config`."""
+    setting = _jaas_setting(listener, mechanism)
     modules: list[jaas.LoginModule] = []
     if (path := config.text("ottla.jaas.file")) and setting not in config.raw:
         modules = _file_modules(path, listener)
@@ -83,9 +121,7 @@ def _jaas_options(config: BrokerConfig, setting: str, listener: str, mechanism: 
                 listener,
                 ", ".join(users),
             )
-    entries = [module.options for module in modules if module.class_name == jaas.LOGIN_MODULES[mechanism]]
-    # As in Kafka, each option comes from the first entry that has it.
-    return {name: value for options in reversed(entries) for name, value in options.items()} if entries else None
+    return modules
 
 
 def _file_modules(path: str, listener: str) -> list[jaas.LoginModule]:
@@ -131,6 +167,14 @@ def _load_oauthbearer(
             _log.warning("sasl.jaas.config: listener %s ignores %s for signed tokens", listener, ", ".join(unused))
         signed = SignedTokenValidator(config, options, clock)
         return ServerMechanism(lambda: OAuthBearerServer(signed), max_session_ms, signed.keys.keep_fresh)
+    # What remains of the handlers is the one for unsigned tokens.
+    has_unsecured_handler = bool(config.text("sasl.server.callback.handler.class"))
+    if not (has_unsecured_handler or any(name.startswith("unsecured") for name in options)):
+        raise ConfigError(
+            "OAUTHBEARER cannot verify tokens; set sasl.oauthbearer.jwks.endpoint.url, "
+            "sasl.oauthbearer.expected.issuer and sasl.oauthbearer.expected.audience. To let anyone log in as any user "
+            'with an unsigned token, add unsecuredLoginStringClaim_sub="admin" to its JAAS entry'
+        )
     _log.warning(
         "listener %s accepts unsigned OAUTHBEARER tokens, so anyone can log in as any user; "
         "set sasl.oauthbearer.jwks.endpoint.url outside development",

@@ -155,8 +155,11 @@ def _load(properties: Mapping[str, str]) -> tuple[ssl.SSLContext, KeyStore]:
     context.num_tickets = 0
     context.verify_mode = _VERIFY_MODES[properties.get(CLIENT_AUTH, "none")]
     if context.verify_mode != ssl.CERT_NONE and not install_trust_store(context, properties):
-        _log.warning("%s is not set, so client certificates from any public CA are trusted", TRUSTSTORE_LOCATION)
-        context.load_default_certs(ssl.Purpose.CLIENT_AUTH)
+        # Kafka would trust the system's CAs, from which anyone can get a certificate.
+        raise ConfigError(
+            f"{CLIENT_AUTH}={properties[CLIENT_AUTH]} needs a trust store; "
+            f"set {TRUSTSTORE_LOCATION} to a file with the CA that signs your clients' certificates"
+        )
     return context, key_store
 
 
