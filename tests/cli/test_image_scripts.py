@@ -58,12 +58,12 @@ def test_a_command_replaces_the_broker(run, shell):
     assert run("entrypoint", f"entrypoint {shell} -c 'echo init; exit 7'") == (7, "init\n")
 
 
-@pytest.mark.parametrize("name", ["kafka-topics", "kafka-topics.sh"])
-def test_kafka_topics_gets_its_arguments_unchanged(run, name):
-    assert run("kafka-script", f"{name} --create --config a=b") == (0, "ottla kafka-topics --create --config a=b\n")
+@pytest.mark.parametrize("suffix", ["", ".sh"])
+@pytest.mark.parametrize("name", ["kafka-topics", "kafka-acls", "kafka-configs"])
+def test_a_script_that_ottla_has_gets_its_arguments_unchanged(run, name, suffix):
+    assert run("kafka-script", f"{name}{suffix} --create --config a=b") == (0, f"ottla {name} --create --config a=b\n")
 
 
-@pytest.mark.parametrize("script", ["kafka-script", "kafka-health-check"])
 @pytest.mark.parametrize(
     ("words", "command"),
     [
@@ -76,13 +76,13 @@ def test_kafka_topics_gets_its_arguments_unchanged(run, name):
         ("--list --topic t", "kafka-topics --list --topic t"),
     ],
 )
-def test_released_health_checks_that_kafka_rejects_still_list_topics(run, script, words, command):
-    assert run(script, f"kafka-topics.sh {words}") == (0, f"ottla {command}\n")
+def test_released_health_checks_that_kafka_rejects_still_list_topics(run, words, command):
+    assert run("kafka-script", f"kafka-topics.sh {words}") == (0, f"ottla {command}\n")
 
 
 def test_every_other_script_fails_and_names_a_command(run):
     names = re.search(r"for name in (.*?);", (ROOT / "contrib/image/install-scripts").read_text(), re.DOTALL)[1]
-    for name in set(names.split()) - {"\\", "topics", "storage", "console-producer"}:
+    for name in set(names.split()) - {"\\", "topics", "storage", "console-producer", "acls", "configs"}:
         code, printed = run("kafka-script", f"kafka-{name}.sh --list --bootstrap-server")
         assert code == 2
         assert set(re.findall(r"ottla ([\w-]+)", printed)) <= {*COMMANDS, "--help"}

@@ -1,5 +1,6 @@
 """The image's start scripts, `kafka-storage` and health check, used as Testcontainers and compose files use them."""
 
+import re
 import shlex
 import shutil
 import sys
@@ -8,12 +9,12 @@ from contextlib import contextmanager
 import pytest
 from confluent_kafka.admin import AdminClient
 
-from ottla.model import parse_uuid
-from tests.support.image_scripts import ImageScripts
+from tests.support.image_scripts import CONTRIB, ImageScripts
 from tests.support.ports import find_free_port
 from tests.support.process import OTTLA, serving
 
 FIRST_ID, SECOND_ID = "b3R0bGEtdGVzdC1jbHVzdA", "4L6g3nShT-eMCtK--X86sw"
+REAL = shlex.join(OTTLA)
 FORMAT = "kafka-storage format -c /etc/kafka/kafka.properties"
 
 
@@ -32,7 +33,7 @@ def container(image, script, **variables):
         "KAFKA_LISTENERS": f"PLAINTEXT://127.0.0.1:{find_free_port()}",
         **variables,
     }
-    environment = image.environment(shlex.join(OTTLA)) | variables
+    environment = image.environment(REAL) | variables
     with serving(["bash", "-c", script], env=environment, cwd=image.scripts) as broker:
         yield broker.address
 
@@ -60,11 +61,6 @@ def test_no_broker_starts_after_a_step_has_failed(image, start):
     assert image.run(f"cd scripts; printf 'false\\ntrue\\n' >> start/configure; {start}") == (1, "")
 
 
-def test_random_uuid_prints_a_new_id_in_kafkas_format(image):
-    ids = image.run("for _ in {1..20}; do kafka-storage random-uuid; done")[1].split()
-    assert len({parse_uuid(text) for text in ids}) == 20
-
-
 def test_the_broker_has_the_cluster_id_and_all_users_of_format(image):
     users = "-S 'SCRAM-SHA-256=[name=ann,password=a b]' --add-scram='SCRAM-SHA-512=[name=bob,password=\"x,$y\"]'"
     variables = {
@@ -89,31 +85,10 @@ def test_a_restart_that_formats_with_another_id_keeps_the_stored_one(image):
             assert cluster_id(address) == FIRST_ID
 
 
-@pytest.mark.parametrize(
-    ("words", "message"),
-    [
-        ("format -t a --release-version 3.9", "format --release-version is not supported"),
-        ("format -t a --feature=share.version=0", "format --feature is not supported"),
-        ("format -t a -I 1@a:1:x,2@b:1:y", "more than one controller is not supported"),
-        ("format -c file", "format needs --cluster-id"),
-        ("format -t a --add-scram", "--add-scram needs a value"),
-        ("info -c file", "info is not supported"),
-        ("", "a call without a command is not supported"),
-    ],
-)
-def test_kafka_storage_refuses_what_would_have_no_effect(image, words, message):
-    code, printed = image.run(f"kafka-storage {words}")
-    assert (code, message in printed, [*image.shm.iterdir()]) == (2, True, [])
-
-
-@pytest.mark.parametrize("earlier", [f"{FORMAT} -t a", "entrypoint"])
-def test_a_second_format_fails_unless_it_ignores_the_first(image, earlier):
+@pytest.mark.parametrize(("earlier", "code"), [("entrypoint", 1), ("entrypoint --check", 0)])
+def test_format_fails_after_a_start_but_not_after_a_check_of_the_settings(image, earlier, code):
     assert image.run(earlier)[0] == 0
-    assert [image.run(f"{FORMAT} -t b {option}")[0] for option in ("", "--ignore-formatted")] == [1, 0]
-
-
-def test_checking_the_settings_does_not_count_as_a_start(image):
-    assert image.run(f"entrypoint --check && {FORMAT} -t a")[0] == 0
+    assert image.run(f"{FORMAT} -t a", REAL)[0] == code
 
 
 def check_health(image, program, age_seconds):
@@ -131,9 +106,28 @@ def test_a_container_without_a_broker_is_healthy_once_none_is_expected(image, pr
     assert check_health(image, program, age_seconds) == code
 
 
-def test_a_container_whose_broker_has_ended_is_unhealthy(image):
-    image.run("entrypoint")
+@pytest.mark.parametrize(
+    "script",
+    [
+        "entrypoint",
+        "echo false >> scripts/start/configure; scripts/start/run",
+        ". scripts/start/bash-config; false",
+        "ln -s scripts/kafka-script kafka-server-start.sh; kafka-server-start.sh server.properties",
+        "ln -s scripts/kafka-script kafka-run-class; kafka-run-class kafka.Kafka server.properties",
+    ],
+)
+def test_a_container_that_has_tried_to_start_a_broker_is_unhealthy_without_one(image, script):
+    image.run(script)
     assert check_health(image, "tail", 100) == 1
+
+
+def test_the_first_health_check_is_due_at_once_and_a_late_broker_is_awaited():
+    """During a start period, current Docker waits 5 s whatever the interval is."""
+    (line,) = re.findall(r"(?m)^HEALTHCHECK .*", (CONTRIB / "Containerfile").read_text())
+    options = {name: int(value) for name, value in re.findall(r"--([a-z-]+)=(\d+)", line)}
+    grace_seconds = int(re.search(r"GRACE_SECONDS=(\d+)", (CONTRIB / "image/health-check").read_text())[1])
+    assert options.keys() == {"interval", "timeout", "retries"}
+    assert options["interval"] <= 3 < grace_seconds < options["interval"] * options["retries"]
 
 
 @pytest.mark.skipif(sys.platform != "linux" or not shutil.which("nc.openbsd"), reason="needs the image's nc")

@@ -25,7 +25,7 @@ ENTRYPOINT = re.search(r'exec ottla serve (.*) "\$@"', (ROOT / "contrib/entrypoi
 
 @pytest.fixture
 def configure(monkeypatch, tmp_path):
-    monkeypatch.setattr(container, "MOUNTED_PROPERTIES", str(tmp_path / "mounted.properties"))
+    monkeypatch.setattr(container, "MOUNTED_PROPERTIES", [str(tmp_path / "mounted.properties")])
     monkeypatch.setattr(container, "SECRETS", str(tmp_path))
     monkeypatch.setattr(volumes, "IMAGE_PATHS", ())
 
@@ -121,7 +121,11 @@ def test_mounted_files_are_read_only_in_the_image(configure, tmp_path):
     (tmp_path / "mounted.properties").write_text("num.partitions=3\nbroker.rack=a\n")
     (tmp_path / "password").write_bytes(b"secret\r\n")
     config = configure(
-        *ENTRYPOINT, KAFKA_BROKER_RACK="b", KAFKA_SSL_KEYSTORE_FILENAME="a.p12", KAFKA_SSL_KEY_CREDENTIALS="password"
+        *ENTRYPOINT,
+        KAFKA_LISTENERS="SSL://:9093",
+        KAFKA_BROKER_RACK="b",
+        KAFKA_SSL_KEYSTORE_FILENAME="a.p12",
+        KAFKA_SSL_KEY_CREDENTIALS="password",
     )
     assert (config.num_partitions, config.rack) == (3, "b")
     assert (config.raw["ssl.keystore.location"], config.raw["ssl.key.password"]) == (f"{tmp_path}/a.p12", "secret")
@@ -190,14 +194,14 @@ def test_bitnami_variables_are_applied_or_named(configure, tmp_path):
         KAFKA_CFG_ADVERTISED_LISTENERS="SASL_SSL://:9092",
         KAFKA_CFG_LISTENER_NAME_SASL_SSL_SCRAM_SHA_256_SASL_JAAS_CONFIG="entry",
         KAFKA_TLS_SASL_SSL_CLIENT_AUTH="required",
-        KAFKA_CLIENT_PASSWORDS="hunter2",
+        KAFKA_INTER_BROKER_PASSWORD="hunter2",
         KAFKA_NUM_PARTITION="x",
         KAFKA_HEAP_OPTS="-Xmx1g",
     )
     scoped, log = config.for_listener("SASL_SSL", "SCRAM-SHA-256"), "\n".join(config.warnings)
     assert (config.node_id, *addresses(config)) == (0, "SASL_SSL://:9092", "SASL_SSL://:9092")
     assert (scoped.text("sasl.jaas.config"), scoped.text("ssl.client.auth")) == ("entry", "required")
-    assert re.findall(r"KAFKA_\w+|hunter2", log) == ["KAFKA_CLIENT_PASSWORDS", "KAFKA_NUM_PARTITION"]
+    assert re.findall(r"KAFKA_\w+|hunter2", log) == ["KAFKA_NUM_PARTITION", "KAFKA_INTER_BROKER_PASSWORD"]
 
 
 def test_bitnami_variables_do_not_cut_off_data_that_was_written_without_them(configure, tmp_path):
@@ -219,11 +223,6 @@ def test_one_node_of_a_kafka_cluster_is_refused(configure, tmp_path, environment
     with pytest.raises(ConfigError, match=r"controller\.quorum.*ottla\.cluster\.database"):
         configure("--container", tmp_path, **environment)
     configure("--read-only", tmp_path, **environment)
-
-
-def test_reliance_on_bitnamis_default_for_client_certificates_is_reported(configure):
-    (warning,) = configure(*ENTRYPOINT, KAFKA_CFG_LISTENERS="SSL://:9092").warnings
-    assert "KAFKA_TLS_CLIENT_AUTH" in warning
 
 
 def test_several_voters_are_tolerated_only_for_data_that_ottla_wrote(configure, tmp_path):
@@ -395,17 +394,6 @@ def test_an_advertised_host_name_that_does_not_apply_is_reported(configure, host
     config = configure(*ENTRYPOINT, KAFKA_ADVERTISED_HOST_NAME=host, **others)
     assert addresses(config)[1] == advertised
     assert config.warnings == ["KAFKA_ADVERTISED_HOST_NAME has no effect; set KAFKA_ADVERTISED_LISTENERS"]
-
-
-def test_the_id_of_kafka_storage_format_applies_only_to_a_new_directory(configure, tmp_path):
-    def cluster_id():
-        config = configure("--container", tmp_path, OTTLA_FORMAT_CLUSTER_ID=CLUSTER_ID)
-        assert config.warnings == []
-        return config.text("ottla.cluster.id")
-
-    assert cluster_id() == CLUSTER_ID
-    (tmp_path / "meta.properties").write_text("node.id=1")
-    assert cluster_id() is None
 
 
 @pytest.mark.parametrize("name", ["authorizer.AclAuthorizer", "auth.SimpleAclAuthorizer"])

@@ -2,15 +2,20 @@
 
 import os
 import shutil
+import sys
 
 import pytest
 
 from ottla.cli.serve import volumes
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_config
+from ottla.config.values import ConfigError
+
+pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="the image runs on Linux")
 
 OWN, CONFLUENT, BITNAMI = "/var/lib/ottla", "/var/lib/kafka/data", "/bitnami/kafka/data"
 IN_IMAGE = {"/var/lib/kafka", CONFLUENT, "/bitnami", "/bitnami/kafka", BITNAMI}
+ANONYMOUS = f"/var/lib/docker/volumes/{'0f' * 32}/_data"
 BY_OTTLA = "node.id=1\nversion=1\n"
 BY_KAFKA = "#\n#Mon May 04 10:00:00 UTC 2026\nnode.id=1\nversion=1\n"
 
@@ -66,6 +71,9 @@ def test_directories_of_the_image_are_no_volumes(container):
         ("/bitnami", BITNAMI),
         ("/bitnami/kafka", BITNAMI),
         (BITNAMI, BITNAMI),
+        ("/tmp/kraft-combined-logs", "/tmp/kraft-combined-logs"),
+        ("/tmp/kafka-logs", "/tmp/kafka-logs"),
+        ("/kafka", "/kafka/kafka-logs"),
     ],
 )
 def test_a_volume_is_used_at_the_first_start_after_a_restart_and_by_a_new_container(container, volume, log_dir):
@@ -114,12 +122,44 @@ def test_other_data_is_opened_only_on_request(container, name):
     assert container.configure("-o", f"log.dirs={container.root}{CONFLUENT}") == (CONFLUENT, "")
 
 
-def test_a_volume_that_is_not_writable_is_reported(container):
+def test_a_volume_that_is_not_writable_stops_a_broker_whose_own_directory_does_not_last(container):
     container.mount("/bitnami")
     container.unwritable.add("/bitnami")
+    owner = os.stat(container.root + "/bitnami")
+    remedy = f'user: "{owner.st_uid}:{owner.st_gid}"'
     log_dir, warning = container.configure()
-    assert log_dir == OWN
-    assert "make the volume writable" in warning
+    assert (log_dir, remedy in warning) == (OWN, True)
+    container.mount(OWN, ANONYMOUS)
+    container.mount(CONFLUENT, ANONYMOUS)
+    with pytest.raises(ConfigError, match=f"/bitnami cannot be used.*{remedy}$"):
+        container.configure()
+    assert container.configure("-o", f"log.dirs={container.root}/data")[0] == "/data"
+    container.write(f"{OWN}/meta.properties", BY_OTTLA)
+    assert container.configure()[0] == OWN
+
+
+def test_kafkas_data_stops_a_broker_whose_own_directory_does_not_last(container):
+    container.mount(OWN, ANONYMOUS)
+    container.mount(CONFLUENT)
+    container.write(f"{CONFLUENT}/meta.properties", BY_KAFKA)
+    with pytest.raises(ConfigError, match=f"set KAFKA_LOG_DIRS=.*{CONFLUENT}, or mount an empty volume"):
+        container.configure()
+
+
+@pytest.mark.parametrize("closed", [CONFLUENT, f"{CONFLUENT}/meta.properties"])
+def test_a_broker_does_not_start_empty_beside_its_data_that_another_user_wrote(container, closed):
+    container.mount(CONFLUENT)
+    container.write(f"{CONFLUENT}/meta.properties", BY_OTTLA)
+    container.unwritable.add(closed)
+    with pytest.raises(ConfigError, match=r"the owner of .*/meta\.properties"):
+        container.configure()
+
+
+def test_a_lasting_volume_is_preferred_to_a_temporary_one(container):
+    container.mount(OWN, ANONYMOUS)
+    container.mount(CONFLUENT, ANONYMOUS)
+    container.mount("/bitnami")
+    assert container.configure() == (BITNAMI, "")
 
 
 def test_of_two_volumes_the_one_with_the_data_is_used(container):
@@ -135,7 +175,7 @@ def test_of_two_volumes_the_one_with_the_data_is_used(container):
 @pytest.mark.parametrize(
     ("source", "kind"),
     [
-        (f"/var/lib/docker/volumes/{'0f' * 32}/_data", "ext4"),
+        (ANONYMOUS, "ext4"),
         ("/var/lib/kubelet/pods/1/volumes/kubernetes.io~empty-dir/data", "ext4"),
         ("/", "tmpfs"),
     ],
@@ -182,16 +222,6 @@ def test_a_directory_of_the_image_that_holds_data_is_not_removed(container):
     container.write(f"{BITNAMI}/meta.properties", BY_KAFKA)
     volumes.remove_image_directories([container.root + "/bitnami"])
     assert os.path.exists(f"{container.root}{BITNAMI}/meta.properties")
-
-
-@pytest.mark.parametrize("volume", ["/tmp/kraft-combined-logs", "/tmp/kafka-logs", "/kafka"])
-def test_a_volume_for_another_image_is_only_reported(container, volume):
-    container.mount(volume)
-    log_dir, warning = container.configure()
-    assert log_dir == OWN
-    assert warning.startswith(
-        f"the volume in {volume} is not used: data is written to {OWN}; set KAFKA_LOG_DIRS={volume}"
-    )
 
 
 def test_a_cluster_broker_keeps_its_cache_out_of_the_volume(container):

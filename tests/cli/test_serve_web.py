@@ -1,5 +1,6 @@
 """The settings of the console's and the registry's ports, and the protection of the passwords that they take."""
 
+import socket
 import ssl
 from types import SimpleNamespace
 from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
@@ -9,12 +10,17 @@ import pytest
 from ottla.cli.common.https import check_exposure
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import adopt_web_settings, read_config
+from ottla.cli.serve.port import load_port_tls
+from ottla.config.broker_config import BrokerConfig
 from ottla.security.development import create_setup
+from ottla.web.listening import listen
+from tests.security.support import BROKER, key_store
 from tests.support.polling import wait_until
 from tests.support.registry import basic, wait_for_api
 from tests.support.web import FREE, serve_with_http, standalone_console
 
-SASL = ("-olisteners=SASL_SSL://127.0.0.1:0", "-osasl.enabled.mechanisms=SCRAM-SHA-512")
+SASL = ("-olisteners=SASL_PLAINTEXT://127.0.0.1:0", "-osasl.enabled.mechanisms=SCRAM-SHA-512")
+SASL_SSL = (*SASL, "-olisteners=SASL_SSL://127.0.0.1:0")
 
 
 def configure(*words):
@@ -59,6 +65,31 @@ def test_only_a_port_that_takes_passwords_from_other_hosts_without_tls_draws_a_w
     assert not warnings(":1", *SASL, f"--{port}-tls", f"-olistener.name.{port}.ssl.keystore.location=own.pem")
     assert not warnings(":1", *SASL, f"-oottla.{port}.tls=false")
     assert bool(warnings(":1", *SASL, "--console=off")) == (port == "registry")
+
+
+@pytest.mark.parametrize("port", ["http", "registry"])
+def test_a_port_that_takes_the_passwords_of_tls_logins_from_other_hosts_serves_https(port):
+    def uses_https(address, *words):
+        warnings, options = configure(f"-oottla.{port}.address={address}", *SASL_SSL, *words)
+        assert warnings == []
+        return options[f"{port}_tls"]
+
+    assert uses_https("0.0.0.0:1", f"-olistener.name.{port}.ssl.keystore.location=own.pem")
+    assert not uses_https("localhost:1")
+    assert not uses_https("0.0.0.0:1", f"-oottla.{port}.tls=false")
+    assert uses_https("0.0.0.0:1", "--console=off") == (port == "registry")
+
+
+def test_a_port_without_a_key_store_uses_that_of_the_tls_logins():
+    own = {f"listener.name.sasl_ssl.{name}": value for name, value in key_store(BROKER).items()}
+    config = BrokerConfig.from_properties({"listeners": "SASL_SSL://:1", **own})
+    assert load_port_tls(config, "http").key_store["ssl.keystore.key"] == BROKER.key
+
+
+@pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="needs IPv6")
+def test_the_ipv6_wildcard_answers_over_ipv4():
+    with listen("--http", "[::]:0") as listener:
+        socket.create_connection(("127.0.0.1", listener.getsockname()[1])).close()
 
 
 @pytest.mark.parametrize("has_tls", [False, True])

@@ -95,7 +95,7 @@ def test_the_script_of_rusts_library_can_be_written_by_the_brokers_user(docker):
 def test_the_brokers_user_can_write_only_data_and_start_scripts(docker):
     find = "find / -xdev -writable ! -type l ! -type c"
     writable = docker.attempt(f"docker run --rm {IMAGE} {find}").stdout.split()
-    allowed = r"/(var/)?tmp|/run/lock|/proc|/dev|/var/lib/ottla|/opt/kafka(/config)?"
+    allowed = r"/(var/)?tmp|/run/lock|/proc|/dev|/var/lib/ottla|/opt/kafka(/config)?|/kafka|/tmp/k[\w-]+-logs"
     allowed += r"|/(var/lib/kafka|bitnami|etc/confluent/docker|etc/kafka/docker)(/.*)?"
     assert "/etc/confluent/docker/configure" in writable
     assert [path for path in writable if not re.fullmatch(allowed, path)] == []
@@ -134,10 +134,24 @@ def test_a_log_directory_may_be_above_the_usual_path_of_a_volume(docker, options
     assert "orders" in docker.shell("docker exec broker ottla topics list")
 
 
-def test_format_refuses_a_container_of_its_own(docker):
-    """The cluster id and the users would end with that container."""
+def test_format_in_a_container_of_its_own_needs_the_brokers_volume(docker):
+    """Without it, the cluster id and the users would end with that container."""
     refused = docker.attempt(f"docker run --rm {IMAGE} kafka-storage format -t {CLUSTER_ID}")
-    assert (refused.returncode, "must run in the broker's container" in refused.stderr) == (2, True)
+    assert (refused.returncode, "needs the broker's data volume" in refused.stderr) == (2, True)
+    volume = "--volume data:/var/lib/kafka/data"
+    docker.shell(f"docker run --rm --user root {volume} {IMAGE} kafka-storage format -t {CLUSTER_ID}")
+    docker.shell(f"docker run --detach --name broker {volume} {IMAGE}")
+    docker.wait_until_healthy("broker")
+    assert CLUSTER_ID in docker.shell("docker exec broker kafka-cluster cluster-id --bootstrap-server localhost:9092")
+
+
+@pytest.mark.parametrize("path", ["/var/lib/kafka/data", "/tmp/kraft-combined-logs"])
+def test_kafkas_user_can_use_a_new_volume_and_no_other_user_starts_empty_beside_it(docker, path):
+    docker.shell(f"docker run --detach --name broker --user 1000:1000 --volume data:{path} {IMAGE}")
+    docker.wait_until_healthy("broker")
+    docker.shell("docker stop broker")
+    refused = docker.attempt(f"docker run --rm --volume data:{path} {IMAGE}")
+    assert (refused.returncode, 'user: "1000:1000"' in refused.stderr) == (2, True), refused.stderr
 
 
 def test_a_script_that_is_mounted_on_a_start_command_does_not_replace_the_others(docker, tmp_path):
@@ -174,6 +188,10 @@ def test_a_client_can_use_the_broker_of_a_compose_file(docker, name):
 
 def test_an_init_service_creates_and_fills_a_topic(docker):
     assert compose(docker, "init-service", "run seed", "run check").endswith("first\n")
+
+
+def test_an_init_service_restricts_a_topic_of_a_broker_with_bitnamis_logins(docker):
+    assert compose(docker, "logins", "up --wait kafka", "run secure", "run check").endswith("only mira\n")
 
 
 def test_a_container_for_tools_becomes_healthy(docker):

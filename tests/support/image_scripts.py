@@ -16,7 +16,7 @@ class ImageScripts:
         self.scripts, self.shm, self.proc = (directory / name for name in ("scripts", "shm", "proc"))
         for path in (self.scripts / "start", self.shm, self.proc / "1"):
             path.mkdir(parents=True)
-        for name in ("entrypoint", "kafka-script", "kafka-health-check"):
+        for name in ("entrypoint", "kafka-script"):
             self._copy(CONTRIB / name, name)
         for path in filter(os.path.isfile, (CONTRIB / "image").rglob("*")):
             self._copy(path, path.relative_to(CONTRIB / "image"))

@@ -16,6 +16,14 @@ from ottla.cli.common.process import (
     standardize_output,
 )
 
+_KAFKA_SCRIPTS = {
+    "kafka-acls": "acls",
+    "kafka-configs": "configs",
+    "kafka-storage": "storage",
+    "kafka-topics": "topics.command",
+}
+"""The modules behind the image's versions of these scripts."""
+
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run one command and exit: 0 done, 1 failed, 2 usage error, 3 cluster unreachable."""
@@ -44,10 +52,11 @@ def _run(words: list[str]) -> int:
         from ottla.cli.serve.command import main as serve
 
         return serve(words[1:])
-    if words[:1] == ["kafka-topics"]:  # it has Kafka's conventions instead of those of the other commands
-        from ottla.cli.kafka_topics.command import main as kafka_topics
+    if words and words[0] in _KAFKA_SCRIPTS:
+        from importlib import import_module
 
-        return kafka_topics(words[1:])
+        code: int = import_module(f"ottla.cli.kafka_scripts.{_KAFKA_SCRIPTS[words[0]]}").main(words[1:])
+        return code
     if words in (["--version"], ["-V"]):
         from ottla._build import version_line
 

@@ -889,8 +889,8 @@ OTTLA_SETTINGS: Final = table(
                 "`--http`. If unset or empty, no port opens."),
     Setting("ottla.http.tls", BOOLEAN, False, None, MEDIUM, READ_ONLY,
             doc="Serve HTTPS on `ottla.http.address`, with the broker's key and certificate or those with the prefix "
-                "`listener.name.http.`; also set by `--http-tls`. Behind a TLS proxy, an explicit `false` turns off "
-                "the warning about passwords in clear text."),
+                "`listener.name.http.`; also set by `--http-tls`. If unset, it is on if a listener has `SASL_SSL` and "
+                "other hosts can reach the console. Set `false` behind a proxy that adds TLS."),
     Setting("ottla.jaas.file", STRING, None, None, LOW, READ_ONLY,
             doc="Static JAAS file with a `KafkaServer` section. Also read from `-Djava.security.auth.login.config` "
                 "in `KAFKA_OPTS`."),
@@ -949,8 +949,8 @@ OTTLA_SETTINGS: Final = table(
                 "`--registry-client-config`."),
     Setting("ottla.registry.tls", BOOLEAN, False, None, MEDIUM, READ_ONLY,
             doc="Serve HTTPS on `ottla.registry.address`, with the broker's key and certificate or those with the "
-                "prefix `listener.name.registry.`; also set by `--registry-tls`. Behind a TLS proxy, an explicit "
-                "`false` turns off the warning about passwords in clear text."),
+                "prefix `listener.name.registry.`; also set by `--registry-tls`. If unset, it is on if a listener "
+                "has `SASL_SSL` and other hosts can reach the registry. Set `false` behind a proxy that adds TLS."),
     Setting("ottla.scram.initial.users", PASSWORD, None, None, MEDIUM, READ_ONLY,
             doc="SCRAM users to create at startup if there are none, such as "
                 "`SCRAM-SHA-512=[name=admin,password=secret]`."),

@@ -7,15 +7,15 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
+from ottla.config.bitnami import is_for_bitnami
 from ottla.config.environment import either_spelling
 from ottla.config.listeners import parse_listeners
 from ottla.config.values import ConfigError
 from ottla.model import parse_uuid
 
-MOUNTED_PROPERTIES: Final = "/mnt/shared/config/server.properties"
+MOUNTED_PROPERTIES: Final = ("/opt/kafka/config/server.properties", "/mnt/shared/config/server.properties")
+"""Where users mount a properties file on which the variables build. The first is also below /opt/bitnami/kafka."""
 SECRETS: Final = "/etc/kafka/secrets"
-FORMAT_CLUSTER_ID: Final = "OTTLA_FORMAT_CLUSTER_ID"
-"""The variable in which the image's `kafka-storage format` passes on the id for a new log directory."""
 
 _DEFAULT_PORT: Final = "9092"
 _AT_ONCE: Final = "ottla.auto.create.topics.at.once"
@@ -87,7 +87,8 @@ def listener_properties(configured: Mapping[str, str], environment: Mapping[str,
         properties["advertised.listeners"] = _without_final_comma(configured["advertised.listeners"])
     if "listeners" not in configured:
         advertised = _without_final_comma(environment.get("KAFKA_ADVERTISED_LISTENERS", ""))
-        advertised = advertised or f"PLAINTEXT://localhost:{_DEFAULT_PORT}"
+        default_host = "" if is_for_bitnami(environment) else "localhost"  # an empty host is the container's name
+        advertised = advertised or f"PLAINTEXT://{default_host}:{_DEFAULT_PORT}"
         properties["listeners"] = re.sub(r"://[^,]*:", "://0.0.0.0:", advertised)
         properties.setdefault("advertised.listeners", advertised)
     return properties

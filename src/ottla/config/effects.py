@@ -13,6 +13,7 @@ from ottla.config.broker_settings import (
     broker_setting,
     is_security_setting,
 )
+from ottla.config.https import uses_https
 from ottla.config.java_classes import is_custom_class
 from ottla.config.listeners import JAFKA, Listener
 from ottla.config.redaction import STRAY_LINE, may_be_secret
@@ -108,7 +109,7 @@ def ignored_settings(properties: Mapping[str, str], listeners: Sequence[Listener
         return []
     from ottla.config.documentation import has_effect
 
-    views = [_ListenerView(properties, listener) for listener in (*listeners, *_https_ports(properties))]
+    views = [_ListenerView(properties, listener) for listener in (*listeners, *_https_ports(properties, listeners))]
     return [
         key
         for key, text in properties.items()
@@ -121,10 +122,10 @@ def ignored_settings(properties: Mapping[str, str], listeners: Sequence[Listener
     ]
 
 
-def _https_ports(properties: Mapping[str, str]) -> Iterator[Listener]:
+def _https_ports(properties: Mapping[str, str], listeners: Sequence[Listener]) -> Iterator[Listener]:
     """Yield the ports of the console and the registry that have TLS. They read a key store as a listener does."""
     for name in ("http", "registry"):
-        if properties.get(f"ottla.{name}.tls", "").strip().lower() == "true":
+        if uses_https(name, properties, listeners):
             yield Listener(name, "", 0, _HTTPS)
 
 

@@ -18,7 +18,12 @@ _MARKS: Final = {"_": ".", "__": "_", "___": "-"}
 _SECURITY_WORDS: Final = (
     r"SSL|TLS|SASL|SCRAM|JAAS|SECUR|AUTH|_ACL|USER|PASSWORD|SECRET|TOKEN|CERT|STORE|LISTENER|PRINCIPAL|ALLOW"
 )
-_SECRET_FILES: Final = r"KAFKA_SSL_((KEY|TRUST)STORE_(FILENAME|CREDENTIALS)|KEY_CREDENTIALS)"
+_CONTAINER_ONLY: Final = (
+    r"KAFKA_SSL_((KEY|TRUST)STORE_(FILENAME|CREDENTIALS)|KEY_CREDENTIALS)"
+    r"|KAFKA_(CLIENT_(USER|PASSWORD)S?|CERTIFICATE_PASSWORD|TLS_TYPE)(_FILE)?"
+    r"|KAFKA_(TLS_TRUSTSTORE_FILE|MOUNTED_CONF_DIR)"
+)
+"""Variables that `container.py` and `bitnami.py` read."""
 _KUBERNETES_LINK: Final = r"\w+_(SERVICE_(HOST|PORT(_\w+)?)|PORT_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)"
 """Kubernetes injects these for every service of the namespace, and `NAME_PORT=tcp://...`."""
 _NOT_SETTINGS: Final = (
@@ -28,16 +33,10 @@ _NOT_SETTINGS: Final = (
 _EVIDENT_SIMILARITY: Final = 0.8
 _NO_SETTING: Final = "names no setting and has no effect"
 _ADVERTISE: Final = "set KAFKA_ADVERTISED_LISTENERS"
-_CREATE_USERS: Final = "create users with ottla.scram.initial.users or sasl.jaas.config"
 _REMEDIES: Final = {
     "ADVERTISED_HOST_NAME": _ADVERTISE,
     "ADVERTISED_PORT": _ADVERTISE,
-    "CLIENT_USER": _CREATE_USERS,
-    "CLIENT_USERS": _CREATE_USERS,
-    "CLIENT_PASSWORDS": _CREATE_USERS,
-    "CERTIFICATE_PASSWORD": "set ssl.keystore.password or ssl.key.password",
     "KRAFT_CLUSTER_ID": "set CLUSTER_ID",
-    "TLS_TRUSTSTORE_FILE": "set ssl.truststore.location",
 }
 """For variables on which Kafka's images act, by their name without a prefix."""
 
@@ -70,6 +69,15 @@ def bitnami_properties(environment: Mapping[str, str]) -> dict[str, str]:
     return {name: text for variable, text in ordered if text and (name := _bitnami_name(variable))}
 
 
+def setting_of(variable: str) -> str | None:
+    """Return the setting that a variable gives, in either spelling."""
+    return _apache_name(variable) or _bitnami_name(variable)
+
+
+def forbids_plaintext(environment: Mapping[str, str]) -> bool:
+    return environment.get("ALLOW_PLAINTEXT_LISTENER", "").strip().lower() in ("no", "false", "0")
+
+
 def environment_topics(environment: Mapping[str, str]) -> str:
     """Return wurstmeister's `KAFKA_CREATE_TOPICS` in the syntax of `ottla.topics`.
 
@@ -90,7 +98,7 @@ def environment_warnings(environment: Mapping[str, str], *, is_container: bool) 
 
     In a container, a variable gets a warning only if there is something to do. `needless_variables` has the others.
     """
-    if environment.get("ALLOW_PLAINTEXT_LISTENER", "").lower() in ("no", "false"):
+    if not is_container and forbids_plaintext(environment):
         yield "ALLOW_PLAINTEXT_LISTENER has no effect; the setting listeners decides"
     for variable, text in environment.items():
         if variable != "KAFKA_OPTS" and JAAS_OPTION in text:
@@ -156,8 +164,9 @@ def _meant_variables(variable: str, *, is_container: bool) -> Iterator[str]:
 
 
 def _is_unread(variable: str) -> bool:
-    is_setting = _apache_name(variable) or _bitnami_name(variable)
-    return not (is_setting or re.fullmatch(_NOT_SETTINGS, variable) or re.fullmatch(_SECRET_FILES, variable))
+    return not (
+        setting_of(variable) or re.fullmatch(_NOT_SETTINGS, variable) or re.fullmatch(_CONTAINER_ONLY, variable)
+    )
 
 
 def _advice(variable: str) -> str | None:
@@ -180,7 +189,7 @@ def _advice_in_container(variable: str, environment: Mapping[str, str]) -> str |
 
 def _unused_outside_container(variable: str) -> Iterator[str]:
     """Applications have such variables too, for example KAFKA_BROKER, so only those for a broker are named."""
-    if re.fullmatch(_SECRET_FILES, variable):
+    if re.fullmatch(_CONTAINER_ONLY, variable):
         yield f"{variable} has no effect without --container"
     elif _is_unread(variable) and _without_prefix(variable) != "ZOOKEEPER_CONNECT":  # it has a warning of its own
         is_for_broker = variable.startswith(BITNAMI_PREFIX) or re.search(_SECURITY_WORDS, variable)

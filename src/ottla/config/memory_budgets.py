@@ -10,6 +10,7 @@ from typing import Final
 
 from ottla.config.setting import Setting
 from ottla.config.values import Value
+from ottla.system.mounts import read_mounts
 
 FULL_BUDGETS_BYTES: Final = 1 << 30
 """The smallest limit with the full defaults. Their worst cases together then take two thirds of it."""
@@ -49,16 +50,13 @@ def read_memory_limit(process_directory: str) -> int | None:
 
 def _limit_files(process_directory: str) -> Iterator[str]:
     groups = {}
-    for line in _read(f"{process_directory}/cgroup").splitlines():
+    for line in _read(f"{process_directory}/cgroup").removesuffix("\n").split("\n"):
         _, controllers, group = line.split(":", 2)
         groups.update(dict.fromkeys(controllers.split(","), group))
-    for line in _read(f"{process_directory}/mountinfo").splitlines():
-        fields = line.split(" ")
-        root, mount_point = fields[3:5]
-        kind, _, options = fields[-3:]
+    for root, mount_point, kind, options in read_mounts(f"{process_directory}/mountinfo"):
         if kind == "cgroup2" and "" in groups:
             group, name = groups[""], "memory.max"
-        elif kind == "cgroup" and "memory" in options.split(",") and "memory" in groups:
+        elif kind == "cgroup" and "memory" in options and "memory" in groups:
             group, name = groups["memory"], "memory.limit_in_bytes"
         else:
             continue

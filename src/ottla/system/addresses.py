@@ -37,3 +37,8 @@ def is_ip_address(host: str) -> bool:
     except ValueError:
         return False
     return True
+
+
+def is_loopback_address(address: str) -> bool:
+    """`is_loopback_host` for HOST:PORT."""
+    return is_loopback_host(address.rpartition(":")[0].strip("[]"))

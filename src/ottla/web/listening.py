@@ -52,7 +52,8 @@ def listen(flag: str, address: str) -> socket.socket:
         if host.lower() == "localhost":
             return _add_twin(socket.create_server((IPV4_LOOPBACK, port)))
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        return socket.create_server((host, port), family=family)
+        is_dual_stack = host == "::" and socket.has_dualstack_ipv6()  # as a broker's listener is
+        return socket.create_server((host, port), family=family, dualstack_ipv6=is_dual_stack)
     except OSError as error:
         is_taken = error.errno == errno.EADDRINUSE
         reason = f"the port is in use; {flag} HOST:PORT selects another" if is_taken else error.strerror
@@ -73,15 +74,6 @@ def _add_twin(ipv4: socket.socket) -> socket.socket:
 def is_loopback(listener: socket.socket) -> bool:
     """Return whether only this machine can connect."""
     return ip_address(listener.getsockname()[0]).is_loopback
-
-
-def is_loopback_address(address: str) -> bool:
-    """Return whether HOST:PORT is certainly on loopback, without binding it or looking up a name."""
-    host = address.rpartition(":")[0].strip("[]")
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host.lower() == "localhost"
 
 
 def clear_text_warning(service: str, address: str, remedy: str) -> str:

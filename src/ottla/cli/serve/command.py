@@ -16,7 +16,7 @@ import logging
 import os
 import sys
 from collections.abc import Sequence
-from contextlib import AsyncExitStack
+from contextlib import AbstractContextManager, AsyncExitStack, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn, TextIO, cast
 
@@ -26,6 +26,7 @@ from ottla.cli.common.log_format import JsonLogLines, StandardErrorLog, with_pri
 from ottla.cli.common.queued_output import QueuedOutput
 from ottla.cli.common.signals import StopSignals
 from ottla.cli.serve.config import adopt_web_settings, parse_read_only, read_config
+from ottla.cli.serve.format_request import remove_format_request
 from ottla.cli.serve.supervisor import Systemd, open_health_socket
 from ottla.cli.serve.volumes import remove_image_directories
 from ottla.cli.serve.watchdog import LoopWatchdog, WatchedExecutor
@@ -34,6 +35,8 @@ from ottla.config.container import testcontainers_line
 from ottla.config.memory_budgets import SCALED_SETTINGS, memory_limit
 from ottla.config.redaction import hide_private_keys
 from ottla.health.installation import Installation
+from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER, META_PROPERTIES
+from ottla.system.file_modes import closed_to_others, is_open_to_others
 from ottla.system.system import new_event_loop, raise_descriptor_limit, retain_freed_memory
 
 if TYPE_CHECKING:
@@ -91,8 +94,14 @@ def main(arguments: Sequence[str]) -> int:
         _log.warning(warning)
     if options.container is not None and options.read_only is None:
         remove_image_directories(config.log_dirs)
-    with asyncio.Runner(loop_factory=new_event_loop) as runner:
+    with _file_modes(config), asyncio.Runner(loop_factory=new_event_loop) as runner:
         return runner.run(_serve(config, options, errors))
+
+
+def _file_modes(config: BrokerConfig) -> AbstractContextManager[None]:
+    """Close new data to other users. Data whose first file is open to them stays open, as a job may be reading it."""
+    first_files = [f"{path}/{name}" for path in config.log_dirs for name in (META_PROPERTIES, CLUSTER_CACHE_MARKER)]
+    return nullcontext() if any(map(is_open_to_others, first_files)) else closed_to_others()
 
 
 def _check(config: BrokerConfig, options: argparse.Namespace) -> int:
@@ -225,6 +234,8 @@ async def _serve_until(stopped: asyncio.Event, server: Server, options: argparse
         async with AsyncExitStack() as stack:
             ports = await _open_ports(stack, server, options)
             await server.start()
+            if options.container is not None and options.read_only is None:
+                remove_format_request(server.config.log_dirs[0])
             asyncio.get_running_loop().set_default_executor(WatchedExecutor(server.waits))  # not for a long recovery
             installation.watch(server.broker.health)
             for port in ports:

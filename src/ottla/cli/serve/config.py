@@ -8,14 +8,10 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
-from ottla.cli.serve.volumes import (
-    choose_log_dir,
-    find_volumes,
-    is_formatted,
-    is_formatted_by_ottla,
-    unused_volume_warnings,
-)
-from ottla.config import container
+from ottla.cli.serve.format_request import requested_properties
+from ottla.cli.serve.volumes import Volumes, first_log_dir, is_formatted, is_formatted_by_ottla
+from ottla.config import bitnami, container
+from ottla.config.asked_protection import check_asked_protection
 from ottla.config.broker_config import BrokerConfig, parse_overrides
 from ottla.config.declared_topics import DECLARED_TOPICS, valid_declarations, with_declared_topics
 from ottla.config.environment import (
@@ -27,6 +23,7 @@ from ottla.config.environment import (
     environment_warnings,
     needless_variables,
 )
+from ottla.config.https import serves_other_hosts, uses_https
 from ottla.config.jafka_properties import from_jafka, is_jafka
 from ottla.config.listen_flag import listen_properties
 from ottla.config.near_misses import check_near_misses
@@ -83,8 +80,6 @@ def read_config(options: argparse.Namespace) -> BrokerConfig:
     else:
         config = _configure_in_container(properties, options, warnings.append)
     check_near_misses(config.raw, os.environ, is_container=options.container is not None)
-    if bitnami_properties(os.environ):
-        warnings += _missing_client_auth(config)
     if options.read_only is None and not config.is_clustered:
         _check_single_node(config, warnings.append)
     config.warnings[:0] = [*warnings, *syntax_warnings(properties)]
@@ -104,22 +99,28 @@ def _configure_on_host(properties: Mapping[str, str], options: argparse.Namespac
 def _configure_in_container(configured: Mapping[str, str], options: argparse.Namespace, warn: Warn) -> BrokerConfig:
     """Add the defaults of Kafka's images, and report the volumes and variables that stay unused."""
     is_clustered = bool(configured.get("ottla.cluster.database", "").strip())
-    volumes = [] if is_clustered else find_volumes()  # a cluster broker has only a cache, which needs no volume
+    volumes = Volumes()
     address = container.address_properties(configured, os.environ)
     properties = {**configured, **address}
     properties |= container.listener_properties(properties, os.environ)
     properties |= container.zookeeper_defaults(properties, os.environ)
     if not {"log.dirs", "log.dir"} & properties.keys():
-        properties["log.dirs"] = choose_log_dir(options.container, volumes)
-    # Testcontainers for Go formats with a new id at each start, so a stored id must take precedence.
-    is_new = not is_clustered and not is_formatted(properties.get("log.dirs") or properties.get("log.dir", ""))
-    if is_new and (cluster_id := os.environ.get(container.FORMAT_CLUSTER_ID)):
-        properties.setdefault("ottla.cluster.id", cluster_id)
+        # A cluster's broker has only a cache, which needs no volume.
+        properties["log.dirs"] = options.container if is_clustered else volumes.choose_log_dir(options.container)
+    properties |= requested_properties(properties, None if is_clustered else first_log_dir(properties))
+    # An operator who has lost a password overrides the listeners, and leaves the container's variables as they are.
+    has_own_listeners = "listeners" in parse_overrides(options.override)
+    if bitnami.is_for_bitnami(os.environ):
+        listeners = BrokerConfig.from_properties(properties).listeners
+        if not has_own_listeners or any(listener.is_secured for listener in listeners):
+            properties = bitnami.protection_properties(properties, listeners, os.environ)
     config = _with_state_directory(properties, options, warn)
+    if not has_own_listeners:
+        check_asked_protection(config, os.environ)
 
     if _holds_unused_data(options.container, config):
         warn(f"the data in {options.container} is not served: log.dirs is {','.join(config.log_dirs)}")
-    for warning in unused_volume_warnings(volumes, config.log_dirs):
+    for warning in () if is_clustered else volumes.unused_warnings(config.log_dirs):
         warn(warning)
     _report_variables(config, warn, has_used_address=bool(address))
     return config
@@ -155,17 +156,15 @@ def adopt_web_settings(options: argparse.Namespace, config: BrokerConfig) -> Non
     http, registry = config.text("ottla.http.address"), config.text("ottla.registry.address")
     options.http = _choose_address("ottla.http.address", http, options.http)
     options.registry = _choose_address("ottla.registry.address", registry, options.registry)
-    options.http_tls = config.boolean("ottla.http.tls")
+    options.http_tls = uses_https("http", config.raw, config.listeners)
     options.console = config.text("ottla.console.mode")
     options.console_allow_anonymous = config.boolean("ottla.console.allow.anonymous")
     options.console_allow_host = [*config.items("ottla.console.allow.hosts"), *options.console_allow_host]
-    options.registry_tls = config.boolean("ottla.registry.tls")
+    options.registry_tls = uses_https("registry", config.raw, config.listeners)
     options.registry_allow_anonymous = config.boolean("ottla.registry.allow.anonymous")
     options.registry_allow_host = [*config.items("ottla.registry.allow.hosts"), *options.registry_allow_host]
     options.registry_client_config = config.text("ottla.registry.client.config") or None
-    if options.console != "off":
-        config.warnings += _clear_text_warnings(config, "console", options.http, "ottla.http.tls")
-    config.warnings += _clear_text_warnings(config, "registry", options.registry, "ottla.registry.tls")
+    config.warnings += _clear_text_warnings(config)
 
 
 def parse_read_only(directories: str) -> str:
@@ -184,15 +183,17 @@ def _choose_address(setting: str, address: str | None, flag_value: str | None) -
     return address
 
 
-def _clear_text_warnings(config: BrokerConfig, service: str, address: str | None, tls_setting: str) -> Iterator[str]:
-    """Warn if other hosts log in to a service without TLS, unless the operator has turned TLS off on purpose."""
-    has_logins = any(listener.uses_sasl for listener in config.listeners)
-    if address is None or not has_logins or config.explicit(tls_setting) is not None:
+def _clear_text_warnings(config: BrokerConfig) -> Iterator[str]:
+    """Warn if other hosts log in without TLS, unless the operator has turned TLS off on purpose."""
+    if not any(listener.uses_sasl for listener in config.listeners):
         return
-    from ottla.web.listening import clear_text_warning, is_loopback_address
+    for port, service in (("http", "console"), ("registry", "registry")):
+        is_undecided = config.explicit(f"ottla.{port}.tls") is None
+        if is_undecided and serves_other_hosts(port, config.raw) and not uses_https(port, config.raw, config.listeners):
+            from ottla.web.listening import clear_text_warning
 
-    if not is_loopback_address(address):
-        yield clear_text_warning(service, address, f"set {tls_setting}=true, or to false if a proxy adds TLS")
+            remedy = f"set ottla.{port}.tls=true, or to false if a proxy adds TLS"
+            yield clear_text_warning(service, config.raw[f"ottla.{port}.address"], remedy)
 
 
 def _ignore(warning: str) -> None:
@@ -238,14 +239,27 @@ def _with_topics(properties: Mapping[str, str], flags: Iterable[str], warn: Warn
 
 
 def _sources(options: argparse.Namespace, warn: Warn) -> list[SettingsSource]:
-    """Return the sources from the lowest precedence to the highest."""
-    is_mounted = options.container is not None and os.path.lexists(container.MOUNTED_PROPERTIES)
-    mounted = [_file_source(container.MOUNTED_PROPERTIES, warn)] if is_mounted else []
-    sources = [*mounted, *_main_sources(options, warn), SettingsSource("-o", parse_overrides(options.override))]
-    if bitnami := bitnami_properties(os.environ):
-        _keep_existing_data(bitnami, merge_sources(sources)[0], options.container, warn)
-        sources.insert(len(mounted), SettingsSource("KAFKA_CFG_*", bitnami))
-    if options.listen is not None:
+    """Return the sources of settings. This order decides which one wins: each overrides those before it.
+
+    Bitnami's mounted file overrides the variables, because that image ignores them if it finds the file.
+    """
+    is_container = options.container is not None
+    bitnami_variables = bitnami_properties(os.environ)
+    sources = [
+        *_mounted_files(container.MOUNTED_PROPERTIES if is_container else (), warn),
+        SettingsSource("KAFKA_CFG_*", bitnami_variables),
+        SettingsSource("CLUSTER_ID", container.cluster_id_properties(os.environ, is_container=is_container)),
+        SettingsSource("the environment", apache_properties(os.environ)),
+        SettingsSource(container.SECRETS, container.secret_properties(os.environ) if is_container else {}),
+        *_mounted_files([bitnami.mounted_properties(os.environ)] if is_container else (), warn),
+        *([] if options.properties is None else [_file_source(options.properties, warn)]),
+        *_flag_sources(options),
+        SettingsSource("-o", parse_overrides(options.override)),
+    ]
+    if bitnami_variables:
+        others, _ = merge_sources(source for source in sources if source.properties is not bitnami_variables)
+        _keep_existing_data(bitnami_variables, others, options.container, warn)
+    if options.listen is not None:  # one of the flags, but it depends on all other settings
         changes = listen_properties(options.listen, merge_sources(sources)[0])
         if "listeners" in sources[-1].properties:  # -o wins, and its listeners need their other settings
             changes = {"listeners": changes["listeners"]}
@@ -253,14 +267,11 @@ def _sources(options: argparse.Namespace, warn: Warn) -> list[SettingsSource]:
     return sources
 
 
-def _main_sources(options: argparse.Namespace, warn: Warn) -> Iterator[SettingsSource]:
-    is_container = options.container is not None
-    yield SettingsSource("CLUSTER_ID", container.cluster_id_properties(os.environ, is_container=is_container))
-    yield SettingsSource("the environment", apache_properties(os.environ))
-    if is_container:
-        yield SettingsSource(container.SECRETS, container.secret_properties(os.environ))
-    if options.properties is not None:
-        yield _file_source(options.properties, warn)
+def _mounted_files(paths: Iterable[str], warn: Warn) -> list[SettingsSource]:
+    return [_file_source(path, warn) for path in paths if os.path.lexists(path)]
+
+
+def _flag_sources(options: argparse.Namespace) -> Iterator[SettingsSource]:
     for flag, setting in _FLAG_SETTINGS.items():
         value = getattr(options, flag.removeprefix("--").replace("-", "_"))
         if value not in (None, False):
@@ -271,27 +282,20 @@ def _file_source(path: str, warn: Warn) -> SettingsSource:
     return SettingsSource(path, read_properties(path, warn))
 
 
-def _keep_existing_data(bitnami: dict[str, str], others: Mapping[str, str], volume: str | None, warn: Warn) -> None:
+def _keep_existing_data(variables: dict[str, str], others: Mapping[str, str], volume: str | None, warn: Warn) -> None:
     """Remove the Bitnami settings that would cut off data from a release that did not read them."""
     directory = (
         others.get("log.dirs") or others.get("log.dir") or volume or BrokerConfig.from_properties({}).log_dirs[0]
     )
-    moves = [name for name in ("log.dirs", "log.dir") if name in bitnami and "log.dirs" not in others]
-    if not is_formatted(directory) or any(is_formatted(bitnami[name]) for name in moves):
+    moves = [name for name in ("log.dirs", "log.dir") if name in variables and "log.dirs" not in others]
+    if not is_formatted(directory) or any(is_formatted(variables[name]) for name in moves):
         return
     node_id = stored_node_id(directory)
     if node_id != others.get("node.id", others.get("broker.id", "1")).strip():
         return
-    for name in moves + [name for name in ("node.id", "broker.id") if bitnami.get(name, node_id).strip() != node_id]:
-        del bitnami[name]
+    for name in moves + [name for name in ("node.id", "broker.id") if variables.get(name, node_id).strip() != node_id]:
+        del variables[name]
         warn(f"KAFKA_CFG_{name.upper().replace('.', '_')} is ignored: {directory} holds the data of node {node_id}")
-
-
-def _missing_client_auth(config: BrokerConfig) -> Iterator[str]:
-    """A compose file for Bitnami's image may rely on its default, which is to demand client certificates."""
-    for listener in config.listeners:
-        if listener.security_protocol == "SSL" and "ssl.client.auth" not in config.for_listener(listener.name).raw:
-            yield f"listener {listener.name} accepts clients without a certificate; set KAFKA_TLS_CLIENT_AUTH"
 
 
 def _check_single_node(config: BrokerConfig, warn: Warn) -> None:

@@ -8,6 +8,7 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, NamedTuple, Self
 
 from ottla.config.broker_config import BrokerConfig
+from ottla.config.https import find_tls_login, names_key_store
 from ottla.health.health import Health
 from ottla.server import Server, StartError
 from ottla.web.link import Calls
@@ -26,10 +27,12 @@ class PortTls(NamedTuple):
 
 
 def load_port_tls(config: BrokerConfig, port: str) -> PortTls:
-    """Load the key store of the port `http` or `registry`. Raises `ConfigError`."""
+    """Load the key store of the port `http` or `registry`, or else that of the TLS logins. Raises `ConfigError`."""
     from ottla.web.tls import server_tls, tls_properties
 
     key_store = tls_properties(config.for_listener(port).raw)
+    if not names_key_store(key_store) and (login := find_tls_login(config.listeners)):
+        key_store = tls_properties(config.for_listener(login.name).raw)
     return PortTls(key_store, server_tls(f"ottla.{port}.tls or --{port}-tls", key_store))
 
 

@@ -32,6 +32,7 @@ from ottla.model import TopicPartition
 from ottla.storage.byte_progress import StartProgress
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.remote import SealedSegment, cache_context, finish_exported_log, segment_stem
+from ottla.system.file_modes import closed_to_others
 
 
 async def export_cluster(
@@ -52,7 +53,7 @@ async def export_cluster(
     if not catalog.metadata_end:
         raise ClusterError("no broker has joined the cluster yet, so there is nothing to export")
     raise_first(catalog, list(check_rows(catalog)))
-    with exporting_to(path, f"{services.store_id} {version}\n"):
+    with closed_to_others(), exporting_to(path, f"{services.store_id} {version}\n"):
         download = _ExportDownload(services, catalog, path, start_progress)
         await download.run(session)
         async with session.use() as connection:

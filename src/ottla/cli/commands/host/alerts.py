@@ -17,6 +17,8 @@ from typing import Final
 from ottla.cli.commands.host.machine import SETTINGS, HostFile, Machine
 from ottla.cli.commands.host.mail import Mail, find_own_name
 from ottla.cli.common.output import Refused, say, warn
+from ottla.config.broker_config import BrokerConfig
+from ottla.config.https import uses_https
 from ottla.config.properties import read_properties
 from ottla.system.addresses import format_address
 from ottla.web.listening import parse_address, reachable_host
@@ -26,6 +28,8 @@ SERVICES: Final = ("prometheus", "prometheus-alertmanager")
 SHIPPED_RULES: Final = "/opt/ottla/share/ottla/alerts.yml"
 RULES: Final = "/etc/prometheus/ottla-alerts.yml"
 _PROMETHEUS: Final = "127.0.0.1:9090"
+_LISTENERS: Final = ("listeners", "listener.security.protocol.map", "controller.listener.names")
+"""The other settings may need secrets from the broker's environment."""
 _ALERTMANAGER: Final = "127.0.0.1:9093"
 _PROMETHEUS_FILE: Final = "/etc/prometheus/prometheus.yml"
 _ALERTMANAGER_FILE: Final = "/etc/prometheus/alertmanager.yml"
@@ -138,7 +142,10 @@ scrape_configs:
     static_configs:
       - targets: [{_quote(format_address(reachable_host(host), port))}]
 """
-    if settings.get("ottla.http.tls", "").strip().lower() == "true":
+    listeners = BrokerConfig.from_properties(
+        {name: settings[name] for name in _LISTENERS if name in settings}
+    ).listeners
+    if uses_https("http", settings, listeners):
         text += "    scheme: https\n    tls_config: {insecure_skip_verify: true} # the connection stays on this host\n"
     return text
 

@@ -54,7 +54,7 @@ super.users=User:admin
 # Applies only to a broker without users. If you change the password of admin, change it here too.
 ottla.scram.initial.users=SCRAM-SHA-512=[name=admin,password="{password}"]
 
-# Metrics and the console. Before you open this port to other hosts, set ottla.http.tls=true.
+# Metrics and the console. If you open this port to other hosts, it serves HTTPS.
 ottla.http.address=127.0.0.1:9080
 ottla.console.allow.hosts={host}
 

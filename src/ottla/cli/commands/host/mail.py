@@ -10,7 +10,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from ottla.cli.common.output import Refused, Unreachable
-from ottla.web.listening import is_loopback_address, parse_address
+from ottla.system.addresses import is_loopback_address
+from ottla.web.listening import parse_address
 
 _TLS_PORT: Final = 465
 """On this port, Alertmanager uses TLS from the start."""

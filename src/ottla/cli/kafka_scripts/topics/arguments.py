@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from ottla.cli.common.output import Refused
+from ottla.cli.kafka_scripts.options import InvalidCommandLine, Options
 
 USAGE: Final = """\
 Usage: kafka-topics --bootstrap-server HOST:PORT [--command-config FILE] ACTION
@@ -51,32 +52,11 @@ _WITH_VALUE: Final = frozenset(
 _OPTIONS: Final = _WITH_VALUE | {*ACTIONS, *_ACTIONS_OF, "help", "version"}
 
 
-class InvalidCommandLine(Exception):
-    """Reported on stderr with the usage, unlike a failure of the action."""
-
-
-class Arguments:
-    """The options of one command line. As in Kafka, a value is checked only when the action reads it."""
+class Arguments(Options):
+    """The options of `kafka-topics`. The methods that return a value raise `Refused` for an invalid one."""
 
     def __init__(self, words: Sequence[str]) -> None:
-        """Raises `InvalidCommandLine`. Words that are not options are ignored."""
-        self._values: dict[str, list[str]] = {}
-        remaining = iter(words)
-        for word in remaining:
-            if word == "--":
-                break
-            if word == "-" or not word.startswith("-"):
-                continue
-            name, equals, value = word.removeprefix("-").removeprefix("-").partition("=")
-            if name not in _OPTIONS:
-                raise InvalidCommandLine(f"{name if word[1] == '-' else word[1]} is not a recognized option")
-            given = value if equals or name not in _WITH_VALUE else next(remaining, None)
-            if given is None:
-                raise InvalidCommandLine(f"Option {name} requires an argument")
-            self._values.setdefault(name, []).append(given)
-
-    def __contains__(self, name: str) -> bool:
-        return name in self._values
+        super().__init__(words, _WITH_VALUE, _OPTIONS)
 
     def check(self) -> str:
         """Return the action. Raises `InvalidCommandLine` unless the options fit it."""
@@ -110,19 +90,12 @@ class Arguments:
         if action == "alter" and "partitions" not in self:
             raise InvalidCommandLine('Missing required argument "[partitions]"')
 
-    def text(self, name: str) -> str | None:
-        """Return an option's only value, or None without the option. Raises `Refused`, as do the methods below."""
-        values = self._values.get(name, [])
-        if len(values) > 1:
-            raise Refused(f"Found multiple arguments for option {name}, but you asked for only one")
-        return values[0] if values else None
-
     def integer(self, name: str) -> int | None:
         text = self.text(name)
         return None if text is None else _parse_integer(text, f"Cannot parse argument '{text}' of option {name}")
 
     def configs(self) -> list[tuple[str, str]]:
-        pairs = [[part.strip() for part in text.split("=")] for text in self._values.get("config", ())]
+        pairs = [[part.strip() for part in text.split("=")] for text in self.texts("config")]
         if not all(len(pair) == 2 and pair[1] for pair in pairs):
             raise Refused(
                 'requirement failed: Invalid topic config: all configs to be added must be in the format "key=val".'

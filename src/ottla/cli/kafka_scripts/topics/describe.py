@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from ottla.cli.common.escaping import escape
-from ottla.cli.kafka_topics.arguments import PARTITION_FILTERS, Arguments
+from ottla.cli.kafka_scripts.topics.arguments import PARTITION_FILTERS, Arguments
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource
 from ottla.client.admin.replicas import Reassignment

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
-import os
 import re
 from collections.abc import Sequence
-from typing import Final
 
 from ottla._build import version_line
-from ottla.cli.common.client_config import warn_ignored
-from ottla.cli.common.options import CLIENT_ID, MAX_REPLICAS
+from ottla.cli.common.options import MAX_REPLICAS
 from ottla.cli.common.output import (
     DONE,
     FAILED,
@@ -22,18 +18,15 @@ from ottla.cli.common.output import (
     say,
     warn,
 )
-from ottla.cli.kafka_topics.arguments import USAGE, Arguments, InvalidCommandLine
-from ottla.cli.kafka_topics.describe import print_topics
+from ottla.cli.kafka_scripts.connection import connect, new_admin
+from ottla.cli.kafka_scripts.options import InvalidCommandLine
+from ottla.cli.kafka_scripts.topics.arguments import USAGE, Arguments
+from ottla.cli.kafka_scripts.topics.describe import print_topics
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin, NewTopic
 from ottla.client.admin.controller import ask_controller
 from ottla.client.admin.rules import check_group_names
-from ottla.client.config.profiles import read_profile
-from ottla.client.config.properties import ClientProperties
-from ottla.client.errors import ClusterUnreachable, ConnectionLost, raise_error
-from ottla.client.network.cluster_settings import ClusterSettings
-from ottla.client.network.connection_settings import ConnectionSettings
+from ottla.client.errors import raise_error
 from ottla.client.network.metadata import TopicInfo
-from ottla.config.properties import read_properties
 from ottla.config.topic_settings import validate_topic_configs
 from ottla.errors import KafkaError, TopicAlreadyExists
 from ottla.inputs.doubts import Doubts
@@ -45,11 +38,6 @@ from ottla.protocol.messages.create_partitions import (
     CreatePartitionsResponse,
     CreatePartitionsTopic,
 )
-from ottla.system.timeouts import timeout_at
-
-API_TIMEOUT_MS: Final = 60_000
-"""Kafka's default. Init services rely on it to wait for a broker that is still starting."""
-RETRY_SECONDS: Final = 0.2
 
 
 def main(words: Sequence[str]) -> int:
@@ -62,7 +50,7 @@ def main(words: Sequence[str]) -> int:
             print_line(version_line())
             return DONE
         action = arguments.check()
-        admin = _new_admin(arguments)
+        admin = new_admin(arguments)
     except InvalidCommandLine as error:
         for line in (str(error), *USAGE.splitlines()):
             say(line)
@@ -73,19 +61,6 @@ def main(words: Sequence[str]) -> int:
     if "delete-config" in arguments:
         warn("--delete-config has no effect, as in Kafka 4; use: ottla configs unset")
     run(_execute(admin, action, arguments))
-
-
-def _new_admin(arguments: Arguments) -> Admin:
-    file, bootstrap = arguments.text("command-config"), arguments.text("bootstrap-server") or ""
-    profile = os.environ.get("OTTLA_PROFILE")
-    properties = ClientProperties(
-        read_profile(profile) if profile else {},
-        {} if file is None else read_properties(file, warn),
-        {"bootstrap.servers": bootstrap},  # SSL:// selects the protocol, as in the other commands
-    )
-    warn_ignored(properties)
-    defaults = ClusterSettings(connection=ConnectionSettings(client_id=CLIENT_ID), api_timeout_ms=API_TIMEOUT_MS)
-    return Admin(bootstrap, cluster=properties.cluster_settings(defaults))
 
 
 async def _execute(admin: Admin, action: str, arguments: Arguments) -> int:
@@ -103,21 +78,6 @@ async def _execute(admin: Admin, action: str, arguments: Arguments) -> int:
     return DONE
 
 
-async def _connect(admin: Admin) -> None:
-    """Retry until the API timeout. An attempt has its own retries, so later ones are cut off there."""
-    deadline = admin.cluster.deadline()
-    failure: KafkaError | None = None
-    while True:
-        try:
-            async with timeout_at(None if failure is None else deadline):
-                await asyncio.sleep(0 if failure is None else RETRY_SECONDS)
-                return await admin.start()
-        except (ClusterUnreachable, ConnectionLost) as error:
-            failure = error
-        except TimeoutError as error:
-            raise failure or error from None
-
-
 async def _create(admin: Admin, arguments: Arguments) -> None:
     name = arguments.text("topic") or ""
     partitions, factor = arguments.integer("partitions"), arguments.integer("replication-factor")
@@ -132,7 +92,7 @@ async def _create(admin: Admin, arguments: Arguments) -> None:
         raise Refused(f"The replication factor must be between 1 and {MAX_REPLICAS} inclusive")
     if partitions is not None and partitions < 1:
         raise Refused("The partitions must be greater than 0")
-    await _connect(admin)
+    await connect(admin)
     await check_group_names(admin, name, configs)
     topic = NewTopic(name, partitions or BROKER_DEFAULT, factor or BROKER_DEFAULT, configs, dict(enumerate(assignment)))
     try:
@@ -210,5 +170,5 @@ async def _matching(admin: Admin, arguments: Arguments) -> list[TopicInfo]:
 
 
 async def _all_topics(admin: Admin, arguments: Arguments) -> list[TopicInfo]:
-    await _connect(admin)
+    await connect(admin)
     return await admin.list_topics(include_internal="exclude-internal" not in arguments)

@@ -1,0 +1,103 @@
+"""`kafka-storage random-uuid` and `kafka-storage format`, as start scripts and init services call them.
+
+`format` only leaves a request for the broker, which `cli/serve/format_request.py` describes.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import Final, NoReturn
+
+from ottla.cli.common.output import DONE, Refused, print_line, run_blocking, warn
+from ottla.cli.kafka_scripts.options import InvalidCommandLine, Options, UnknownOption, Unsupported
+from ottla.cli.serve.format_request import FILE_NAME, FormatRequest, read_format_request, write_format_request
+from ottla.cli.serve.volumes import Volumes, first_log_dir, is_formatted
+from ottla.config.environment import environment_properties
+from ottla.config.initial_users import EXPECTED_ENTRIES, has_only_entries
+from ottla.config.properties import read_properties
+from ottla.model import format_uuid
+from ottla.storage.tools.ownership import give_to_owner
+from ottla.system.random_ids import random_uuid
+
+_WITH_VALUE: Final = ("cluster-id", "add-scram", "config", "initial-controllers")
+_FLAGS: Final = ("ignore-formatted", "standalone", "no-initial-controllers")  # a single broker is its own controller
+_LONG_NAMES: Final = dict(zip("tScIgsN", (*_WITH_VALUE, *_FLAGS), strict=True))
+_FORMATTED: Final = "the data directory is already formatted; add --ignore-formatted to accept that"
+
+
+def main(words: Sequence[str]) -> NoReturn:
+    """The image's script passes the container's directory in memory and the broker's own directory, then its words."""
+    run_blocking(partial(_run, *words))
+
+
+def _run(memory: str, own: str, command: str = "", *words: str) -> int:
+    if command == "random-uuid":
+        print_line(_new_cluster_id())
+    elif command == "format":
+        _format(_parse_format(words), memory, own)
+    else:
+        raise Unsupported(command or "a call without a command", "storage")
+    return DONE
+
+
+def _new_cluster_id() -> str:
+    while (text := format_uuid(random_uuid())).startswith("-"):  # it would be read as an option
+        pass
+    return text
+
+
+def _parse_format(words: Sequence[str]) -> Options:
+    try:
+        options = Options(words, _WITH_VALUE, _FLAGS, _LONG_NAMES)
+    except UnknownOption as error:
+        raise Unsupported(f"format --{error.name}", "serve, which formats with the newest features") from None
+    if "," in (options.text("initial-controllers") or ""):
+        raise Unsupported("more than one controller", "serve in cluster mode")
+    if not options.text("cluster-id"):
+        raise InvalidCommandLine("format needs --cluster-id")
+    if not all(map(has_only_entries, options.texts("add-scram"))):
+        raise InvalidCommandLine(f"--add-scram: {EXPECTED_ENTRIES}")
+    return options
+
+
+def _format(options: Options, memory: str, own: str) -> None:
+    volumes = Volumes()
+    shared = next(filter(volumes.outlasts_container, _log_dirs(options, volumes, own)), None)
+    if shared is None and os.getpid() == 1:  # no broker can follow in this container
+        raise InvalidCommandLine(
+            "format needs the broker's data volume, or must run in the broker's container; "
+            "or set CLUSTER_ID and KAFKA_OTTLA_SCRAM_INITIAL_USERS there"
+        )
+    own_request = os.path.join(memory, "ottla.format")
+    has_started = os.path.exists(os.path.join(memory, "ottla.started"))
+    has_data = has_started or (shared is not None and is_formatted(shared))
+    if (has_data or os.path.exists(own_request)) and "ignore-formatted" not in options:
+        raise Refused(_FORMATTED)
+    if not has_started:
+        _add_request(own_request, options)
+    if has_data:
+        warn("the data directory is already formatted, and keeps its id and its users; add users with ottla users set")
+        return
+    if shared is not None:
+        os.makedirs(shared, exist_ok=True)
+        _add_request(os.path.join(shared, FILE_NAME), options)
+        give_to_owner(shared)
+    print_line(f"The broker will format {shared or 'its data directory in this container'} when it starts.")
+
+
+def _log_dirs(options: Options, volumes: Volumes, own: str) -> Iterator[str]:
+    """Yield the directory that the file of `--config` names, and the one that a broker would use in this container."""
+    path = options.text("config") or ""
+    from_file = first_log_dir(read_properties(path)) if os.path.exists(path) else ""  # Kafka's samples are missing
+    if from_file:
+        yield from_file
+    yield first_log_dir(environment_properties(os.environ)) or volumes.choose_log_dir(own)
+
+
+def _add_request(path: str, options: Options) -> None:
+    """An earlier request keeps its id and its users."""
+    earlier = read_format_request(path) or FormatRequest(options.text("cluster-id") or "", [])
+    users = dict.fromkeys([*earlier.users, *options.texts("add-scram")])
+    write_format_request(path, FormatRequest(earlier.cluster_id, list(users)))
