@@ -60,7 +60,7 @@ WORDS: Final = {
     "configs set": ("topic", "orders", "retention.ms=100000001"),
     "configs unset": ("topic", "orders", "retention.ms"),
     "configs explain": ("log.cleaner.*",),
-    "acls add": ("bob", "read", "--cluster"),
+    "acls add": ("bob", "describe", "--cluster"),
     "acls delete": ("ann", "--dry-run"),
     "acls explain": ("ann", "read", "--topic", "orders"),
     "users set": ("bob", "--password-file", "password"),

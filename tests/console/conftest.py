@@ -7,7 +7,7 @@ TIME_LIMITS = (
     "console.queries.health.MAX_SECONDS",
     "console.queries.lag.TIME_LAG_SECONDS",
     "console.queries.outcomes.MAX_SECONDS",
-    "console.queries.unread.MAX_SECONDS",
+    "client.admin.losses.MAX_SECONDS",
     "search.sampling.MAX_SECONDS",
 )
 

@@ -5,9 +5,9 @@ import re
 
 import pytest
 
-from ottla.client import ConsumerRecord
 from ottla.client.worker.letters.letter_format import letter_headers
 from ottla.console.dead_letters import failure_of
+from ottla.records.record import Record
 from tests.console.support import text_of, visiting
 
 OTTLA = {"ottla.dead.origin": b"a-1-2@7", "ottla.dead.error": b"why"}
@@ -24,7 +24,7 @@ SPRING = {
 
 
 def failure(headers):
-    return failure_of(ConsumerRecord("dead", 0, 0, 0, None, None, tuple(headers.items())))
+    return failure_of(Record(0, 0, None, None, tuple(headers.items())))
 
 
 @pytest.mark.parametrize("headers", [OTTLA, SHARE, CONNECT, SPRING, {"ottla.dead.origin": b"earlier-0@0"} | SPRING])

@@ -9,6 +9,7 @@ from ottla.acls import Acl, Operation, Permission, Resource
 from ottla.client import TopicPartition, sync
 from ottla.client.registry import Schema
 from ottla.schemas.wire import frame
+from ottla.times import ExactTime
 from tests.console.support import field_errors, submit, text_of, visiting, with_registry
 from tests.support.web import request, serve_with_http
 
@@ -65,18 +66,6 @@ DOUBTFUL_FORMS = pytest.mark.parametrize(
 )
 
 
-@DOUBTFUL_FORMS
-def test_a_script_that_posts_the_fields_continues_with_a_warning(broker, path, fields, problem):
-    broker.create_topic("_schemas", partitions=1)
-
-    async def check():
-        async with visiting(broker.address) as client:
-            done = await submit(client, path, **fields)
-            assert (done.history[0].status_code, problem in text_of(done.text)) == (303, True)
-
-    asyncio.run(check())
-
-
 @pytest.mark.slow
 @DOUBTFUL_FORMS
 def test_a_form_stops_at_a_doubt_until_it_is_confirmed(broker, path, fields, problem):
@@ -89,22 +78,22 @@ def test_a_form_stops_at_a_doubt_until_it_is_confirmed(broker, path, fields, pro
         async with visiting(broker.address) as client:
             before = changes()
             page = (await client.get(path)).text
-            assert ('name="anyway"' in page, '<button name="pressed"' in page) == (False, True)
-            stopped = await submit(client, path, **fields, pressed="")
+            assert 'name="anyway"' not in page
+            stopped = await submit(client, path, **fields)
             assert (stopped.status_code, problem in text_of(stopped.text), changes()) == (400, True, before)
             assert 'name="anyway"' in stopped.text
-            assert (await submit(client, path, **fields, pressed="", anyway="on")).status_code == 200
+            assert (await submit(client, path, **fields, anyway="on")).status_code == 200
             assert changes() != before
 
     asyncio.run(check())
 
 
 @pytest.mark.ottla({"authorizer.class.name": AUTHORIZER, "super.users": "User:ANONYMOUS"})
-def test_a_mistyped_grant_is_stored_with_a_warning(ottla_broker):
+def test_a_mistyped_grant_stops_the_form(ottla_broker):
     async def check():
         async with visiting(ottla_broker.address) as client:
-            done = await submit(client, "/acls/create", principal="ann", resource="TOPIC", name="pay*", pressed="")
-            assert "Created the ACL. Likely mistake: an ACL may never match" in text_of(done.text)
+            done = await submit(client, "/acls/create", principal="ann", resource="TOPIC", name="pay*")
+            assert (done.status_code, "an ACL may never match" in text_of(done.text)) == (400, True)
 
     asyncio.run(check())
 
@@ -131,7 +120,7 @@ def test_a_workers_grants_are_not_marked_but_a_denial_without_effect_is(ottla_br
 def test_an_edit_is_doubted_only_for_what_was_typed(ottla_broker):
     with sync.RegistryClient(ottla_broker.registry_url) as registry:
         number = registry.register("t-value", schema := Schema(json.dumps(VISIT)))
-        payload = registry.parse(schema).encode({"at": 1772619300000000, "n": 1})
+        payload = registry.parse(schema).encode({"at": ExactTime(1772619300000000), "n": 1})
     ottla_broker.produce("t", frame(number, payload), partition=0)
 
     async def check():

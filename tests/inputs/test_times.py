@@ -77,9 +77,9 @@ def test_options_and_filters_read_a_time_alike(text):
 
 @pytest.mark.parametrize(
     ("text", "ago_ms"),
-    [("-90s", 90_000), ("-1d", 86_400_000), ("2026-05-04", 43_200_000), ("2026-W19-1T12", 0), ("2026-05-04_12:00", 0)],
+    [("-90s", 90_000), ("-1d", 86_400_000), ("2026-05-04", 43_200_000)],
 )
-def test_options_also_take_ages_and_rarer_spellings(text, ago_ms):
+def test_options_also_take_ages_and_dates(text, ago_ms):
     assert parse_time(text, NOW_MS) == NOW_MS - ago_ms
 
 

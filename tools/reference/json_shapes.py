@@ -191,6 +191,7 @@ SHAPES: Final[dict[str, Shape]] = {
             "missed": "number?",
             "unread": "number?",
             "blocked": "yes/no",
+            "causes": [{"kind": "text", "message": "text", "transactional_id": "text?", "start_time_ms": "number?"}],
             "partitions": [
                 {
                     **PLACE,

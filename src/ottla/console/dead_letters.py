@@ -1,7 +1,8 @@
 """Read from a dead letter's headers which record failed, and why. Any producer can write them, so none is trusted.
 
-The link to the origin opens whatever this cluster now stores at that offset. That is another record if the topic was
-recreated, or if the dead letter was copied from another cluster.
+The origin's offset may hold another record by now: the topic was created again, or the letter was copied from another
+cluster. So the link to the origin carries *evidence* by which the record's page recognizes the original. A letter of
+Ottla's has the original's timestamp. Of any other letter's original we know only that it is not newer.
 """
 
 from __future__ import annotations
@@ -22,6 +23,9 @@ _ERROR_HEADERS: Final = {
     "kafka_dlt-original-topic": ["kafka_dlt-exception-message", "kafka_dlt-exception-fqcn"],
 }
 """For Ottla's workers, share groups, Kafka Connect and Spring: the header with the origin, and those with the error."""
+_WRITTEN: Final = "written"
+_LATEST: Final = "not_after"
+_CLOCK_SKEW_MS: Final = 1_000
 _TOPIC_NAME: Final = re.compile(r"(?!\.\.?$)[\w.-]{1,249}", re.ASCII)
 
 
@@ -36,6 +40,8 @@ class Failure(NamedTuple):
 
     error: str
     origin: Origin | None
+    evidence: Mapping[str, str]
+    """The query of the link to the origin."""
 
 
 def failure_of(record: Record) -> Failure | None:
@@ -50,7 +56,24 @@ def failure_of(record: Record) -> Failure | None:
     else:
         place = _from_three_headers(headers, origin_header.removesuffix("topic"))
     origin = Origin(*place) if place and _TOPIC_NAME.fullmatch(place[0]) else None
-    return Failure(_shortened(error), origin)
+    if origin_header == letter_format.ORIGIN and letter_format.TIMESTAMP in headers:
+        evidence = {_WRITTEN: _shortened(headers[letter_format.TIMESTAMP])}
+    else:
+        evidence = {_LATEST: str(record.timestamp + _CLOCK_SKEW_MS)} if record.timestamp >= 0 else {}
+    return Failure(_shortened(error), origin, evidence)
+
+
+def has_evidence(query: Mapping[str, str]) -> bool:
+    """Return whether a link comes from a dead letter."""
+    return _WRITTEN in query or _LATEST in query
+
+
+def is_another_record(record: Record, query: Mapping[str, str]) -> bool:
+    """Return whether a link's evidence shows that this record is not the original of the dead letter."""
+    if _WRITTEN in query:
+        return query[_WRITTEN] != str(record.timestamp)
+    latest_ms = _number(query.get(_LATEST, "").encode(errors="replace"))
+    return latest_ms is not None and record.timestamp > latest_ms
 
 
 def _from_three_headers(headers: Mapping[str, bytes], prefix: str) -> tuple[str, int, int] | None:

@@ -183,3 +183,8 @@ def _hex_dump(data: bytes) -> str:
         row = data[start : start + 16]
         lines.append(f"{start:08x}  {row.hex(' '):47}  {re.sub(rb'[^ -~]', b'.', row).decode()}")
     return "\n".join(lines)
+
+
+def sentence(clause: str) -> str:
+    """Make a sentence of a clause that was worded for the command line."""
+    return f"{clause[:1].upper()}{clause[1:]}."

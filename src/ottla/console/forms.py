@@ -31,7 +31,7 @@ class FormField(NamedTuple):
     examples: Mapping[str, str] = {}
 
 
-_ANYWAY: Final = FormField("anyway", "Continue anyway", "checkbox")
+ANYWAY: Final = FormField("anyway", "Continue anyway", "checkbox")
 _REJECTIONS: Final = (*EXPECTED, Doubt)
 
 
@@ -78,13 +78,13 @@ async def run_form(visit: Visit, form: Form, submit: Callable[[], Awaitable[Resp
     except _REJECTIONS as error:
         problem, errors = explain(error), error.errors if isinstance(error, InvalidFields) else {}
         if isinstance(error, Doubt) or isinstance(error.__cause__, Doubt):
-            form = form._replace(fields=[*form.fields, _ANYWAY])
+            form = form._replace(fields=[*form.fields, ANYWAY])
         return visit.render(form.template, problem.status, form=form, problem=problem, errors=errors)
 
 
 def _stopping_at_doubts(visit: Visit) -> AbstractContextManager[None]:
-    way_on = f"if that is meant, tick “{_ANYWAY.label}”"
-    return nullcontext() if visit.form.get(_ANYWAY.name) else Doubts(visit.doubts.append, way_on=way_on).applied()
+    way_on = f"if that is meant, tick “{ANYWAY.label}”"
+    return nullcontext() if visit.form.get(ANYWAY.name) else Doubts(visit.doubts.append, way_on=way_on).applied()
 
 
 def encode_fields(visit: Visit, encoders: Mapping[str, Callable[[], Any]]) -> dict[str, Any]:

@@ -66,6 +66,7 @@ _TEMPLATES.filters.update(
     size=formats.size,
     duration=formats.duration,
     moment=formats.moment,
+    sentence=formats.sentence,
     iso_moment=formats.iso_moment,
     clipboard_text=formats.clipboard_text,
     schema_format=schema_format,

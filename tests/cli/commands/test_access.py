@@ -72,7 +72,7 @@ def test_explain_names_the_deciding_rule(ottla):
 
 @pytest.mark.parametrize("running", [{}], indirect=True)
 def test_a_cluster_without_an_authorizer_says_so(ottla):
-    assert "authorizer.class.name" in ottla("acls add ann read --cluster", 1)
+    assert "authorizer.class.name" in ottla("acls add ann describe --cluster", 1)
     assert "no authorizer" in ottla("acls explain ann alter --cluster")
 
 
@@ -140,7 +140,7 @@ def test_a_denial_that_cannot_match_is_refused(ottla):
         assert "--force" in ottla(f"acls add {words} --deny", 2)
     assert ottla("acls list --json") == []
     ottla("acls add 'CN=*.shop,O=shop' read write --topic a --group 'my group' --deny --host 0.0.0.0/0")
-    assert "not a wildcard" in ottla("acls add ann read --topic 'pay*'")
+    assert "not a wildcard" in ottla("acls add ann read --topic 'pay*'", 1)
     ottla("acls add user:ann read --topic a --deny --force")
     assert "may never match" in ottla("acls list user:ann")
 

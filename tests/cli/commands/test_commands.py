@@ -7,6 +7,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
 import pytest
@@ -382,36 +383,51 @@ def test_an_interrupted_consume_prints_its_positions(ottla: Ottla, address: str)
         assert err.strip() == b"stopped after 1 record: live-0 at 1"
 
 
-def test_a_committed_read_says_that_an_open_transaction_ends_it_early(ottla: Ottla, address: str) -> None:
-    ottla("topics", "create", "blocked", "-p", "1")
-    words = ("consume", "blocked", "--until", "end", "--quiet")
+@pytest.mark.parametrize("ends_in_time", [False, True])
+def test_a_read_to_the_end_waits_for_an_open_transaction_or_fails(
+    ottla: Ottla, address: str, monkeypatch: pytest.MonkeyPatch, ends_in_time: bool
+) -> None:
+    monkeypatch.setattr("ottla.client.consumer.open_transactions.END_WAIT_SECONDS", 60 if ends_in_time else 0)
+    topic = f"blocked-{ends_in_time}"
+    ottla("topics", "create", topic, "-p", "1")
+    ottla("produce", topic, stdin=b"before\n")
+    words = ("consume", topic, "--until", "end", "--quiet")
     with sync.Producer(address, settings=ProducerSettings(transactional_id="slow")) as producer:
-        with producer.transaction():
-            producer.send("blocked", "open")
-            ottla("produce", "blocked", stdin=b"behind\n")
-            code, out, err = ottla(*words)
-            assert ottla(*words, "-X", "isolation.level=read_uncommitted") == (0, "open\nbehind\n", "")
-        assert (code, out) == (0, "")
-        assert "blocked-0 has an open transaction at offset 0" in err
+        producer.begin_transaction()
+        producer.send_and_wait(topic, "open")
+        ottla("produce", topic, stdin=b"behind\n")
+        assert ottla(*words, "-X", "isolation.level=read_uncommitted") == (0, "before\nopen\nbehind\n", "")
+        if ends_in_time:
+            (aborting := threading.Timer(0.5, producer.abort_transaction)).start()
+            assert ottla(*words) == (0, "before\nbehind\n", "")
+            aborting.join()
+            return
+        code, out, err = ottla(*words)
+        assert (code, out, f"{topic}-0 has an open transaction at offset 1" in err) == (1, "before\n", True)
+        assert ottla(*words, "--count", "1") == (0, "before\n", "")
+        assert ottla("consume", topic, "--until", "@-1h", "--quiet") == (0, "", "")
+        code, out, err = ottla(*words, "--group", "resuming")
+        assert (code, out, "has an open transaction" in err) == (0, "before\n", True)
+        producer.abort_transaction()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("isolation", [("-X", "isolation.level=read_uncommitted"), ()])
-def test_until_end_stops_when_only_transaction_markers_remain(tmp_path: Path, isolation: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("isolation", ["read_uncommitted", "read_committed"])
+def test_until_end_stops_when_only_transaction_markers_remain(tmp_path: Path, isolation: str) -> None:
     """Nothing that a consumer gets stands between the last records and the end of these partitions."""
     (directory,) = unpack("transactions", tmp_path)
     partitions = expectation("transactions")["topics"]["pay"]["partitions"]
-    seen = "records" if isolation else "read_committed_offsets"
+    seen = "read_committed_offsets" if isolation == "read_committed" else "records"
     expected = sum(len(partition[seen]) for partition in partitions.values())
     settings = {"log.dirs": str(directory), "log.retention.ms": "-1"} | KEEP_TRANSACTIONS_OPEN
-    words = ("consume", "pay", "-u", "end", "-q", "--format", r"%p\n", *isolation)
+    words = ("consume", "pay", "-u", "end", "-q", "--format", r"%p\n", "-X", f"isolation.level={isolation}")
     with broker_in_thread(settings) as running, start(*words, "-b", running.address) as process:
         try:
             out, err = process.communicate(timeout=TIMEOUT_SECONDS)
         finally:
             process.kill()
-    assert (len(out.splitlines()), process.returncode) == (expected, 0)
-    assert [b"has an open transaction" in line for line in err.splitlines()] == ([] if isolation else [True])
+    is_blocked = isolation == "read_committed"
+    assert (len(out.splitlines()), b"open transaction" in err, process.returncode) == (expected, is_blocked, is_blocked)
 
 
 @pytest.mark.slow

@@ -68,24 +68,28 @@ def test_a_torn_tail_is_reported_after_the_intact_records(run: Run, file: str) -
     assert (code, json.loads(out)["records"], json.loads(out)["valid_bytes"]) == (1, 1, 16)
 
 
-def test_import_warns_of_zeros_that_read_as_empty_records(run: Run, file: str, address: str) -> None:
+def test_import_stops_at_zeros_that_read_as_empty_records(run: Run, file: str, address: str) -> None:
     Path(file).write_bytes(bytes(36))
 
     code, _, err = run("import", file, "zeros", "-b", address)
 
-    assert code == 0
+    assert code == 1
     assert "the record at byte 12 has offset 0, expected 1" in err
 
 
-def test_export_warns_of_records_that_it_cannot_read(run: Run, file: str, address: str) -> None:
+def test_export_stops_at_records_that_it_cannot_read(
+    run: Run, file: str, address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ottla.client.consumer.open_transactions.END_WAIT_SECONDS", 0)
     words = ("export", "blocked", file, "-b", address)
     with sync.Producer(address, settings=ProducerSettings(transactional_id="slow")) as producer, producer.transaction():
-        producer.send("blocked", "open", partition=0)
+        producer.send_and_wait("blocked", "open", partition=0)
+        code, _, err = run(*words)
+        assert (code, "open transaction at offset 0" in err) == (1, True)
 
-        assert "open transaction at offset 0" in run(*words)[2]
-        uncommitted = (*words, "-X", "isolation.level=read_uncommitted")
-        assert "reading cannot begin at 2" in run(*uncommitted, "--from", "2")[2]
-        assert run(*uncommitted, "--from", "1") == (0, "", f"0 records written to {file}\n")
+    code, _, err = run(*words, "--from", "3")
+    assert (code, "reading cannot begin at 3" in err) == (1, True)
+    assert run(*words, "--from", "1") == (0, "", f"0 records written to {file}\n")
 
 
 def test_import_and_export_round_trip_a_file(run: Run, file: str, tmp_path: Path, address: str) -> None:

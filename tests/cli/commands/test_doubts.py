@@ -1,8 +1,7 @@
-"""A likely mistake stops a strict command before the harm, and otherwise draws one warning."""
+"""A likely mistake stops a command before the harm. Once it is confirmed, it draws one warning."""
 
 import json
 import re
-import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -51,11 +50,10 @@ SLIPS = [
     ("topics alter orders -c retention.ms=604800", "", "after 604.8 seconds"),
     ("configs set topic orders retention.bytes=0", "", "less than 1 MiB"),
     ("configs set broker default log.retention.ms=86400", "", "after 86.4 seconds"),
-    ("configs set broker default retention.ms=86400000", "", "did you mean log.retention.ms"),
-    ("topics create audit -c retention.ms=7", "", "add --force"),
+    ("topics create audit -c retention.ms=7", "", "counts milliseconds"),
     ("topics create payments 3", "", "use --partitions"),
     ("topics delete orders 0", "", "ottla topics trim"),
-    ("groups reset billing --to 1000", "", "use --to end"),
+    ("groups reset billing --to 1000", "", "reset it to the end"),
     ("groups reset billing --to @2162-05-04", "", "use --to end"),
     ("consume orders --until end --group billing --filter z", "", "enable.auto.commit"),
     ("consume orders --from @-1h --until @-2h", "", "nothing is read"),
@@ -73,26 +71,22 @@ SLIPS = [
     ("produce orders --key-separator :", '[ { "order": 42 } ]\n', "cuts a JSON object"),
     ("produce orders --key :", "ann:1\n", "use --key-separator"),
     ("produce orders -H source:shop", "d\n", "NAME=VALUE"),
-    ("produce orders -X akcs=1", "d\n", "unsupported client property"),
     ("produce orders", "d\re\r", "--delimiter"),
     ("produce orders -i csv", "1,2\n3,4\n", "--columns"),
     ("produce orders -i json", '{"sensor":"a","value":1}\n' * 2, "omit --input json"),
     ("produce orders -i json", '{"value":1,"timestamp_ms":1772619300}\n' * 2, "looks like seconds"),
-    ("quotas unset --user alice producer_byte_rate", "", "ottla quotas list"),
     ("acls add alice read --topic orders*", "", "may never match"),
     ("acls add alice read alter --group billing", "", "no request needs ALTER"),
     ("acls add alice write --topic orders --group billing", "", "no request needs WRITE"),
-    ("commitlog append values.log visit.avsc", "", "standard input"),
-    ("profiles set local linger.sm=5", "", "did you mean linger.ms"),
 ]
 
 
 @pytest.mark.slow
 @pytest.mark.ottla({"authorizer.class.name": AUTHORIZER, "super.users": "User:ANONYMOUS"})
-def test_a_strict_command_stops_at_a_slip_and_changes_nothing(ottla):
+def test_a_command_stops_at_a_slip_and_changes_nothing(ottla):
     before = state(ottla)
     for command, stdin, remedy in SLIPS:
-        stopped = ottla(f"{command} --strict", stdin)
+        stopped = ottla(command, stdin)
         assert (stopped.code, remedy in stopped.err, "--no-strict" in stopped.err) == (1, True, True), stopped
     assert state(ottla) == before
 
@@ -107,19 +101,17 @@ def test_a_strict_command_stops_at_a_slip_and_changes_nothing(ottla):
         "log.retention.check.interval.ms": 3_600_000,
     }
 )
-def test_a_script_continues_with_one_warning(ottla):
+def test_a_confirmed_command_continues_with_a_warning(ottla):
     for command, stdin, remedy in SLIPS:
         if not command.startswith("topics delete"):
-            done = ottla(command, stdin)
-            assert (done.code, remedy in done.err, done.err.count("warning")) == (0, True, 1), (command, done)
+            done = ottla(f"{command} --no-strict", stdin)
+            assert (done.code, remedy in done.err, "warning" in done.err) == (0, True, True), (command, done)
 
 
-def test_a_terminal_is_strict_unless_the_user_says_otherwise(ottla, ottla_broker, monkeypatch):
-    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
-    assert ottla(f"{FUTURE_TRIM} --dry-run").code == 0  # a program supplies the input and captures the output
-    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    assert (ottla(FUTURE_TRIM).code, len(ottla_broker.records("orders"))) == (1, 3)
-    assert (ottla(f"{FUTURE_TRIM} --no-strict").code, len(ottla_broker.records("orders"))) == (0, 0)
+@pytest.mark.parametrize("flags", ["--no-strict", "--force", "--strict --force"])
+@pytest.mark.parametrize("command", [FUTURE_TRIM, "groups reset billing --to 1000"])
+def test_either_flag_confirms_a_slip(ottla, command, flags):
+    assert [ottla(line).code for line in (command, f"{command} {flags}")] == [1, 0]
 
 
 def test_a_trim_at_one_offset_or_at_a_local_time_is_a_doubt(ottla, ottla_broker):
@@ -132,46 +124,27 @@ def test_a_trim_at_one_offset_or_at_a_local_time_is_a_doubt(ottla, ottla_broker)
     assert ottla("topics trim t --strict --before 1 -p 0 -p 1").code == 0
 
 
-def test_a_strict_trim_stops_at_a_doubtful_position_even_with_force(ottla, ottla_broker):
-    ottla_broker.create_topic("t", partitions=2, configs={"ottla.required.groups": "g"})
-    for partition in (0, 1):
-        ottla_broker.produce("t", "v", partition=partition)
-    assert [ottla(f"topics trim t --strict --force --before {where}").code for where in ("1", "@2162-05-04")] == [1, 1]
-    assert len(ottla_broker.records("t")) == 2
-    assert (ottla("topics trim t --strict --force --before end").code, ottla_broker.records("t")) == (0, [])
-
-
-@pytest.mark.parametrize("command", ["topics delete orders", "topics trim orders --before end"])
-def test_a_strict_command_stops_at_a_misspelled_client_property_even_with_force(ottla, ottla_broker, command):
-    result = ottla(f"{command} -X bootstrap.server={ottla_broker.address} --strict --force")
-    assert (result.code, "did you mean bootstrap.servers?" in result.err) == (1, True)
+@pytest.mark.parametrize("name", ["bootstrap.server", "bootstrap_servers", "metadata.brokers.list", "akcs"])
+def test_a_misspelled_client_property_is_refused_even_with_force(ottla, ottla_broker, name):
+    Path("client.properties").write_text(f"{name}=1\n")
+    for line in (f"topics delete orders -X {name}=1", "topics delete orders -F client.properties"):
+        result = ottla(f"{line} --force --no-strict")
+        assert (result.code, "did you mean" in result.err) == (1, True)
     assert len(ottla_broker.records("orders")) == 3
+    assert ottla(f"profiles set local {name}=1 --force").code == 1
 
 
-@pytest.mark.parametrize(
-    ("setting", "command"),
-    [
-        ("retention.ms=-1", "topics alter t -u retention.ms -c retention.ms=-1"),
-        (f"{REQUIRED}=a", f"topics alter t -u {REQUIRED} -c {REQUIRED}=a"),
-        (f"{REQUIRED}=a", f"topics alter t -c {REQUIRED}=a -c {REQUIRED}=b"),
-        (f"{REQUIRED}=a", f"configs set topic t {REQUIRED}=a {REQUIRED}=b"),
-    ],
-)
-def test_a_strict_command_loses_no_records_to_contradictory_settings_even_with_force(ottla, setting, command):
-    ottla(f"topics create t -c {setting}")
-    is_kept_by_age = setting.startswith("retention")
-    record = {"value": "v", "timestamp_ms": 1_600_000_000_000} if is_kept_by_age else {"value": "v"}
-    ottla("produce t --input json", json.dumps(record))
-    before = ottla("configs get topic t").out
-    assert (ottla(f"{command} --strict --force").code, ottla("configs get topic t").out) == (1, before)
-    result = ottla(f"{command} --force")
-    assert (result.code, "warning" in result.err) == (0, True)
+@pytest.mark.parametrize("name", ["max.poll.records", "queue.buffering.max.messages", "admin.bootstrap.servers"])
+def test_a_property_of_another_client_stops_nothing(ottla, name):
+    assert ottla(f"topics list -X {name}=1").code == 0
 
 
-def test_force_confirms_a_trims_position_at_a_terminal(ottla, ottla_broker, monkeypatch):
-    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
-    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    assert (ottla(f"{FUTURE_TRIM} --force").code, ottla_broker.records("orders")) == (0, [])
+@pytest.mark.ottla({"authorizer.class.name": AUTHORIZER, "super.users": "User:ANONYMOUS"})
+def test_deleting_acls_stops_if_one_of_the_resources_has_none(ottla):
+    ottla("acls add alice read --topic orders --topic payments")
+    stopped = ottla("acls delete alice --topic orders --topic paymnets")
+    assert (stopped.code, "no ACL matches for the topic 'paymnets'" in stopped.err) == (1, True)
+    assert ottla("acls delete alice read write --topic orders --topic payments").code == 0
 
 
 @pytest.mark.slow
@@ -180,7 +153,7 @@ def test_a_reset_to_one_offset_is_a_doubt_if_it_skips_records_of_unnamed_partiti
         ottla_broker.create_topic(topic, partitions=2)
         for partition in (0, 0, 0, 1, 1, 1):
             ottla_broker.produce(topic, "v", partition=partition)
-    ottla("groups reset g --to 1 -t a -t b")
+    ottla("groups reset g --to 1 -t a -t b --force")
     for selection, remedy in (("", "--partition"), ("-t a", "--partition"), ("-p 0", "--topic")):
         for where in ("2", "+1"):
             stopped = ottla(f"groups reset g --to {where} --strict {selection}")
@@ -217,15 +190,15 @@ def test_a_surplus_pair_of_operation_and_resource_is_no_doubt(ottla, flag):
 
 
 @pytest.mark.slow
-def test_plain_values_for_a_topic_with_a_schema_draw_a_warning_and_one_request(ottla, monkeypatch):
+def test_plain_values_for_a_topic_with_a_schema_stop_after_one_request(ottla, monkeypatch):
     ottla("export orders orders.parquet")
     with scripted_registry({"/subjects/orders-value/versions": (200, [1])}) as server:
         monkeypatch.setenv("OTTLA_REGISTRY", server.url)
         for options, stdin in (("", "{}\n{}\n"), ("-i csv", "id\n1\n2\n"), ("-i parquet orders.parquet", "")):
             done = ottla(f"produce orders --strict {options}", stdin)
-            assert (done.code, done.err.count("add --encode")) == (0, 1)
+            assert (done.code, done.err.count("add --encode")) == (1, 1)
         assert len(server.paths) == 3
-        for command, stdin in (("other", "{}\n"), ("orders --null x", "x\n"), ("orders -i json", '{"value":"a"}\n')):
+        for command, stdin in (("other", "{}\n"), ("orders --null x", "x\n")):
             assert ottla(f"produce {command} --strict -q", stdin) == (0, "", "")
         server.failure = 500, {"error_code": 50001}
         assert ottla("produce orders --strict -q", "{}\n") == (0, "", "")
@@ -234,9 +207,9 @@ def test_plain_values_for_a_topic_with_a_schema_draw_a_warning_and_one_request(o
         assert ottla("produce orders --strict -q", "{}\n") == (0, "", "")
 
 
-def test_lines_for_an_internal_topic_draw_a_warning(ottla):
+def test_lines_for_an_internal_topic_stop_the_command(ottla):
     done = ottla("produce _schemas --key k --strict", "v\n")
-    assert (done.code, "can lose the registry's schemas" in done.err) == (0, True)
+    assert (done.code, "can lose the registry's schemas" in done.err) == (1, True)
 
 
 @pytest.mark.slow
@@ -245,7 +218,7 @@ def test_a_strict_copy_does_not_stop_at_what_is_stored(ottla, ottla_broker, monk
     other = VISIT | {"name": "Call"}
     Path("either.avsc").write_text(json.dumps([VISIT, other]))
     line = '{"value":{"Call":{"at":1772619300000000}},"timestamp_ms":1772619300}\n'
-    assert ottla("produce visits -i json --schema either.avsc", line).code == 0
+    assert ottla("produce visits -i json --schema either.avsc --no-strict", line).code == 0
     copied = ottla("produce copies -i json --strict", ottla("consume visits --until end --decode --json").out)
     assert copied.code == 0, copied
     (original,), (copy,) = ottla_broker.records("visits"), ottla_broker.records("copies")
@@ -255,7 +228,7 @@ def test_a_strict_copy_does_not_stop_at_what_is_stored(ottla, ottla_broker, monk
 @pytest.mark.slow
 def test_a_strict_import_of_an_export_does_not_stop_at_what_is_stored(ottla, ottla_broker, monkeypatch):
     monkeypatch.setenv("OTTLA_REGISTRY", ottla_broker.registry_url)
-    ottla("produce visits --schema visit.avsc", '{"at":1772619300000000}\n')
+    ottla("produce visits --schema visit.avsc --no-strict", '{"at":1772619300000000}\n')
     ottla("export visits visits.parquet")
     copied = ottla("produce visits visits.parquet -i parquet --encode --strict")
     assert copied.code == 0, copied
@@ -263,9 +236,9 @@ def test_a_strict_import_of_an_export_does_not_stop_at_what_is_stored(ottla, ott
     assert copy.value == original.value
 
 
-def test_the_environment_makes_a_whole_script_strict(ottla, monkeypatch):
-    monkeypatch.setenv("OTTLA_STRICT", "1")
-    assert ottla(FUTURE_TRIM).code == 1
+def test_the_environment_confirms_the_slips_of_a_whole_script(ottla, monkeypatch):
+    monkeypatch.setenv("OTTLA_STRICT", "0")
+    assert [ottla(f"{FUTURE_TRIM} {flag}").code for flag in ("--strict", "")] == [1, 0]
 
 
 @pytest.mark.slow
@@ -273,7 +246,12 @@ def test_what_is_meant_passes_without_a_warning(ottla):
     for command, stdin in (
         ("topics trim orders --before @2020-01-01", ""),
         ("topics alter orders -c retention.ms=600000 -c retention.bytes=-1", ""),
-        ("topics alter orders -c retention.ms=90000 --force", ""),
+        ("topics alter orders -c retention.ms=90000", ""),
+        ("topics create sales 2026 --partitions 2", ""),
+        ("topics delete sales 2026", ""),
+        ("consume orders --from @1000-01-01 --until @3000-12-31", ""),
+        ("commitlog append values.log visit.avsc", ""),
+        ("quotas unset --user alice producer_byte_rate", ""),
         ("topics create brief -c retention.ms=1000", ""),
         ("groups reset billing --to -100", ""),
         ("groups reset billing2 --to 3 --topic orders", ""),

@@ -92,7 +92,7 @@ def test_text_and_binary_keys_are_erased_in_every_partition(broker, erase):
     fill(broker)
     for partition, key, value in [(2, b"ann", b""), (1, b"\xff", b"secret"), (2, b"\xfe", b"secret")]:
         broker.produce("orders", value, key=key, partition=partition)
-    result = erase("--key", "ann", "--key", "bob", "--key-hex", "ff", "--key-base64", "/g==", "--json")
+    result = erase("--key", "ann", "--key", "bob", "--key-hex", "ff", "--key-base64", "/g==", "--json", "--if-exists")
     assert (result.code, stored(broker), overrides(broker)) == (0, [b"kept"], COMPACT)
     rows = [(row["key"], row["was_found"], row["erased_values"]) for row in json.loads(result.out)["keys"]]
     assert rows == [("ann", True, 2), ("bob", False, 0), (None, True, 1), (None, True, 1)]
@@ -124,18 +124,28 @@ def test_a_repeat_restores_the_settings_that_killed_runs_replaced(broker, erase,
     assert not groups(broker)
 
 
+def test_a_key_without_a_record_fails_the_erasure_unless_that_is_accepted(broker, erase):
+    fill(broker)
+    failed = erase("--key", "ann", "--key", "bob")
+    assert (failed.code, "'bob' has no record" in failed.err, "--if-exists" in failed.err) == (1, True, True)
+    assert stored(broker) == [b"kept"]
+    assert erase("--key", "ann").code == 0  # its tombstone counts
+    assert erase("--key", "bob", "--if-exists").code == 0
+
+
 def test_a_repeat_deletes_the_group_of_a_run_that_was_killed_after_restoring(broker, erase):
     fill(broker, OWN)
     kill_while_waiting(erase)
     alter(broker, OWN)
-    assert (erase("--key", "bob").code, groups(broker)) == (0, [])
+    assert (erase("--key", "bob", "--if-exists").code, groups(broker)) == (0, [])
 
 
 def test_a_run_that_finds_no_value_restores_the_settings_except_one_changed_since(broker, erase):
     fill(broker, OWN)
     kill_while_waiting(erase)
     alter(broker, {"min.cleanable.dirty.ratio": "0.3"})
-    assert (erase("--key", "bob").code, overrides(broker)) == (0, OWN | {"min.cleanable.dirty.ratio": "0.3"})
+    assert erase("--key", "bob", "--if-exists").code == 0
+    assert overrides(broker) == (OWN | {"min.cleanable.dirty.ratio": "0.3"})
 
 
 def test_saved_settings_that_are_lost_are_not_guessed(broker, erase, ottla):
@@ -303,7 +313,7 @@ def test_a_value_that_all_keys_share_causes_no_comparisons(monkeypatch):
 def test_a_key_that_only_shares_a_field_does_not_fail_a_strict_command(broker, erase):
     broker.create_topic("orders", 1, configs=COMPACT)
     broker.produce("orders", "the shop's", key='{"shop":1}')
-    result = erase("--key", '{"shop":1,"user":2}', "--strict")
+    result = erase("--key", '{"shop":1,"user":2}', "--if-exists")
     assert (result.code, "more or fewer fields" in result.err) == (0, True)
 
 
@@ -323,7 +333,8 @@ def test_jitter_is_suspended_and_restored_after_a_kill(erase, own, temporary):
         fill(broker, COMPACT | own)
         kill_while_waiting(erase, on=broker)
         assert overrides(broker)[JITTER] == temporary
-        assert (erase("--key", "bob", on=broker).code, overrides(broker), groups(broker)) == (0, COMPACT | own, [])
+        assert erase("--key", "bob", "--if-exists", on=broker).code == 0
+        assert (overrides(broker), groups(broker)) == (COMPACT | own, [])
 
 
 def forbid(monkeypatch, name, error):

@@ -43,7 +43,7 @@ def test_a_group_commits_up_to_the_last_record_that_it_examined(ottla, address, 
     options = ("--group", "filtered", "--protocol", "consumer", "--where", "op = d")
     with sync.Admin(address) as admin:
         for more, printed, committed in ((("--count", "1"), "1", 2), ((), "3", 6)):
-            assert offsets(ottla, topic, *options, *more) == printed
+            assert offsets(ottla, topic, *options, *more, *COMMITTING) == printed
             assert admin.groups.committed("filtered")[TopicPartition(topic, 0)].offset == committed
     assert "also commits the records that do not match" in ottla("consume", topic, "-u", "end", "-q", *options).err
 
@@ -81,8 +81,8 @@ def unexaminable(ottla, topic):
     return ("consume", topic, "-u", "end", "--format", "%o", "--where", "op = d")
 
 
-@pytest.mark.parametrize(("rule", "code"), [((), 0), (("--strict",), 1)])
-def test_unexamined_records_are_counted_and_fail_a_strict_command(ottla, topic, unexaminable, rule, code):
+@pytest.mark.parametrize(("rule", "code"), [((), 1), (("--no-strict",), 0)])
+def test_unexamined_records_are_counted_and_fail_the_command(ottla, topic, unexaminable, rule, code):
     result = ottla(*unexaminable, *rule)
     assert (result.code, result.out) == (code, "138")
     assert "4 did not match" in result.err
@@ -90,10 +90,10 @@ def test_unexamined_records_are_counted_and_fail_a_strict_command(ottla, topic, 
     assert ottla(*unexaminable, "--quiet").err.count("could not be examined") == 1
 
 
-def test_a_group_in_a_script_reports_unexamined_records_and_continues(ottla, unexaminable):
-    options = (*unexaminable, "--group", "lenient", *COMMITTING)
+def test_a_confirmed_group_reports_unexamined_records_and_continues(ottla, unexaminable):
+    options = (*unexaminable, "--group", "lenient", "--no-strict", *COMMITTING)
     result = ottla(*options)
-    assert (result.code, result.out, result.err.count("--strict stops before them")) == (0, "138", 1)
+    assert (result.code, result.out, result.err.count("commits the records that cannot be")) == (0, "138", 1)
     assert "2 records could not be examined" in result.err
     assert ottla(*options).out == ""
 

@@ -274,31 +274,30 @@ def test_offsets_are_set_within_what_the_log_has(
     ottla: Ottla, address: str, where: str, expected: dict[int, int]
 ) -> None:
     commit(address, "reset", p0=2, p1=1)
-    dry = ottla("groups", "reset", "reset", "--to", where, "--dry-run", "--json")
+    dry = ottla("groups", "reset", "reset", "--to", where, "--dry-run", "--json", "--force")
     assert {row["partition"]: row["new_offset"] for row in json.loads(dry.out)} == expected
     assert committed(address, "reset") == {0: 2, 1: 1}
 
-    assert ottla("groups", "reset", "reset", "--to", where).code == 0
+    assert ottla("groups", "reset", "reset", "--to", where, "--force").code == 0
 
     assert committed(address, "reset") == expected
 
 
-def test_a_reset_outside_the_log_uses_the_nearest_offset_and_warns(ottla: Ottla, address: str) -> None:
-    """Kafka's tool warns as well; a number that was mistyped shall not look like done."""
+def test_a_confirmed_reset_outside_the_log_uses_the_nearest_offset_and_says_so(ottla: Ottla, address: str) -> None:
     commit(address, "far", p0=1)
-    assert ottla("groups", "reset", "far", "--to", "99").err.endswith("ends at 3, and 99 is after that: using 3\n")
-    assert (
-        ottla("groups", "reset", "far", "--to", "-99").err == "shared-0 begins at 0, and -96 is before that: using 0\n"
-    )
-    future = ottla("groups", "reset", "far", "--to", "@2099-01-01").err
+    reset = ("groups", "reset", "far", "--partition", "0", "--to")
+    assert ottla(*reset, "99", "--force").err.endswith("ends at 3, and 99 is after that: using 3\n")
+    assert ottla(*reset, "-99").err == "shared-0 begins at 0, and -96 is before that: using 0\n"
+    future = ottla(*reset, "@2099-01-01", "--force").err
     assert future.endswith("shared-0 has no record at or after that time: using 3\n")
-    assert ottla("groups", "reset", "far", "--to", "2").err == ""
+    assert ottla(*reset, "2").err == ""
 
 
-def test_a_reset_to_a_time_warns_where_it_moves_the_group_forward(ottla: Ottla, address: str) -> None:
+def test_a_reset_to_a_time_stops_where_it_would_move_the_group_forward(ottla: Ottla, address: str) -> None:
     commit(address, "lagging", p0=1, p1=3)
     code, _, err = ottla("groups", "reset", "lagging", "--to", f"@{int(time.time() + 1) * 1000}", "--strict")
-    assert code == 0
+    assert (code, committed(address, "lagging")) == (1, {0: 1, 1: 3})
+    assert "skips up to 2 unread records" in err
     assert "has not reached that time in shared-0, so" in err
     assert ottla("groups", "reset", "lagging", "--to", "@-1d", "--strict").err == ""
 
@@ -362,8 +361,7 @@ def test_a_reset_creates_a_share_group_only_on_request(ottla: Ottla, address: st
     reset = ("groups", "reset", "queue", "--to", "start", "--topic", "shared")
     assert ottla("configs", "set", "group", "queue", "share.delivery.count.limit=3").code == 0
     doubted = ottla(*reset, "--strict")
-    assert (doubted.code, "share consumers cannot join; use --share" in doubted.err) == (0, True)
-    assert ottla("groups", "delete", "queue").code == 0
+    assert (doubted.code, "with --share" in doubted.err) == (1, True)
     assert ottla(*reset, "--strict", "--share").code == 0
     assert len(ottla("consume", "shared", "--share-group", "queue", "-n", "6", "-q").out.split()) == 6
 

@@ -271,18 +271,13 @@ def init_with_a_typo(host):
 
 def test_a_name_at_which_the_login_fails_is_a_doubt(host):
     done = init_with_a_typo(host)
-    assert (done.code, "cannot log in at kafak" in done.err, "runs at" in done.err) == (0, True, False)
-    assert host(INIT.replace("kafka.", "kafak.") + " --strict").code == 1
+    assert (done.code, "cannot log in at kafak" in done.err, "runs at" in done.err) == (1, True, False)
 
 
-def test_init_needs_no_login_at_a_terminal_or_in_a_strict_environment(host, monkeypatch):
+def test_a_confirmed_init_needs_no_login(host):
     """A script may set up the host before its DNS record."""
     host.unknown_names = ["kafka.example.com"]
-    for stream in (sys.stdout, sys.stderr):
-        monkeypatch.setattr(stream, "isatty", lambda: True)
-    assert host(INIT).code == 0
-    monkeypatch.setenv("OTTLA_STRICT", "1")
-    assert host(INIT).code == 0
+    assert host(f"{INIT} --no-strict").code == 0
 
 
 @pytest.mark.parametrize("steps", [-1, *range(1, 18, 2)])

@@ -65,11 +65,11 @@ def required(admin, topic="t"):
 
 
 @pytest.mark.parametrize(("command", "harm"), HARMFUL)
-def test_a_harmful_change_stops_a_strict_command_and_is_one_warning_in_a_script(ottla, admin, command, harm):
+def test_a_harmful_change_stops_a_command_and_is_one_warning_once_confirmed(ottla, admin, command, harm):
     before = state(ottla)
-    stopped = ottla(command, "--strict")
+    stopped = ottla(command)
     assert (stopped.code, harm in stopped.err, state(ottla)) == (1, True, before), stopped.err
-    warned = ottla(command)
+    warned = ottla(command, "--no-strict")
     assert (warned.code, warned.err.count(harm)) == (0, 1)
     assert state(ottla) != before
 
@@ -91,25 +91,25 @@ def test_a_harmful_change_stops_a_strict_command_and_is_one_warning_in_a_script(
     ],
 )
 def test_a_harmless_or_confirmed_change_is_silent(ottla, admin, command):
-    result = ottla(command, "--strict")
+    result = ottla(command)
     assert (result.code, result.err) == (0, "")
 
 
 def test_a_group_that_has_read_everything_can_leave_the_list(ottla, admin):
     admin.groups.commit("g", {FIRST: 10, SECOND: 2})
-    assert ottla(f"configs set topic t {REQUIRED}=new --strict").err == ""
+    assert ottla(f"configs set topic t {REQUIRED}=new").err == ""
 
 
 def test_a_group_that_reads_only_other_topics_can_join_the_list(ottla_broker, ottla, admin):
     ottla_broker.produce("u", "v")
-    assert ottla(f"configs set topic u {REQUIRED}=plain --strict").err == ""
+    assert ottla(f"configs set topic u {REQUIRED}=plain").err == ""
 
 
 def test_a_share_groups_jobs_are_counted(ottla, admin):
     admin.groups.delete(["g"])
     admin.share_groups.alter_offsets("g", {FIRST: 3})
-    assert UNREAD in ottla("topics trim t --before end --strict").err
-    assert REPEATED in ottla("groups delete g --strict").err
+    assert UNREAD in ottla("topics trim t --before end").err
+    assert REPEATED in ottla("groups delete g").err
 
 
 def test_a_marker_after_the_last_record_is_not_unread(ottla_broker, ottla, admin):
@@ -118,30 +118,39 @@ def test_a_marker_after_the_last_record_is_not_unread(ottla_broker, ottla, admin
     with sync.Producer(ottla_broker.address, settings=settings) as producer, producer.transaction():
         producer.send("u", "v")
     admin.groups.commit("g", {TopicPartition("u", 0): 1})
-    result = ottla("topics trim u --before end --strict")
+    result = ottla("topics trim u --before end")
     assert (result.code, result.err) == (0, "")
 
 
-def test_a_dry_run_names_the_harm_without_failing(ottla, admin):
-    result = ottla("topics trim t --before end --dry-run --strict")
-    assert (result.code, UNREAD in result.err) == (0, True)
+@pytest.mark.parametrize(("command", "harm"), [("topics trim t --before end", UNREAD), ("groups forget g", REPEATED)])
+def test_a_dry_run_shows_the_change_and_then_stops_like_the_real_command(ottla, admin, command, harm):
+    result = ottla(command, "--dry-run", "--json")
+    assert (result.code, harm in result.err, bool(json.loads(result.out))) == (1, True, True)
+
+
+@pytest.mark.parametrize("command", ["groups delete queue", "groups forget queue"])
+def test_deleting_a_queues_offsets_stops_at_waiting_jobs(ottla, admin, command):
+    admin.share_groups.alter_offsets("queue", {FIRST: 1})
+    result = ottla(command)
+    assert (result.code, "9 waiting jobs of t may never run" in result.err) == (1, True)
+    admin.share_groups.alter_offsets("queue", {FIRST: 10})
+    assert ottla(command).code == 0
 
 
 @pytest.mark.parametrize(
-    ("api", "error", "warns"),
+    ("api", "error", "stops"),
     [("OffsetFetch", "GROUP_AUTHORIZATION_FAILED", True), ("DescribeConfigs", "TOPIC_AUTHORIZATION_FAILED", False)],
 )
-def test_a_missing_permission_does_not_stop_the_change(ottla_broker, ottla, admin, api, error, warns):
+def test_a_loss_that_cannot_be_counted_stops_only_if_a_group_is_known(ottla_broker, ottla, admin, api, error, stops):
     ottla_broker.faults.error(api, error, times=None)
-    result = ottla("topics trim t --before end --strict")
-    assert (result.code, "'g' has not read, which could not be counted" in result.err) == (0, warns)
+    result = ottla("topics trim t --before end")
+    assert (result.code, "'g' has not read, which could not be counted" in result.err) == (int(stops), stops)
 
 
-def test_an_unavailable_coordinator_does_not_stop_the_change(ottla_broker, ottla, admin, monkeypatch):
-    monkeypatch.setattr("ottla.client.admin.impact.MAX_SECONDS", 0.5)
+def test_an_unavailable_coordinator_does_not_make_the_check_hang(ottla_broker, ottla, admin, monkeypatch):
+    monkeypatch.setattr("ottla.client.admin.impact.MAX_SECONDS", 2)
     ottla_broker.faults.error("OffsetFetch", "COORDINATOR_LOAD_IN_PROGRESS", times=None)
-    assert ottla("topics trim t --before end --strict").code == 0
-    assert ottla("groups delete g --strict").code == 0
+    assert ottla("groups delete g").code == 0
 
 
 # -- Spellings
@@ -150,34 +159,14 @@ def test_an_unavailable_coordinator_does_not_stop_the_change(ottla_broker, ottla
 @pytest.mark.parametrize("value", ['["a", "b"]', '"a,b"', "a;b", "a b", "a,retention.ms=1"])
 @pytest.mark.parametrize("command", ["topics create u --config", "topics alter u --config", "configs set topic u"])
 def test_a_list_in_another_spelling_is_a_doubt(ottla, command, value):
-    result = ottla(command, f"{REQUIRED}={value}", "--strict")
+    result = ottla(command, f"{REQUIRED}={value}")
     assert (result.code, "as the name of one group" in result.err) == (1, True)
 
 
 def test_an_unusual_name_is_accepted_if_the_group_exists_or_is_already_listed(ottla_broker, ottla, admin):
     ottla_broker.create_topic("u", configs={REQUIRED: "old one"})
     admin.groups.commit("new one", {FIRST: 0})
-    assert ottla("configs set topic u --strict", f"{REQUIRED}=old one,new one").err == ""
-
-
-@pytest.mark.parametrize(
-    ("command", "problem"),
-    [
-        (f"topics create u -c {REQUIRED}=a -c {REQUIRED}=b", "is given twice"),
-        (f"topics alter t -c {REQUIRED}=a -c {REQUIRED}=b", "is given twice"),
-        (f"configs set topic t {REQUIRED}=a {REQUIRED}=b", "is given twice"),
-        (f"topics alter t -c {REQUIRED}=a -u {REQUIRED}", "is both set and unset"),
-        (f"configs set broker default {REQUIRED}=a", "is a setting of topics"),
-    ],
-)
-def test_a_value_that_would_be_ignored_is_a_doubt(ottla, command, problem):
-    result = ottla(command, "--strict")
-    assert (result.code, f"{REQUIRED} {problem}" in result.err) == (1, True)
-
-
-def test_setting_and_unsetting_any_setting_at_once_is_a_doubt(ottla):
-    result = ottla("topics alter t -u retention.ms -c retention.ms=-1 --strict")
-    assert (result.code, "retention.ms is both set and unset" in result.err) == (1, True)
+    assert ottla("configs set topic u", f"{REQUIRED}=old one,new one").err == ""
 
 
 def test_the_broker_understands_brackets_and_limits_a_new_topics_list(ottla, admin):
@@ -194,7 +183,7 @@ def test_the_broker_understands_brackets_and_limits_a_new_topics_list(ottla, adm
 def press(ottla_broker):
     async def send(path, **fields):
         async with visiting(ottla_broker.address) as client:
-            return await submit(client, path, pressed="", **fields)
+            return await submit(client, path, **fields)
 
     return lambda path, **fields: asyncio.run(send(path, **fields))
 
@@ -207,7 +196,6 @@ def press(ottla_broker):
         (f"/topics/t/settings/{REQUIRED}", {"value": "g,a;b"}, "as the name of one group"),
         ("/groups/delete?id=g", {}, REPEATED),
         ("/groups/forget?id=g", {}, REPEATED),
-        ("/topics-create", {"name": "u", "settings": f"{REQUIRED}=a\n{REQUIRED}=b"}, "is given twice"),
     ],
 )
 def test_a_form_stops_at_the_same_doubts(ottla, press, admin, path, fields, harm):
@@ -215,6 +203,11 @@ def test_a_form_stops_at_the_same_doubts(ottla, press, admin, path, fields, harm
     stopped = press(path, **fields)
     assert (stopped.status_code, harm in text_of(stopped.text), state(ottla)) == (400, True, before)
     assert press(path, **fields, anyway="on").history  # only a form that has made its change redirects
+
+
+def test_a_form_refuses_a_setting_with_two_values_even_if_confirmed(press):
+    refused = press("/topics-create", name="u", settings=f"{REQUIRED}=a\n{REQUIRED}=b", anyway="on")
+    assert (refused.status_code, "is given twice" in text_of(refused.text)) == (400, True)
 
 
 def test_the_console_requires_a_group_of_an_existing_topic(ottla_broker, press, admin):

@@ -1,4 +1,4 @@
-"""Ottla's own settings can be seen and unset like Kafka's, and a setting without effect draws a warning."""
+"""Ottla's own settings can be seen and unset like Kafka's, and a setting without effect is not stored by mistake."""
 
 import asyncio
 import json
@@ -20,10 +20,10 @@ DYNAMIC = sorted(name for name in PREFIXED if OTTLA_SETTINGS[name].update_mode i
 
 @pytest.fixture
 def ottla(ottla_broker, capsys, monkeypatch):
-    """Run a strict command, which must exit with `code`."""
+    """Run a command, which must exit with `code`."""
 
     def run(line, code=0):
-        result = Ottla(capsys, monkeypatch)(*line.split(), "--strict", "-b", ottla_broker.address)
+        result = Ottla(capsys, monkeypatch)(*line.split(), "-b", ottla_broker.address)
         assert result.code == code, result.err
         return result
 
@@ -91,19 +91,10 @@ def test_unsetting_an_inherited_value_names_the_default(ottla):
     assert f"ottla configs unset broker default {POLICY}" in ottla(f"configs unset broker 1 {POLICY}").err
 
 
-@pytest.mark.parametrize(
-    ("name", "meant"),
-    [
-        ("size.cap.policy", POLICY),
-        ("required.groups", REQUIRED),
-        ("ottla.size.cap", ""),
-    ],
-)
-def test_a_name_that_was_meant_for_ottla_but_is_no_near_miss_draws_only_a_warning(ottla, name, meant):
-    (warning,) = BrokerConfig.from_properties({name: "1"}).warnings
-    assert warning.startswith(f"{name} is not a setting")
-    assert meant in warning
-    assert ottla(f"configs set broker 1 {name}=1").err == f"ottla: warning: {warning}\n"
+def test_a_name_that_only_a_later_release_may_know_needs_a_confirmation(ottla):
+    name = "ottla.future.feature.enable"
+    assert f"{name} is not a setting" in ottla(f"configs set broker 1 {name}=1", code=1).err
+    assert f"warning: {name} is not a setting" in ottla(f"configs set broker 1 {name}=1 --force").err
     assert ottla(f"configs unset broker 1 {name}").err == ""
 
 
@@ -117,38 +108,32 @@ def test_a_name_that_was_meant_for_ottla_but_is_no_near_miss_draws_only_a_warnin
         ("log.retension.ms", "log.retention.ms"),
     ],
 )
-def test_a_near_miss_stops_a_strict_command(ottla, broker, name, meant):
-    assert f"did you mean {meant}?" in ottla(f"configs set broker {broker} {name}=1", code=1).err
+def test_a_near_miss_is_refused_even_with_force(ottla, broker, name, meant):
+    assert f"did you mean {meant}?" in ottla(f"configs set broker {broker} {name}=1 --force", code=1).err
     assert name not in listed(ottla, f"broker {broker}")
 
 
-def test_a_near_miss_stops_a_forced_change_that_would_delete_records(ottla, ottla_broker):
-    ottla("topics create t")
-    ottla_broker.produce("t", "old", timestamp_ms=1_000_000_000_000)
-    stopped = ottla("configs set broker default log.retention.ms=3600000 ottla.size.cap.polcy=block --force", code=1)
-    assert f"did you mean {POLICY}?" in stopped.err
-    assert "log.retention.ms" not in listed(ottla, "broker default")
-
-
 @pytest.mark.parametrize(
-    "command",
+    ("command", "problem"),
     [
-        "topics create u -c cleanup.policy=compact -c cleanup.policy=delete",
-        "topics alter t -c cleanup.policy=compact -c cleanup.policy=delete",
-        "topics alter t -c cleanup.policy=compact -c cleanup.policy=delete --force",
-        "configs set topic t cleanup.policy=compact cleanup.policy=delete",
-        "configs set broker default log.cleanup.policy=compact log.cleanup.policy=delete",
+        ("topics create u -c cleanup.policy=compact -c cleanup.policy=delete", "is given twice"),
+        ("topics alter t -c retention.ms=604800000 -c retention.ms=-1", "is given twice"),
+        (f"configs set topic t {REQUIRED}=a {REQUIRED}=b", "is given twice"),
+        ("configs set broker default log.cleanup.policy=compact log.cleanup.policy=delete", "is given twice"),
+        ("topics delete t -X client.id=a -X client.id=b", "is given twice"),
+        ("quotas set --user ann producer_byte_rate=1 producer_byte_rate=2", "is given twice"),
+        ("topics alter t -u retention.ms -c retention.ms=-1", "is both set and unset"),
+        (f"configs set broker default {REQUIRED}=a", "is a setting of topics"),
     ],
 )
-def test_a_list_in_two_options_draws_a_warning_and_stops_nothing(ottla, command):
-    ottla("topics create t")
-    (warning,) = ottla(command).err.splitlines()
-    assert "cleanup.policy is given twice" in warning
-    assert "write a list as one value, with commas" in warning
+def test_a_value_that_would_be_ignored_is_refused_even_with_force(ottla, command, problem):
+    ottla("topics create t -c retention.ms=86400000")
+    assert problem in ottla(f"{command} --force --no-strict", code=1).err
+    assert listed(ottla, "topic t")["retention.ms"] == ("86400000", "topic")
 
 
-def test_a_list_that_includes_the_earlier_one_draws_no_warning(ottla):
-    assert ottla("topics create t -c cleanup.policy=delete -c cleanup.policy=compact,delete").err == ""
+def test_a_setting_may_be_repeated_with_the_same_value(ottla):
+    assert ottla("topics create t -c cleanup.policy=compact -c cleanup.policy=compact").err == ""
 
 
 def test_a_plugins_setting_draws_no_warning(ottla):
@@ -165,30 +150,17 @@ def test_a_cap_that_was_meant_as_off_or_in_gigabytes_is_refused_and_a_stored_one
 
 
 @pytest.mark.parametrize(
-    "command",
+    ("wanted", "problem"),
     [
-        "topics create u -c retention.ms=604800000 -c retention.ms=-1",
-        "topics alter t -c retention.ms=604800000 -c retention.ms=-1",
-        "configs set topic t retention.ms=604800000 retention.ms=-1",
+        ("-p 2 -c retention.ms=-1 -c cleanup.policy=delete,compact -c min.cleanable.dirty.ratio=0.50", None),
+        (f"-c {REQUIRED}=b", None),
+        ("-p 4", "t has 3 partitions, not 4"),
+        ("-c retention.ms=86400000", "t has retention.ms=-1, not retention.ms=86400000"),
+        ("-c cleanup.policy=compact", "not cleanup.policy=compact"),
+        (f"-c {REQUIRED}=a,c", f"t has {REQUIRED}=a,b, not"),
     ],
 )
-def test_the_last_value_of_a_setting_wins(ottla, command):
-    ottla("topics create t")
-    assert ottla(command).err == ""
-    assert listed(ottla, f"topic {command.replace(' topic ', ' ').split()[2]}")["retention.ms"] == ("-1", "topic")
-
-
-@pytest.mark.parametrize(
-    "command",
-    [
-        f"topics create u -c {REQUIRED}=a -c {REQUIRED}=b",
-        f"topics alter t -c {REQUIRED}=a -c {REQUIRED}=b",
-        f"topics alter t -c {REQUIRED}=a -u {REQUIRED}",
-        f"configs set topic t {REQUIRED}=a {REQUIRED}=b",
-        f"configs set broker default {REQUIRED}=a",
-        "configs set broker default log.retension.ms=86400000",
-    ],
-)
-def test_force_confirms_every_doubt(ottla, command):
-    ottla(f"topics create t -c {REQUIRED}=g")
-    assert "--no-strict" not in ottla(f"{command} --force").err
+def test_an_existing_topic_is_accepted_only_if_it_has_what_was_asked_for(ottla, wanted, problem):
+    ottla(f"topics create t -p 3 -c retention.ms=-1 -c cleanup.policy=compact,delete -c {REQUIRED}=a,b")
+    err = ottla(f"topics create t --if-not-exists {wanted}", code=1 if problem else 0).err
+    assert problem in err if problem else err == "t already exists\n"

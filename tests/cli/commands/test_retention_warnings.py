@@ -1,11 +1,11 @@
-"""Commands say when records are about to expire because of them, and are silent otherwise."""
+"""A command stops before records expire because of it, and is silent otherwise."""
 
 import json
 import time
 
 import pytest
 
-from ottla.client import sync
+from ottla.client import TopicPartition, sync
 from tests.cli.harness import Ottla
 
 DAY_MS = 86_400_000
@@ -31,7 +31,7 @@ def create(broker, name, settings, ages_in_days):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("settings", "ages_in_days", "command", "warns"),
+    ("settings", "ages_in_days", "command", "stops"),
     [
         ("", [3, 0], f"configs set topic t retention.ms={DAY_MS}", True),
         ("", [3], f"topics alter t --config retention.ms={DAY_MS}", True),
@@ -54,28 +54,49 @@ def create(broker, name, settings, ages_in_days):
         ("retention.ms=-1", [3], f"configs set broker default log.retention.ms={DAY_MS}", False),
     ],
 )
-def test_a_change_warns_if_it_deletes_records(ottla_broker, ottla, settings, ages_in_days, command, warns):
+def test_a_change_stops_if_it_deletes_records(ottla_broker, ottla, settings, ages_in_days, command, stops):
     create(ottla_broker, "t", settings, ages_in_days)
+    before = ottla("configs get topic t --all").out
     result = ottla(command)
-    assert result.code == 0
-    assert "deleted permanently. There are such records in t " in result.err if warns else not result.err
+    if stops:
+        assert (result.code, "permanently deletes up to " in result.err) == (1, True)
+        assert ottla("configs get topic t --all").out == before
+    else:
+        assert (result.code, result.err) == (0, "")
 
 
-@pytest.mark.parametrize(("value", "age_in_days", "warns"), [("", 9, True), ("", 3, False), ("b", 9, False)])
-def test_dropping_a_required_group_warns_of_records_that_expire_now(
-    ottla_broker, capsys, monkeypatch, value, age_in_days, warns
-):
+def test_a_change_counts_the_records_and_what_each_group_has_not_read(ottla_broker, ottla):
+    create(ottla_broker, "t", "", [3, 3, 3, 0])
+    with sync.Admin(ottla_broker.address) as admin:
+        for group, offset in (("behind", 1), ("ahead", 3)):
+            admin.groups.commit(group, {TopicPartition("t", 1): offset})
+    shorter = ottla(f"configs set topic t retention.ms={DAY_MS}").err
+    assert "up to 3 records of t (group 'behind' has not read 2 of them)" in shorter
+    smaller = ottla("configs set topic t retention.bytes=1300000").err
+    assert "up to 2 records of t (group 'behind' has not read 1 of them)" in smaller
+
+
+@pytest.mark.parametrize(("value", "age_in_days", "expires"), [("", 9, True), ("", 3, False), ("b", 9, False)])
+def test_dropping_a_required_group_counts_the_records_that_expire_now(ottla_broker, ottla, value, age_in_days, expires):
     create(ottla_broker, "t", "ottla.required.groups=a,b", [age_in_days])
-    line = f"configs set topic t ottla.required.groups={value} -b {ottla_broker.address}"
-    result = Ottla(capsys, monkeypatch)(*line.split())
-    assert (result.code, "There are such records in t " in result.err) == (0, warns)
+    result = ottla(f"configs set topic t ottla.required.groups={value}")
+    assert (result.code, "permanently deletes up to 1 record of t" in result.err) == (1, expires)
 
 
-def test_unsetting_a_broker_default_warns_for_the_topics_that_followed_it(ottla_broker, ottla):
+def test_unsetting_a_broker_default_stops_for_the_topics_that_followed_it(ottla_broker, ottla):
     assert ottla("configs set broker default log.retention.ms=-1").err == ""
     create(ottla_broker, "old", "", [9])
     create(ottla_broker, "recent", "", [3])
-    assert "There are such records in old (" in ottla("configs unset broker default log.retention.ms").err
+    assert "up to 1 record of old (--force" in ottla("configs unset broker default log.retention.ms").err
+
+
+@pytest.mark.parametrize(
+    ("value", "stops"),
+    [(value, True) for value in (7, 168, 3600, 86_400, 604_800, 2_592_000, 31_536_000)]
+    + [(value, False) for value in (0, 1, 100, 1500, 30_000, 90_000, 3_600_000, DAY_MS, 365 * DAY_MS)],
+)
+def test_a_retention_stops_a_command_only_if_it_is_round_in_a_larger_unit(ottla, value, stops):
+    assert ottla(f"topics create t -c retention.ms={value}").code == int(stops)
 
 
 def test_an_invalid_change_gets_only_its_error(ottla_broker, ottla):

@@ -373,19 +373,64 @@ def test_decoded_json_copies_to_the_same_bytes(ottla, ottla_broker):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", ["-u end", "--group g", "--share-group g"])
-def test_an_undecodable_record_is_printed_raw_with_its_reason(ottla, ottla_broker, mode):
+def test_once_confirmed_an_undecodable_record_is_printed_raw_with_its_reason(ottla, ottla_broker, mode):
     ottla("produce t --schema text.avsc --key k", "Müller")
     for value in (b"\0\0\0\0\x01\x7e", b"\0\0\0\0\x63x", b"plain", None):
         ottla_broker.produce("t", value)
     with sync.Admin(ottla_broker.address) as admin:
         admin.alter_configs({("group", "g"): {"share.auto.offset.reset": "earliest"}})
-    result = ottla(rf"consume t -q -n 5 {mode} --registry {ottla_broker.registry_url} --format %S:%s\n")
+    result = ottla(rf"consume t -q -n 5 {mode} --no-strict --registry {ottla_broker.registry_url} --format %S:%s\n")
     assert result.out.splitlines() == ['13:"Müller"', "6:\0\0\0\0\x01~", "6:\0\0\0\0cx", "5:plain", "-1:NULL"]
     reasons = ("at 1: the value is shown raw: it does not match", "cannot get schema 99", "it has no schema id")
-    assert all(reason in line for reason, line in zip(reasons, result.err.splitlines(), strict=True))
+    assert (result.code, all(reason in result.err for reason in reasons)) == (0, True)
 
 
-def test_output_changes_only_on_request_and_survives_an_outage(ottla):
+@pytest.mark.slow
+@pytest.mark.parametrize("value", [b"\0\0\0\0\x01\x7e", b"\0\0\0\0\x63x", b"plain"])
+@pytest.mark.parametrize("mode", ["-u end", "--group g", "--share-group g"])
+def test_an_undecodable_record_fails_the_command_and_stays_for_its_group(ottla, ottla_broker, mode, value):
+    ottla("produce t --schema text.avsc --key k", "before")
+    ottla_broker.produce("t", value, key="k")
+    ottla("produce t --schema text.avsc --key k", "after")
+    with sync.Admin(ottla_broker.address) as admin:
+        admin.alter_configs({("group", "g"): {"share.auto.offset.reset": "earliest"}})
+    result = ottla(rf"consume t -q -n 3 {mode} --decode --format %o\n")
+    assert (result.code, result.out.split()) == (1, ["0", "1", "2"] if mode == "-u end" else ["0"])
+    if mode != "-u end":
+        assert ottla(rf"consume t -q -n 2 {mode} --format %o\n").out.split() == ["1", "2"]
+
+
+def test_plain_values_of_a_topic_without_a_schema_need_no_decoding(ottla, ottla_broker):
+    ottla_broker.produce("t", "plain")
+    assert ottla("consume t -q -u end --decode") == (0, "plain\n", "")
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "check t text.avsc",
+        "register t text.avsc",
+        "compatibility t --set none",
+        "show t",
+        "versions t",
+        "diff t --file text.avsc",
+        "delete t",
+    ],
+)
+def test_a_topics_name_in_place_of_its_subject_stops_each_command(ottla, command):
+    ottla("schemas register t-value text.avsc")
+    stopped = ottla(f"schemas {command}")
+    assert (stopped.code, stopped.out, "write t-value" in stopped.err) == (1, "", True)
+
+
+def test_a_topics_name_is_noticed_before_its_first_schema_and_other_subjects_pass(ottla, ottla_broker):
+    ottla_broker.create_topic("t")
+    assert "write t-value" in ottla("schemas register t text.avsc").err
+    for line in ("register shared text.avsc", "register t text.avsc --force", "check t text.avsc"):
+        assert ottla(f"schemas {line}").code == 0
+
+
+def test_output_changes_only_on_request_and_stays_raw_during_an_outage(ottla):
     ottla("produce t --schema text.avsc", "a")
     (plain,) = map(json.loads, ottla("consume t -u end --json").out.splitlines())
     assert plain["value"] == "\0\0\0\0\x01\x02a"
@@ -393,7 +438,7 @@ def test_output_changes_only_on_request_and_survives_an_outage(ottla):
     result = ottla(f"consume t -u end --json -X max.retries=0 --registry 127.0.0.1:{find_free_port()}")
     during_outage = json.loads(result.out)
     assert "cannot reach the schema registry" in during_outage.pop("value_error")
-    assert (result.code, during_outage) == (0, plain)
+    assert (result.code, during_outage) == (1, plain)
 
 
 @pytest.mark.slow
@@ -547,7 +592,8 @@ def test_doubtful_nanoseconds_in_a_cell_draw_a_warning(ottla):
 def test_protobuf_fields_that_the_schema_lacks_draw_a_warning_and_stop_a_replay(ottla, ottla_broker):
     ottla("produce t --schema order.proto --message Other", "{}")
     ottla_broker.produce("t", b"\0\0\0\0\x01\0\x08\x07")
-    (warning,) = ottla("consume t -u end -q --decode").err.splitlines()
+    warning, failure = ottla("consume t -u end -q --decode").err.splitlines()
+    assert "1 record could not be decoded" in failure
     assert "at 1: the value has fields that schema 1 lacks" in warning
     refused = replay(ottla, "c")
     assert (refused.code, len(ottla_broker.records("c"))) == (1, 1)

@@ -44,7 +44,7 @@ def page(ottla_broker, monkeypatch):
         async with visiting(ottla_broker.address) as client:
             return (await client.get(path)).raise_for_status()
 
-    monkeypatch.setattr("ottla.console.queries.unread.MAX_SECONDS", 60)
+    monkeypatch.setattr("ottla.client.admin.losses.MAX_SECONDS", 60)
     monkeypatch.setattr("ottla.console.queries.health.MAX_SECONDS", 60)
     return lambda path: asyncio.run(get(path))
 
@@ -109,7 +109,7 @@ def test_a_required_group_that_may_not_be_described_fails_nothing(ottla_broker, 
 def test_deleted_records_after_the_committed_offset_are_missed(ottla, page, admin):
     admin.groups.commit("g", {JOBS: 3})
     admin.delete_records({JOBS: 3})
-    assert not ottla("groups describe g").err
+    assert "missed" not in ottla("groups describe g").err
     assert "missed" not in page("/groups/offsets?id=g").text
     admin.delete_records({JOBS: 8})
     result = ottla("groups describe g --json")
@@ -149,7 +149,7 @@ def test_all_views_count_a_partition_that_was_added_to_a_required_groups_topic(o
     (described,) = json.loads(ottla("groups describe g --json").out)
     assert (described["lag"], described["unread"]) == (1, 5)
     assert rows(page("/groups"))[0][-1] == "5"
-    assert [row[5] for row in rows(page("/groups/offsets?id=g"))] == ["1", "0", "4"]
+    assert [row[5] for row in rows(page("/groups/offsets?id=g"))] == ["1", "0", "4 no commit; holds 4 records"]
     assert "Total lag5" in text_of(page("/groups/offsets?id=g").text)
 
 
@@ -175,7 +175,7 @@ def test_the_backlog_of_a_required_group_that_never_ran_is_lag(ottla, page, admi
     assert rows(page("/groups"))[1] == ["<typo>", "NotStarted", "unknown", "jobs", "12"]
     overview = page("/").text
     assert "Consumer lag13 records" in text_of(overview)
-    assert 'topics/jobs/consumers">&lt;typo&gt;' in overview
+    assert 'groups/offsets?id=%3Ctypo%3E">&lt;typo&gt;' in overview
     assert "no problems" in overview
 
 
@@ -196,12 +196,12 @@ def test_the_overview_shows_what_a_required_group_that_never_ran_has_missed(ottl
     assert "no problems" in page("/").text
 
 
-def test_the_link_to_a_required_group_that_never_ran_leads_to_its_topic(ottla_broker, admin):
+def test_a_required_group_that_never_ran_has_a_page(ottla_broker, admin):
     async def follow():
         async with visiting(ottla_broker.address) as client:
             return await client.get("/groups/offsets?id=g&topic=jobs", follow_redirects=True)
 
-    assert rows(asyncio.run(follow()))[0] == ["g no offsets yet", "12"]
+    assert "no commit; holds 10 records" in text_of(asyncio.run(follow()).text)
 
 
 def test_a_queue_that_has_stopped_behind_one_job_is_shown_as_blocked(ottla_broker, ottla, page, admin):
@@ -248,9 +248,10 @@ def test_a_share_groups_finished_jobs_are_neither_unread_nor_missed(ottla_broker
     ("finished", "to", "repeated"),
     [(range(1, 8), "+1", 7), (range(1, 10), "+6", 4), (range(1, 8), "end", 0), ([0, 1], "+1", 0), ([0, 1, 5], "0", 3)],
 )
-def test_a_reset_warns_of_the_finished_jobs_that_run_again(ottla_broker, ottla, admin, finished, to, repeated):
+def test_a_reset_counts_the_finished_jobs_that_run_again(ottla_broker, ottla, admin, finished, to, repeated):
     finish_jobs(ottla_broker, admin, finished)
-    warning = ottla(f"groups reset g --partition 0 --to {to}").err
+    is_surprise = repeated and to.startswith("+")  # a rewind is meant to repeat jobs
+    warning = ottla(f"groups reset g --partition 0 --to {to}", code=1 if is_surprise else 0).err
     assert f"up to {repeated} finished jobs of jobs run again" in warning if repeated else not warning
 
 

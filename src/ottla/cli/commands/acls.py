@@ -42,7 +42,7 @@ from ottla.client.admin.configs import ConfigResource
 from ottla.client.admin.controller import only
 from ottla.client.admin.rules import check_acls, parse_principal
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled
-from ottla.inputs.doubts import doubt
+from ottla.inputs.doubts import doubt, only_warning
 from ottla.protocol.apis import ApiKey
 from ottla.security.acl_checks import acl_problems, host_problem, name_problem, principal_problem
 
@@ -187,7 +187,8 @@ def add(
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             with unless_forced(force):
                 await check_acls(admin, new)
-            return _report(await admin.acls.create(new, return_errors=True), "added", as_json=as_json)
+            with only_warning():
+                return _report(await admin.acls.create(new, return_errors=True), "added", as_json=as_json)
 
     run(work())
 

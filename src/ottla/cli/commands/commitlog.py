@@ -41,7 +41,6 @@ from ottla.cli.common.output import (
     say,
     say_error,
     say_stopped,
-    warn,
 )
 from ottla.cli.common.process import drop_output
 from ottla.client.requests.chunks import chunks
@@ -93,8 +92,6 @@ def commitlog() -> None:
 @strict_option
 def append(file: str, values: tuple[str, ...], as_json: bool, delimiter: bytes, encoding: str | None) -> None:
     """Append VALUEs, or lines of standard input, to FILE. Each offset is printed once its record is durable."""
-    if len(values) == 1 and os.path.isfile(values[0]):
-        doubt(f"the name {values[0]!r} is appended, not that file; to append its lines, make it the standard input")
 
     async def work() -> int:
         with CommitLog(file) as log:
@@ -213,7 +210,7 @@ def import_(file: str, topic: str, partition: int, start_offset: int, acks: str,
 
     async def work() -> int:
         if isinstance(wrong := check_log(file).problem, WrongOffset):
-            warn(f"{file}: {wrong}; all records are sent, but from there on they may be corrupt")
+            doubt(f"{file}: {wrong}; from there on, its records may be corrupt")
         async with TopicSender(bootstrap, topic, producer_settings(acks=acks)) as sender:
             try:
                 problem = await sender.send_all(input_records())
@@ -267,14 +264,14 @@ def export(topic: str, file: str, partition: int, start_offset: int, as_json: bo
 
 
 async def _export(consumer: Consumer, partition: TopicPartition, start_offset: int, log: CommitLog) -> int:
-    from ottla.client.consumer.consumer import core_of
+    from ottla.cli.common.open_transactions import check_unblocked, wait_for_transactions
 
     await consumer.assign([partition])
-    await core_of(consumer).fetcher.open_transactions.wait_before_end([partition], None)
+    check_unblocked(await wait_for_transactions(consumer))  # first, because a second run would append duplicates
     beginning = (await consumer.beginning_offsets([partition]))[partition]
     end = (await consumer.end_offsets([partition]))[partition]
     if start_offset and not beginning <= start_offset <= end:
-        warn(f"{partition} has offsets {beginning} to {end}, so reading cannot begin at {start_offset}")
+        doubt(f"{partition} has offsets {beginning} to {end}, so reading cannot begin at {start_offset}")
     position = max(start_offset, beginning)
     consumer.seek(partition, position)
     count = 0

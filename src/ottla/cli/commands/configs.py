@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final
@@ -31,21 +32,18 @@ from ottla.cli.common.output import (
 from ottla.cli.common.safety import force_option, unless_forced
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
-from ottla.client.admin.impact import impact_of_settings
 from ottla.client.admin.listed_settings import Override, find_overrides, ottla_broker_settings
-from ottla.client.admin.retention import DELETION_WARNING, topics_losing_records
 from ottla.client.admin.rules import (
-    check_group_names,
-    check_retention,
     check_topic_settings,
     collect_settings,
 )
+from ottla.client.admin.setting_changes import check_change
 from ottla.clock import SystemClock
 from ottla.config.effects import (
     is_known_setting,
     is_meant_for_ottla,
     misplaced_setting,
-    similar_setting,
+    near_miss,
     unknown_setting,
 )
 from ottla.config.size_cap import CLUSTER_CAP, SINGLE_CAP
@@ -65,8 +63,6 @@ _DYNAMIC_SOURCES: Final = (
 """Sources of dynamic values, which can be unset."""
 
 _DEFAULTS_OF_BROKERS: Final = ConfigResource.broker(None)
-_MAX_NAMED: Final = 5
-_REMEDY: Final = "to keep them, undo this change at once; --force confirms it"
 _KIND: Final = click.Choice(["topic", "broker", "group", "logger"])
 
 
@@ -170,7 +166,7 @@ def _value_text(entry: ConfigEntry) -> str | None:
 @json_option
 @bootstrap_option
 def set_(kind: str, name: str, settings: tuple[str, ...], force: bool, as_json: bool, bootstrap: str) -> None:
-    """Change the given settings and keep all others."""
+    """Change the given settings and keep all others. A change that deletes records needs --force."""
     resource = resource_of(kind, name)
     _alter(bootstrap, resource, collect_settings(map(parse_setting, settings)), force=force, as_json=as_json)
 
@@ -205,7 +201,9 @@ def explain(patterns: tuple[str, ...], as_json: bool) -> None:
                 print_line(f"    {row.documentation}")
         unknown = [pattern for pattern in patterns if not any(explained(pattern))]
         if unknown:
-            raise Refused(f"unknown setting {unknown[0]!r}; try: ottla configs explain '*{unknown[0]}*'")
+            raise Refused(
+                f"unknown setting {unknown[0]!r}; try: ottla configs explain {shlex.quote(f'*{unknown[0]}*')}"
+            )
         return DONE
 
     run(work())
@@ -229,7 +227,7 @@ def _alter(
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             await check_are_set(admin, resource, [key for key, value in changes.items() if value is None])
             if not force:
-                await check_change(admin, resource, changes)
+                await check_change(admin, resource, changes, SystemClock().wall_ms())
             results = await admin.alter_configs({resource: changes}, return_errors=True)
             if resource.type is ResourceType.BROKER and not any(results.values()):
                 await _warn_of_ignored_cap(admin, changes)
@@ -249,41 +247,10 @@ def _unknown_names(resource: ConfigResource, changes: Mapping[str, str | None]) 
 
 def _report_unknown(name: str) -> None:
     """A broker stores a setting of any name, as Kafka does for its plugins. So only a likely slip is reported."""
-    if problem := _describe_near_miss(name):
-        raise Refusal(problem)
-    if problem := misplaced_setting(name):
-        doubt(problem)
-    elif is_meant_for_ottla(name):
-        warn(unknown_setting(name))  # no doubt, because a strict script may set what only a later release knows
-
-
-def _describe_near_miss(name: str) -> str | None:
-    meant = similar_setting(name)
-    return meant and f"{name} is no broker setting, so it would have no effect; did you mean {meant}?"
-
-
-async def check_change(admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None]) -> None:
-    """Report the likely mistakes in a change of settings, and the records that it deletes.
-
-    A strict command stops at the first doubt, and --force then confirms all of them. So harm to groups comes first.
-    """
-    if resource.type is ResourceType.TOPIC:
-        await check_group_names(admin, resource.name, changes)
-    (await impact_of_settings(admin, resource, changes)).check()
-    has_warned = check_retention(changes)
-    if not has_warned:
-        await _warn_of_deletion(admin, resource, changes)
-
-
-async def _warn_of_deletion(admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None]) -> None:
-    """This is no doubt, which would stop strict scripts that lower a limit in order to delete records."""
-    topics = await topics_losing_records(admin, resource, changes, SystemClock().wall_ms())
-    if topics is None:
-        warn(f"{DELETION_WARNING} Whether there are any could not be checked ({_REMEDY})")
-    elif topics:
-        others = len(topics) - _MAX_NAMED
-        names = ", ".join(topics[:_MAX_NAMED]) + (f" and {others:,} more" if others > 0 else "")
-        warn(f"{DELETION_WARNING} There are such records in {names} ({_REMEDY})")
+    if misplaced_setting(name) or near_miss(name):
+        raise Refusal(unknown_setting(name))
+    if is_meant_for_ottla(name):  # it can be confirmed, because a later release may know it
+        doubt(unknown_setting(name))
 
 
 async def _warn_of_ignored_cap(admin: Admin, changes: Mapping[str, str | None]) -> None:
@@ -318,7 +285,7 @@ def _describe_override(override: Override) -> str:
     node_id, entry = override
     return (
         f"broker {node_id} ignores the default, because it has its own {entry.name}={_value_text(entry)}; "
-        f"to apply the default, run: ottla configs unset broker {node_id} {entry.name}"
+        f"to apply the default, run: ottla configs unset broker {node_id} {shlex.quote(entry.name)}"
     )
 
 
@@ -348,7 +315,7 @@ async def check_are_set(admin: Admin, resource: ConfigResource, keys: Sequence[s
         if is_inherited and resource.type is ResourceType.BROKER and resource != _DEFAULTS_OF_BROKERS:
             say(
                 f"{_label(resource)} has no {key} of its own, and keeps the default for all brokers; "
-                f"to remove that, run: ottla configs unset broker {ALL_BROKERS} {key}"
+                f"to remove that, run: ottla configs unset broker {ALL_BROKERS} {shlex.quote(key)}"
             )
 
 

@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping, Sequence
 import click
 
 from ottla.acls import Operation
-from ottla.cli.common.dry_runs import group_denial, require_api, topic_denials
+from ottla.cli.common.dry_runs import end_dry_run, group_denial, require_api, topic_denials
 from ottla.cli.common.options import (
     bootstrap_option,
     cluster_settings,
@@ -19,11 +19,11 @@ from ottla.cli.common.options import (
     partition_option,
     position_of,
 )
-from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, report_changes, run, say
+from ottla.cli.common.output import Refused, count_text, failed_rows, print_json, print_table, report_changes, run, say
 from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, GroupDescription
-from ottla.client.admin.impact import impact_of_forgetting
+from ottla.client.admin.impact import Impact, impact_of_forgetting
 from ottla.client.admin.offset_reset import (
     STOP_MEMBERS,
     PlannedOffset,
@@ -90,16 +90,19 @@ def reset(
 ) -> None:
     """Reset a group's offsets. The group must have no members.
 
-    An offset outside the log is replaced by the nearest valid one. A reset that skips unread records is a likely
-    mistake if it is past the end, in the future, or one offset or +N for several partitions; see --strict.
+    The reset covers every partition of the group's topics, unless you select some. An offset outside the log is
+    replaced by the nearest valid one. Skipping unread records is a likely mistake if WHERE is a time, is past the end,
+    or is one offset or +N for several partitions.
     """
     to = position_of(where, RESET, "--to")
 
     async def work() -> int:
         async with Admin(bootstrap, cluster=cluster_settings()) as admin:
             try:
-                changes, is_new = await plan_reset(admin, name, to, topics, partitions, is_share=is_share, inform=say)
-                offsets = {change.row.partition: change.offset for change in changes}
+                plan = await plan_reset(admin, name, to, topics, partitions, is_share=is_share)
+                if not dry_run:
+                    plan.impact.check()
+                offsets = {change.row.partition: change.offset for change in plan.changes}
                 results = await (
                     _predict(admin, name, offsets, Operation.READ)
                     if dry_run
@@ -107,14 +110,19 @@ def reset(
                 )
             except ResetRefused as error:
                 raise Refused(f"{error} with --topic" if isinstance(error, TopicRequired) else str(error)) from None
-        _print_changes(changes, results, as_json=as_json)
-        for change in changes:
+        _print_changes(plan.changes, results, as_json=as_json)
+        for change in plan.changes:
             if change.remark is not None:
                 say(f"{change.row.partition} {change.remark}: using {change.offset}")
-        if is_new and None in results.values():
+        for note in plan.notes:
+            say(note)
+        if plan.is_new and None in results.values():
             say(f"group {name!r} did not exist and {'would be' if dry_run else 'was'} created")
         if dry_run:
-            say("nothing was changed; omit --dry-run to apply")
+            if skipped := sum(change.skipped for change in plan.changes):
+                effect, noun = ("discard", "waiting job") if plan.is_share else ("skip", "unread record")
+                say(f"the reset would {effect} up to {count_text(skipped, noun)}")
+            end_dry_run(plan.impact)
         return failed_rows((str(partition), error) for partition, error in results.items())
 
     run(work())
@@ -191,8 +199,7 @@ def forget(
                 raise Refused(f"group {name!r} has no committed offsets{' for these partitions' if committed else ''}")
             for topic in set(topics) - {one.topic for one in chosen}:
                 doubt(f"group {name!r} has no offsets to forget in {topic!r}; see `ottla groups describe`")
-            if not force:
-                (await impact_of_forgetting(admin, name, chosen)).check(is_dry_run=dry_run)
+            impact = Impact() if force else await impact_of_forgetting(admin, name, chosen)
             results: Mapping[TopicPartition, KafkaError | None]
             if dry_run:
                 await require_api(admin, ApiKey.DELETE_SHARE_GROUP_OFFSETS if is_share else ApiKey.OFFSET_DELETE)
@@ -202,24 +209,29 @@ def forget(
                     one: error or (GroupSubscribedToTopic() if one.topic in in_use else None)
                     for one, error in results.items()
                 }
-            elif is_share:
-                by_topic = await admin.share_groups.delete_offsets(
-                    name, (one.topic for one in chosen), return_errors=True
-                )
-                results = {one: by_topic[one.topic] for one in chosen}
             else:
-                results = await admin.groups.delete_offsets(name, chosen, return_errors=True)
+                impact.check()
+                results = await _delete_offsets(admin, name, chosen, is_share=is_share)
         by_name = {str(partition): error for partition, error in results.items()}
         code = report_changes(by_name, "would be forgotten" if dry_run else "forgotten", as_json=as_json)
         if dry_run:
-            say("nothing was changed; omit --dry-run to apply")
+            end_dry_run(impact)
         return code
 
     run(work())
+
+
+async def _delete_offsets(
+    admin: Admin, name: str, partitions: Sequence[TopicPartition], *, is_share: bool
+) -> Mapping[TopicPartition, KafkaError | None]:
+    if not is_share:
+        return await admin.groups.delete_offsets(name, partitions, return_errors=True)
+    by_topic = await admin.share_groups.delete_offsets(name, (one.topic for one in partitions), return_errors=True)
+    return {one: by_topic[one.topic] for one in partitions}
 
 
 def _topics_in_use(group: GroupDescription) -> set[str]:
     """Return the topics that members read. Raises `NonEmptyGroup` if any member prevents deleting offsets."""
     if group.members and (group.group_type == SHARE or group.protocol_type not in ("consumer", "streams")):
         raise NonEmptyGroup(f"group {group.group_id!r} has members; {STOP_MEMBERS}")
-    return {partition.topic for member in group.members for partition in member.assignment or ()}
+    return {partition.topic for partition in group.assigned}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -29,6 +30,7 @@ from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, STATES, STREAMS, TYPES, GroupDescription, MemberDescription, PartitionLag
 from ottla.client.admin.impact import impact_of_deleting
 from ottla.client.admin.lag import GroupLag, count_uncommitted, total_lag
+from ottla.client.admin.lag_causes import Cause, CauseKind, find_causes
 from ottla.client.admin.topic_settings import required_in, topic_settings
 from ottla.client.admin.unread import (
     NOT_STARTED,
@@ -37,10 +39,13 @@ from ottla.client.admin.unread import (
     may_be_markers,
     measure_all_groups,
     measure_progress,
+    measure_topics_of,
 )
+from ottla.clock import SystemClock
 from ottla.config.topic_settings import REQUIRED_GROUPS
-from ottla.errors import GroupIdNotFound, KafkaError
+from ottla.errors import GroupIdNotFound, KafkaError, LeaderNotAvailable
 from ottla.health.lag import sum_lags
+from ottla.inputs.wording import some
 from ottla.model import TopicPartition
 from ottla.system.timeouts import timeout_after
 
@@ -155,16 +160,18 @@ async def _add_lags(admin: Admin, rows: dict[str, dict[str, object]], *, is_filt
             row["partitions_without_commit"] = count_uncommitted(admin.cluster, group.partitions)
         if missed := certainly_missed(progress.missed):
             row["missed"] = missed
-        _warn_of_unavailable(name, [*group.partitions, *progress.awaited.values()])
-        if group.error is not None:
-            errors[name] = group.error
+        if error := group.error or _unavailable_among([*group.partitions, *progress.awaited.values()]):
+            errors[name] = error
     return errors
 
 
-def _warn_of_unavailable(name: str, partitions: Sequence[PartitionLag]) -> None:
-    if unavailable := [str(row.partition) for row in partitions if not row.is_available]:
-        problem = f"the lag of group {name!r} is unknown in unavailable partitions: {', '.join(unavailable)}"
-        warn(f"{problem}; see `ottla cluster`")
+def _unavailable_among(rows: Sequence[PartitionLag]) -> KafkaError | None:
+    """Return an error if a lag is unknown, so that a script does not take it for none."""
+    if unavailable := [row.partition for row in rows if not row.is_available]:
+        return LeaderNotAvailable(
+            f"the lag is unknown in unavailable partitions: {some(unavailable)}; see `ottla cluster`"
+        )
+    return None
 
 
 # ---- describe
@@ -174,7 +181,11 @@ class _Described(NamedTuple):
     group: GroupDescription
     rows: Sequence[PartitionLag]
     progress: GroupProgress
-    is_blocked: bool
+    causes: Sequence[Cause]
+
+    @property
+    def is_blocked(self) -> bool:
+        return any(cause.kind is CauseKind.BLOCKED for cause in self.causes)
 
 
 @groups.command(epilog=examples("ottla groups describe billing", "ottla groups describe billing --json"))
@@ -182,37 +193,38 @@ class _Described(NamedTuple):
 @json_option
 @bootstrap_option
 def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
-    """Show state, offsets and lag. A partition without a committed offset has no lag.
+    """Show a group's state, its lag in every partition of its topics, and the known causes of that lag.
 
-    Records that were deleted before the group read them are reported as missed, until it moves past them. A queue
-    that has stopped behind one job is reported as blocked. If a topic requires the group, "unread" adds to the lag all
-    records of the partitions without a commit, which gives the lag of `ottla groups list --lag`.
+    A partition without a commit has no lag, so its row says how many records it holds. If a topic requires the group,
+    "unread" adds those records to the lag, as `ottla groups list --lag` does. Records that were deleted before the
+    group read them are reported as missed, until it moves past them.
     """
 
     async def work() -> int:
         async with _admin(bootstrap) as admin:
             found = await admin.groups.describe(names)
             known = [group for group in found.values() if isinstance(group, GroupDescription)]
-            rows = {group.group_id: await admin.groups.lag(group.group_id, _assigned(group)) for group in known}
+            rows = {group.group_id: await measure_topics_of(admin, group.group_id, group) for group in known}
             lags = [GroupLag(group.group_id, group.group_type, group.state, rows[group.group_id]) for group in known]
             progress = await measure_progress(admin, lags)
             health = await find_blockages(admin, is_needed=any(group.group_type == SHARE for group in known))
             if absent := [name for name, group in found.items() if isinstance(group, GroupIdNotFound)]:
                 await _report_required(admin, absent)
-        described = [
-            _Described(group, rows[group.group_id], progress[group.group_id], bool(health.blockages(group.group_id)))
-            for group in known
-        ]
+            described = []
+            for group in known:
+                name = group.group_id
+                causes = await find_causes(admin, group, rows[name], health, SystemClock().wall_ms())
+                described.append(_Described(group, rows[name], progress[name], causes))
         if as_json:
             print_json([_described_json(one) for one in described])
         else:
             for one in described:
                 _print_described(one)
-        for name, partitions in rows.items():
-            _warn_of_unavailable(name, partitions)
-            _report_missed(name, progress[name].missed)
-            warn_of_blockages(health.blockages(name))
-        return failed_rows(found.items())
+        for one in described:
+            _report_missed(one.group.group_id, one.progress.missed)
+            _report_causes(one.group.group_id, one.causes)
+        unknown = [(name, error) for name in rows if (error := _unavailable_among(rows[name]))]
+        return failed_rows([*found.items(), *unknown])
 
     run(work())
 
@@ -226,7 +238,7 @@ async def _report_required(admin: Admin, absent: Sequence[str]) -> None:
             if topics := sorted(topic for topic, entries in settings.items() if name in required_in(entries)):
                 say(
                     f"group {name!r} has no offsets yet, but is required by {', '.join(topics)}; "
-                    f"for its unread records, see `ottla topics describe {topics[0]}`"
+                    f"for its unread records, see `ottla topics describe {shlex.quote(topics[0])}`"
                 )
 
 
@@ -246,8 +258,12 @@ def _report_missed(name: str, missed: Mapping[TopicPartition, int]) -> None:
         )
 
 
-def _assigned(group: GroupDescription) -> list[TopicPartition]:
-    return [partition for member in group.members for partition in member.assignment or ()]
+def _report_causes(name: str, causes: Sequence[Cause]) -> None:
+    for cause in causes:
+        if cause.kind is CauseKind.BLOCKED:
+            warn(cause.text)
+        else:
+            say(f"group {name!r}: {cause.text}" + (f"; to abort it, run: {cause.remedy}" if cause.remedy else ""))
 
 
 def _owners(group: GroupDescription) -> Mapping[TopicPartition, MemberDescription]:
@@ -257,7 +273,7 @@ def _owners(group: GroupDescription) -> Mapping[TopicPartition, MemberDescriptio
 
 
 def _described_json(found: _Described) -> dict[str, object]:
-    group, rows, progress, is_blocked = found
+    group, rows, progress, causes = found
     missed = progress.missed
     owners = _owners(group)
     described = _group_json(group)
@@ -266,8 +282,17 @@ def _described_json(found: _Described) -> dict[str, object]:
     described["missed"] = sum_lags(missed.get(row.partition) for row in rows if row.committed is not None)
     if progress.awaited:
         described["unread"] = progress.unread
-    if is_blocked:
+    if found.is_blocked:
         described["blocked"] = True
+    described["causes"] = [
+        {
+            "kind": cause.kind.value,
+            "message": cause.text,
+            "transactional_id": cause.transaction and cause.transaction.transactional_id,
+            "start_time_ms": cause.transaction and cause.transaction.start_time_ms,
+        }
+        for cause in causes
+    ]
     described["partitions"] = [
         {
             "topic": row.partition.topic,
@@ -298,7 +323,7 @@ def _group_json(group: GroupDescription) -> dict[str, object]:
 
 
 def _print_described(found: _Described) -> None:
-    group, rows, progress, is_blocked = found
+    group, rows, progress, _ = found
     owners = _owners(group)
     lag = total_lag(rows)
     heading = [group.group_id, group.group_type, group.state, count_text(len(group.members), "member")]
@@ -307,11 +332,12 @@ def _print_described(found: _Described) -> None:
         heading.append(f"unread {UNKNOWN if progress.unread is None else progress.unread}")
     if missed := certainly_missed(progress.missed):
         heading.append(f"missed {missed}")
-    if is_blocked:
+    if found.is_blocked:
         heading.append("blocked")
     print_line("  ".join(heading))
+    has_notes = any(row.committed is None for row in rows)
     print_table(
-        ["topic", "partition", "committed", "beginning", "end", "lag", "member", "host"],
+        ["topic", "partition", "committed", "beginning", "end", "lag", "member", "host", *["note"] * has_notes],
         [
             (
                 row.partition.topic,
@@ -322,10 +348,17 @@ def _print_described(found: _Described) -> None:
                 row.lag,
                 owner.member_id if (owner := owners.get(row.partition)) is not None else None,
                 owner.client_host if owner is not None else None,
+                *[_note_on(row)] * has_notes,
             )
             for row in rows
         ],
     )
+
+
+def _note_on(row: PartitionLag) -> str | None:
+    if row.committed is not None:
+        return None
+    return "no commit" if row.stored is None else f"no commit; holds {count_text(len(row.stored), 'record')}"
 
 
 # ---- members

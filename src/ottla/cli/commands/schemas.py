@@ -13,6 +13,7 @@ from typing import Final, NoReturn, TypeVar
 
 import click
 
+from ottla.cli.commands.schema_subjects import check_subject
 from ottla.cli.common.options import F, bootstrap_option, examples, json_option, registry_option, schema_type_option
 from ottla.cli.common.output import (
     DONE,
@@ -71,11 +72,13 @@ _normalize_option: Final = click.option("--normalize", is_flag=True, help="Use t
 _deleted_option: Final = click.option("--deleted", is_flag=True, help="Include what is soft-deleted.")
 
 
-def _run(work: Callable[[RegistryClient], Awaitable[int]]) -> NoReturn:
+def _run(work: Callable[[RegistryClient], Awaitable[int]], subject: str | None = None) -> NoReturn:
     registry = registry_client()
 
     async def connected() -> int:
         async with using(registry):
+            if subject is not None:
+                await check_subject(registry, subject)
             return await work(registry)
 
     run(connected())
@@ -85,7 +88,8 @@ def _run(work: Callable[[RegistryClient], Awaitable[int]]) -> NoReturn:
 def schemas() -> None:
     """Manage Avro, Protobuf and JSON schemas in a schema registry.
 
-    A subject holds the versions of one schema. Those of a topic's records are TOPIC-value and TOPIC-key.
+    A subject holds the versions of one schema. Those of a topic's records are TOPIC-value and TOPIC-key, so a
+    topic's own name in place of a subject is a likely mistake.
     """
 
 
@@ -116,7 +120,7 @@ def register(
             print_line(f"{subject} version {found.version} {'registered' if is_new else 'exists'} with id {found.id}")
         return DONE
 
-    _run(work)
+    _run(work, subject)
 
 
 @schemas.command(
@@ -143,7 +147,7 @@ def compatibility(subject: str | None, level: str | None, unset: bool, as_json: 
             print_line(current)
         return DONE
 
-    _run(work)
+    _run(work, subject)
 
 
 # ---- reading
@@ -184,7 +188,7 @@ def versions(subject: str, deleted: bool, as_json: bool, bootstrap: str) -> None
         _print_versions([(row, row.version not in live) for row in rows], deleted, as_json)
         return DONE
 
-    _run(work)
+    _run(work, subject)
 
 
 async def _in_groups(requests: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
@@ -246,7 +250,7 @@ def show(
         print_text(readable_text(schema))
         return DONE
 
-    _run(work)
+    _run(work, subject)
 
 
 # ---- comparing
@@ -301,7 +305,7 @@ def check(
                 print_line(f"  {message}")
         return DONE if verdict.is_compatible else FAILED
 
-    _run(work)
+    _run(work, subject)
 
 
 @schemas.command(
@@ -357,7 +361,7 @@ def diff(
             say(f"{old_name} and {new_name} are the same")
         return FAILED if lines and exit_code else DONE
 
-    _run(work)
+    _run(work, subject)
 
 
 # ---- deleting
@@ -426,4 +430,4 @@ def delete(
                 say(f"nothing was changed; omit --dry-run{' and add --force' * (permanent and not force)} to apply")
         return DONE
 
-    _run(work)
+    _run(work, subject)

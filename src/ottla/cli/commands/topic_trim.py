@@ -7,7 +7,7 @@ from collections.abc import Mapping
 import click
 
 from ottla.acls import Operation
-from ottla.cli.common.dry_runs import require_api, topic_denials
+from ottla.cli.common.dry_runs import end_dry_run, require_api, topic_denials
 from ottla.cli.common.options import (
     bootstrap_option,
     cluster_settings,
@@ -16,10 +16,10 @@ from ottla.cli.common.options import (
     partition_option,
     position_of,
 )
-from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, run, say
+from ottla.cli.common.output import Refused, failed_rows, print_json, print_table, run
 from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.impact import impact_of_trim
+from ottla.client.admin.impact import Impact, impact_of_trim
 from ottla.client.admin.rules import trim_refusal
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.requests.positions import TRIM, Anchor, check_one_offset, resolve
@@ -54,7 +54,7 @@ def trim(
     """Permanently delete the records before an offset or a time.
 
     Nothing is deleted if the offset is past the end of any selected partition. A time in the future
-    is a likely mistake, and so is deleting records that a required group has not read; see --strict.
+    is a likely mistake, and so is deleting records that a required group has not read.
     """
     position = position_of(before, TRIM, "--before")
 
@@ -74,8 +74,9 @@ def trim(
             targets = {key: one.offset for key, one in (await resolve(position, logs, admin.list_offsets)).items()}
             moves = {key: range(logs[key].start, offset) for key, offset in targets.items()}
             check_one_offset(position, moves, names_topics=True, names_partitions=bool(partitions))
-            if not force:
-                (await impact_of_trim(admin, name, targets)).check(is_dry_run=dry_run)
+            impact = Impact() if force else await impact_of_trim(admin, name, targets)
+            if not dry_run:
+                impact.check()
             results = await _trim(admin, topic, targets, dry_run=dry_run)
         rows = [
             (
@@ -92,7 +93,7 @@ def trim(
         else:
             print_table(["topic", "partition", "previous beginning", "beginning"], [row[:-1] for row in rows])
         if dry_run:
-            say("nothing was changed; omit --dry-run to apply")
+            end_dry_run(impact)
         return failed_rows((str(partition), result) for partition, result in results.items())
 
     run(work())

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import click
 
-from ottla.cli.commands.configs import check_are_set, check_change
+from ottla.cli.commands.configs import check_are_set
 from ottla.cli.commands.erase.command import erase
 from ottla.cli.commands.topic_trim import trim
 from ottla.cli.common.blockages import find_blockages, warn_of_blockages
@@ -24,6 +24,7 @@ from ottla.cli.common.options import (
 )
 from ottla.cli.common.output import (
     DONE,
+    Refused,
     count_text,
     describe_error,
     failed_rows,
@@ -47,14 +48,18 @@ from ottla.client.admin.rules import (
     check_topic_settings,
     collect_settings,
 )
+from ottla.client.admin.setting_changes import check_change
+from ottla.client.admin.shortfalls import find_shortfalls
 from ottla.client.admin.sizes import topic_sizes
 from ottla.client.admin.topic_settings import required_in
 from ottla.client.admin.unread import RequiredGroup, certainly_missed, measure_required
 from ottla.client.network.metadata import TopicInfo
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.client.requests.positions import Anchor, Use
+from ottla.clock import SystemClock
 from ottla.errors import KafkaError, TopicAlreadyExists, UnsupportedVersion
 from ottla.inputs.doubts import doubt
+from ottla.inputs.wording import some
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition, format_uuid
 
 
@@ -92,7 +97,11 @@ def _admin(bootstrap: str) -> Admin:
     metavar="N",
     help="Replicas per partition (default: the cluster's).",
 )
-@click.option("--if-not-exists", is_flag=True, help="Succeed if the topic already exists.")
+@click.option(
+    "--if-not-exists",
+    is_flag=True,
+    help="Accept an existing topic that has these settings and at least as many partitions.",
+)
 @click.option("--validate-only", is_flag=True, help="Validate the request without creating anything.")
 @force_option
 @json_option
@@ -126,17 +135,21 @@ def create(
             if not force:
                 await check_group_names(admin, names[0], settings)
             results = await admin.create_topics(wanted, validate_only=validate_only, return_errors=True)
-        if if_not_exists:
-            for name in [name for name, row in results.items() if isinstance(row, TopicAlreadyExists)]:
-                say(f"{name} already exists")
-                del results[name]
+            existing = [one for one in wanted if if_not_exists and isinstance(results[one.name], TopicAlreadyExists)]
+            shortfalls = [shortfall for topic in existing for shortfall in await find_shortfalls(admin, topic)]
+        for name in dict.fromkeys(topic.name for topic in existing):
+            say(f"{name} already exists")
+            del results[name]
         if as_json:
             print_json([_created_json(name, row) for name, row in results.items()])
         else:
             for row in results.values():
                 if isinstance(row, CreatedTopic):
                     print_line(_created_line(row, validate_only=validate_only))
-        return failed_rows(results.items())
+        code = failed_rows(results.items())
+        if shortfalls:
+            doubt("; ".join(shortfalls), option="see `ottla topics alter` and `ottla topics grow`")
+        return code
 
     run(work())
 
@@ -189,7 +202,7 @@ def list_topics(internal: bool, with_sizes: bool, as_json: bool, bootstrap: str)
             print_table(list(columns), [[row[field] for field in columns.values()] for row in rows])
         if unknown_count := sum(size is None for size in sizes.values()):
             reason = "it needs Describe on the cluster, and a leader for each partition"
-            warn(f"the size of {count_text(unknown_count, 'topic')} is unknown; {reason}")
+            raise Refused(f"the size of {count_text(unknown_count, 'topic')} is unknown; {reason}")
         return DONE
 
     run(work())
@@ -389,7 +402,7 @@ def alter(
             resource = ConfigResource.topic(name)
             await check_are_set(admin, resource, unset)
             if not force:
-                await check_change(admin, resource, changes)
+                await check_change(admin, resource, changes, SystemClock().wall_ms())
             results = await admin.alter_configs({resource: changes}, return_errors=True)
         return report_changes({row.name: result for row, result in results.items()}, "altered", as_json=as_json)
 
@@ -466,7 +479,10 @@ def offsets(names: tuple[str, ...], at: str | None, as_json: bool, bootstrap: st
             print_json([dict(zip(keys, row, strict=False)) for row in rows])
         elif rows:
             print_table(columns, rows)
-        return failed_rows(found.items())
+        code = failed_rows(found.items())
+        if unknown := [f"{topic}-{number}" for topic, number, start, end, *_ in rows if None in (start, end)]:
+            raise Refused(f"the offsets of {some(unknown)} are unknown")
+        return code
 
     run(work())
 

@@ -8,8 +8,8 @@ from typing import Final
 from ottla.cli.common.output import warn
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.health import ClusterHealth, read_health
+from ottla.client.admin.lag_causes import describe_blockage
 from ottla.health.report import ReportedProblem
-from ottla.inputs.times import format_time
 
 HEALTH_SECONDS: Final = 5.0
 
@@ -26,5 +26,4 @@ async def find_blockages(admin: Admin, *, is_needed: bool) -> ClusterHealth:
 
 def warn_of_blockages(blockages: Sequence[ReportedProblem]) -> None:
     for problem in blockages:
-        summary = f"share group {problem.group!r} has stopped behind a job of {problem.topic}; see the broker's log"
-        warn(f"since {format_time(problem.since_ms)}, {problem.message or summary}")
+        warn(describe_blockage(problem))

@@ -6,7 +6,9 @@ from collections.abc import Collection
 from contextlib import suppress
 
 from ottla.acls import Operation
+from ottla.cli.common.output import say
 from ottla.client.admin.admin import Admin
+from ottla.client.admin.impact import Impact
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.errors import ClusterAuthorizationFailed, GroupAuthorizationFailed, KafkaError, TopicAuthorizationFailed
 from ottla.protocol.apis import ApiKey
@@ -14,6 +16,12 @@ from ottla.protocol.messages.describe_cluster import DescribeClusterRequest, Des
 from ottla.protocol.messages.describe_groups import DescribeGroupsRequest, DescribeGroupsResponse
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from ottla.protocol.primitives import EncodeError
+
+
+def end_dry_run(impact: Impact) -> None:
+    """Say that nothing has happened, and stop where the real command would. The changes have been shown by then."""
+    say("nothing was changed; omit --dry-run to apply")
+    impact.check()
 
 
 async def require_api(admin: Admin, api_key: ApiKey) -> None:

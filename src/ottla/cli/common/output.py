@@ -18,6 +18,7 @@ from ottla.cli.common.signals import INTERRUPTED, StopSignals
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
 from ottla.config.redaction import hide_private_keys
 from ottla.errors import KafkaError
+from ottla.inputs import wording
 from ottla.inputs.doubts import Doubt, Refusal
 from ottla.system.system import new_event_loop
 
@@ -204,9 +205,7 @@ def _print_aligned(columns: Sequence[str], cells: Sequence[Sequence[str]], title
     Console(markup=False, highlight=False, emoji=False).print(table)
 
 
-def count_text(count: int, one: str, many: str | None = None) -> str:
-    """Return a count with its noun: `1 partition`, `3 partitions`."""
-    return f"{count:,} {one if count == 1 else many or one + 's'}"
+count_text: Final = wording.count_text
 
 
 def print_line(text: str) -> None:

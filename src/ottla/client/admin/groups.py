@@ -127,6 +127,11 @@ class GroupDescription:
     group_epoch: int | None = None
     assignment_epoch: int | None = None
 
+    @property
+    def assigned(self) -> list[TopicPartition]:
+        """The partitions that are assigned to any member."""
+        return [partition for member in self.members for partition in member.assignment or ()]
+
 
 @checked_arguments
 class Groups:

@@ -1,4 +1,4 @@
-"""What a change does to required groups, shared by the command line and the console.
+"""What a change does to required groups and queues, shared by the command line and the console.
 
 A group in a topic's `ottla.required.groups` is meant to get every record once. An operator can undo that by mistake:
 
@@ -7,25 +7,27 @@ A group in a topic's `ottla.required.groups` is meant to get every record once. 
 * Deleting the group, or its offsets, makes it start again at the first record.
 * Adding a group that is already running makes it start at the first record wherever it has committed nothing.
 
-Each `impact_of_...` function counts the records before the change is sent, and `Impact.check` reports them as one
-doubt. Other groups are left out, because on Kafka too they miss what is deleted, and scripts rely on that.
+Deleting the offsets of any other queue is as harmful, because a share group without offsets may start at the end.
 
-A check never prevents a change by failing. If the user may not read the topics' settings, no group is known to be
-required. If a required group's loss cannot be counted in `MAX_SECONDS`, that is only a warning. A lower
-`retention.bytes` is only a warning too, because strict scripts lower a topic's retention in order to delete records.
+Each `impact_of_...` function counts the records before the change is sent, and `Impact.check` reports them as one
+doubt. Other groups are left out, because on Kafka too they miss what is deleted.
+
+If the user may not read the topics' settings, no group is known to be required. A required group whose loss cannot be
+counted in `MAX_SECONDS` is taken to lose records.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource, ResourceType
 from ottla.client.admin.controller import only
+from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.size_limits import SizeLimit, find_lower_limit
 from ottla.client.admin.sizes import partitions_of
 from ottla.client.admin.standing import Standing, count_unread, find_standing
@@ -34,41 +36,28 @@ from ottla.config.required_groups import MAX_GROUPS, parse_groups, stored_form
 from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.config.values import INT64_MAX
 from ottla.errors import KafkaError
-from ottla.inputs.doubts import doubt, only_warning
+from ottla.inputs.doubts import doubt
+from ottla.inputs.wording import count_text, some
 from ottla.model import TopicPartition
 from ottla.system.timeouts import timeout_at
 
 MAX_SECONDS: Final = 10.0
-MAX_NAMED: Final = 5
 
 T = TypeVar("T")
 
 
-class Harm(NamedTuple):
-    """What a change does to one group in one topic, as a clause of a message."""
-
-    text: str
-    may_stop: bool = True
-    """False if even a strict command only warns of this harm."""
-
-
 class Impact(NamedTuple):
-    harms: Sequence[Harm] = ()
+    harms: Sequence[str] = ()
+    """What a change does, as clauses of a message."""
 
     @property
     def text(self) -> str:
-        """The first harms, beginning with those that stop a command. It is empty if there are none."""
-        clauses = [harm.text for harm in sorted(self.harms, key=lambda harm: not harm.may_stop)]
-        if len(clauses) > MAX_NAMED:
-            clauses[MAX_NAMED:] = [f"and {len(clauses) - MAX_NAMED:,} more like these"]
-        return "; ".join(clauses)
+        return some(self.harms, "; ")
 
-    def check(self, *, is_dry_run: bool = False) -> None:
-        """Report the harms as one doubt. It is only a warning in a dry run, or if no harm may stop a command."""
+    def check(self) -> None:
+        """Report the harms as one doubt."""
         if self.harms:
-            may_stop = not is_dry_run and any(harm.may_stop for harm in self.harms)
-            with nullcontext() if may_stop else only_warning():
-                doubt(self.text, option="if that is meant, add --force")
+            doubt(self.text)
 
 
 class _Inquiry:
@@ -94,7 +83,7 @@ class _Inquiry:
 
     async def loss(
         self, group_id: str, topic: str, event: str, before: Mapping[TopicPartition, int] | None = None
-    ) -> Harm | None:
+    ) -> str | None:
         """Count the group's unread records, or those below the offsets in `before`. `event` says what befalls them."""
 
         async def count() -> int | None:
@@ -103,16 +92,12 @@ class _Inquiry:
         unread = await self.ask(count)
         records = f"of {topic} that the required group {group_id!r} has not read"
         if unread is None:
-            return Harm(f"{event} any records {records}, which could not be counted", may_stop=False)
-        return Harm(f"{event} up to {_records(unread)} {records}") if unread else None
+            return f"{event} any records {records}, which could not be counted"
+        return f"{event} up to {count_text(unread, 'record')} {records}" if unread else None
 
 
-async def _gather(checks: Iterable[Awaitable[Harm | None]]) -> list[Harm]:
+async def _gather(checks: Iterable[Awaitable[str | None]]) -> list[str]:
     return [harm for harm in await asyncio.gather(*checks) if harm is not None]
-
-
-def _records(count: int) -> str:
-    return "1 record" if count == 1 else f"{count:,} records"
 
 
 async def impact_of_trim(admin: Admin, topic: str, before_offsets: Mapping[TopicPartition, int]) -> Impact:
@@ -123,32 +108,44 @@ async def impact_of_trim(admin: Admin, topic: str, before_offsets: Mapping[Topic
 
 
 async def impact_of_deleting(admin: Admin, group_ids: Iterable[str]) -> Impact:
-    """Find the finished records that these groups would get again. A group with members cannot be deleted."""
+    """Find the records that these groups would get again or never. A group with members cannot be deleted."""
     inquiry = _Inquiry(admin)
 
-    async def repeats_of(group_id: str) -> list[Harm]:
-        if only(await admin.groups.describe([group_id])).members:
-            return []
-        return await _find_repeats(admin, group_id, None)
+    async def harms_of(group_id: str) -> list[str]:
+        group = only(await admin.groups.describe([group_id]))
+        return [] if group.members else await _harms_without_offsets(admin, group, None)
 
-    found = await asyncio.gather(*(inquiry.ask(partial(repeats_of, one)) for one in dict.fromkeys(group_ids)))
+    found = await asyncio.gather(*(inquiry.ask(partial(harms_of, one)) for one in dict.fromkeys(group_ids)))
     return Impact([harm for harms in found for harm in harms or ()])
 
 
 async def impact_of_forgetting(admin: Admin, group_id: str, partitions: Collection[TopicPartition]) -> Impact:
-    """Find the finished records that a group would get again without its offsets in these partitions."""
-    return Impact(await _Inquiry(admin).ask(partial(_find_repeats, admin, group_id, set(partitions))) or ())
+    """Find the records that a group would get again or never, without its offsets in these partitions."""
+
+    async def find_harms() -> list[str]:
+        return await _harms_without_offsets(admin, only(await admin.groups.describe([group_id])), set(partitions))
+
+    return Impact(await _Inquiry(admin).ask(find_harms) or ())
 
 
-async def _find_repeats(admin: Admin, group_id: str, partitions: Collection[TopicPartition] | None) -> list[Harm]:
-    rows = [row for row in await admin.groups.lag(group_id) if partitions is None or row.partition in partitions]
+async def _harms_without_offsets(
+    admin: Admin, group: GroupDescription, partitions: Collection[TopicPartition] | None
+) -> list[str]:
+    name = group.group_id
+    rows = [row for row in await admin.groups.lag(name) if partitions is None or row.partition in partitions]
     topics = sorted({row.partition.topic for row in rows})
+    settings = await topic_settings(admin, topics, [REQUIRED_GROUPS])
     harms = []
-    for topic, settings in (await topic_settings(admin, topics, [REQUIRED_GROUPS])).items():
-        finished = Standing([row for row in rows if row.partition.topic == topic]).count_finished()
-        if finished and group_id in required_in(settings):
-            text = f"group {group_id!r} would get up to {_records(finished)} of {topic} again"
-            harms.append(Harm(f"{text}, because a required group without offsets starts at the first record"))
+    for topic in topics:
+        standing = Standing([row for row in rows if row.partition.topic == topic])
+        if name in required_in(settings.get(topic, {})):
+            if finished := standing.count_finished():
+                harms.append(
+                    f"group {name!r} would get up to {count_text(finished, 'record')} of {topic} again, because a "
+                    "required group without offsets starts at the first record"
+                )
+        elif group.group_type == SHARE and (waiting := await count_unread(admin, standing, None)):
+            harms.append(f"{count_text(waiting, 'waiting job')} of {topic} may never run in the queue {name!r}")
     return harms
 
 
@@ -163,7 +160,7 @@ async def impact_of_settings(admin: Admin, resource: ConfigResource, changes: Ma
     return Impact(harms)
 
 
-async def _harms_of_list(inquiry: _Inquiry, topic: str, text: str) -> list[Harm]:
+async def _harms_of_list(inquiry: _Inquiry, topic: str, text: str) -> list[str]:
     text = stored_form(REQUIRED_GROUPS, text)
     new = dict.fromkeys(parse_groups(text))
     if text.strip() and not new:  # the broker refuses the value
@@ -175,7 +172,7 @@ async def _harms_of_list(inquiry: _Inquiry, topic: str, text: str) -> list[Harm]
     return await _gather([*dropped, *added])
 
 
-async def _find_replay(admin: Admin, group_id: str, topic: str) -> Harm | None:
+async def _find_replay(admin: Admin, group_id: str, topic: str) -> str | None:
     """Count the records that a group has passed over by starting at the end, and gets once it is required.
 
     For example, librdkafka commits nothing in a partition until it has received a record from it.
@@ -183,19 +180,19 @@ async def _find_replay(admin: Admin, group_id: str, topic: str) -> Harm | None:
     group = only(await admin.groups.describe([group_id]))  # a new group raises `GroupIdNotFound`
     rows = await admin.groups.lag(group_id, partitions_of([await admin.describe_topic(topic)]))
     topics = {row.partition.topic for row in rows if row.committed is not None}
-    topics.update(partition.topic for member in group.members for partition in member.assignment or ())
+    topics.update(partition.topic for partition in group.assigned)
     if topics and topic not in topics:  # it has not read this topic yet, so it is meant to get all of it
         return None
     older = Standing([row for row in rows if row.partition.topic == topic]).count_uncommitted()
     if not older:
         return None
-    return Harm(
-        f"group {group_id!r} has run before, and once it is required it also gets up to {_records(older)} of {topic} "
-        "from the partitions where it has no offset (to skip them, first run `ottla groups reset` there)"
+    return (
+        f"group {group_id!r} has run before, and once it is required it also gets up to {count_text(older, 'record')} "
+        f"of {topic} from the partitions where it has no offset (to skip them, first run `ottla groups reset` there)"
     )
 
 
-async def _harms_of_limit(inquiry: _Inquiry, topic: str, limit: SizeLimit) -> list[Harm]:
+async def _harms_of_limit(inquiry: _Inquiry, topic: str, limit: SizeLimit) -> list[str]:
     """A size limit endangers a group's records only if the backlog is too large for it."""
     standings = await asyncio.gather(*(inquiry.standing(group_id, topic) for group_id in limit.required_groups))
     endangered = limit.find_endangered([standing for standing in standings if standing is not None])

@@ -40,7 +40,28 @@ class PartitionLag(NamedTuple):
     @property
     def is_available(self) -> bool:
         """Whether the partition's leader reported its offsets."""
-        return self.beginning is not None and self.high_watermark is not None
+        return self.stored is not None
+
+    @property
+    def stored(self) -> range | None:
+        """The offsets that the partition holds, or None if it is unavailable."""
+        if self.beginning is None or self.high_watermark is None:
+            return None
+        return range(self.beginning, self.high_watermark)
+
+    @property
+    def unread(self) -> int | None:
+        """The lag, or without a commit all the records that the partition holds."""
+        return len(self.stored) if self.committed is None and self.stored is not None else self.lag
+
+    def count_unread(self, offsets: range) -> int:
+        """Return at most how many of these offsets the group has not finished.
+
+        Args:
+            offsets: Offsets that the partition holds.
+        """
+        count = len(range(max(offsets.start, self.committed or 0), offsets.stop))
+        return count if self.lag is None else min(count, self.lag)  # a share group finishes jobs out of order
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,11 +144,31 @@ class _LogBounds(NamedTuple):
 
 async def measure_group(cluster: Cluster, group_id: str, also: Sequence[TopicPartition]) -> list[PartitionLag]:
     """Implement `Groups.lag`."""
+    positions = await _positions_of_group(cluster, group_id)
+    return (await _LogBounds.fetch(cluster, {*positions, *also})).measure(positions, also)
+
+
+async def measure_whole_topics(cluster: Cluster, group_id: str, also: Iterable[str]) -> list[PartitionLag]:
+    """Measure a group in every partition of the topics in which it has an offset, and of the topics in `also`."""
+    positions = await _positions_of_group(cluster, group_id)
+    topics = sorted({*also, *(partition.topic for partition in positions)})
+    if topics:
+        cluster.update(await cluster.ask_metadata(topics))  # a topic may have grown
+    partitions = {
+        TopicPartition(name, row.partition)
+        for name in topics
+        if name in cluster.topics and name not in cluster.topic_errors
+        for row in cluster.topics[name].partitions
+    }
+    return (await _LogBounds.fetch(cluster, {*positions, *partitions})).measure(positions, partitions)
+
+
+async def _positions_of_group(cluster: Cluster, group_id: str) -> _Positions:
     positions = await _committed_positions(cluster, group_id)
     if not positions:
         with suppress(GroupIdNotFound, UnsupportedVersion):
             positions = await _share_positions(cluster, group_id)
-    return (await _LogBounds.fetch(cluster, {*positions, *also})).measure(positions, also)
+    return positions
 
 
 async def measure_without_commits(cluster: Cluster, partitions: Sequence[TopicPartition]) -> list[PartitionLag]:

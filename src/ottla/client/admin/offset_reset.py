@@ -1,20 +1,27 @@
-"""Plan and apply a reset of a group's offsets. As in Kafka's tool, an out-of-range offset is clamped to the log."""
+"""Plan and apply a reset of a group's offsets. As in Kafka's tool, an out-of-range offset is clamped to the log.
+
+A reset covers every partition of the group's topics, also those in which the group has never committed. Otherwise a
+consumer would start there wherever its own settings say, and not where the operator has put the group.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource, ConfigSource
 from ottla.client.admin.groups import SHARE, GroupDescription, PartitionLag
+from ottla.client.admin.impact import Impact
 from ottla.client.admin.share_groups import ShareOffset
-from ottla.client.admin.unread import share_offsets
+from ottla.client.admin.sizes import partitions_of
+from ottla.client.admin.standing import Standing, count_unread
+from ottla.client.admin.unread import measure_topics_of, share_offsets
 from ottla.client.requests.positions import RESET, Anchor, Position, check_one_offset, resolve
 from ottla.client.requests.results import or_raise
 from ottla.errors import GroupIdNotFound, KafkaError
-from ottla.inputs.doubts import doubt, only_warning
+from ottla.inputs.wording import count_text, some
 from ottla.model import TopicPartition
 
 EMPTY: Final = "Empty"
@@ -36,12 +43,27 @@ class PlannedOffset(NamedTuple):
     offset: int
     remark: str | None = None
 
+    @property
+    def passed(self) -> range:
+        """The offsets from the group's first unread record to its new offset. A move backward passes none."""
+        return range(max(self.row.committed or 0, self.row.beginning or 0), self.offset)
+
+    @property
+    def skipped(self) -> int:
+        """At most how many unread records, or waiting jobs, the group never gets."""
+        return self.row.count_unread(self.passed)
+
 
 class ResetPlan(NamedTuple):
     """The new offsets. Applying them creates the group if it `is_new`."""
 
     changes: list[PlannedOffset]
     is_new: bool
+    is_share: bool
+    impact: Impact
+    """What the reset does that is probably not meant. Check it before applying the plan."""
+    notes: list[str]
+    """What else the user should know."""
 
 
 async def plan_reset(
@@ -52,65 +74,79 @@ async def plan_reset(
     partitions: Sequence[int],
     *,
     is_share: bool = False,
-    inform: Callable[[str], None] = doubt,
 ) -> ResetPlan:
-    """Plan a reset without changing anything, and doubt one that skips records by mistake or repeats jobs.
+    """Plan a reset without changing anything. Raises `ResetRefused` or `KafkaError`.
 
     Empty `topics` or `partitions` select all. `is_share` requires a share group, or asks for one if the group is new.
-    A reset to the start is meant to repeat jobs, so their number goes to `inform`.
-    Raises `ResetRefused` or `KafkaError`.
     """
-    _check_is_idle(group := await _find_group(admin, name))
+    _check_is_idle(group := await find_group(admin, name))
     if is_share and group is not None and group.group_type != SHARE:
         raise ResetRefused(f"group {name!r} is not a share group; if it was created by mistake, delete it first")
-    if not is_share and group is None and await _has_share_settings(admin, name):
-        with only_warning():  # released scripts may reset such a group
-            doubt(
-                f"group {name!r} has the settings of a share group, but a reset creates it as a consumer group, which "
-                "share consumers cannot join",
-                option="use --share",
-            )
+    harms: list[str] = []
+    notes: list[str] = []
+    if not is_share and group is None and await has_share_settings(admin, name):
+        harms.append(
+            f"group {name!r} has the settings of a share group, but a reset creates it as a consumer group, which "
+            "share consumers cannot join, unless you declare it a queue (on the command line, with --share)"
+        )
     progress = await share_offsets(admin, group)  # before the ends, so that new jobs cannot hide finished ones
-    rows = {row.partition: row for row in await _rows_of(admin, name, topics, partitions)}
-    logs = {key: range(row.beginning or 0, row.high_watermark or 0) for key, row in rows.items()}
-    committed = {key: row.committed for key, row in rows.items() if row.committed is not None}
-    if to.kind is Anchor.SHIFT and (lacking := rows.keys() - committed):
-        raise ResetRefused(f"the group has no offset in {min(lacking)} to shift from; specify an absolute offset")
+    all_rows = await _measure(admin, name, group, topics)
+    rows = _select(all_rows, partitions)
+
+    if to.kind is Anchor.SHIFT and (lacking := [row for row in rows if row.committed is None]):
+        problem = f"the group has no offset in {some(row.partition for row in lacking)} to shift from"
+        if len(lacking) == len(rows):
+            raise ResetRefused(f"{problem}; specify an absolute offset")
+        (harms if any(row.stored for row in lacking) else notes).append(f"{problem}, so it is moved only elsewhere")
+        rows = [row for row in rows if row.committed is not None]
+    changes = await _resolve(admin, to, rows)
+
+    passed = {change.row.partition: change.passed for change in changes}
+    check_one_offset(to, passed, names_topics=bool(topics), names_partitions=bool(partitions))
+    if to.kind is Anchor.TIME:
+        started = {row.partition.topic for row in all_rows if row.committed is not None}
+        harms += await _find_skips_to_a_time(admin, changes, started)
+    else:
+        harms += _find_offsets_beyond_the_end(changes)
+    # A rewind is meant to repeat jobs. But whoever moves a queue past a stuck job does not expect later ones again.
+    not_rewound = [one for one in changes if one.offset >= (one.row.committed or 0) and to.kind is not Anchor.START]
+    is_surprise = bool(_find_repeated_jobs(not_rewound, progress))
+    (harms if is_surprise else notes).extend(_find_repeated_jobs(changes, progress))
+    is_share = is_share or (group is not None and group.group_type == SHARE)
+    return ResetPlan(changes, group is None, is_share, Impact(harms), notes)
+
+
+async def _resolve(admin: Admin, to: Position, rows: Sequence[PartitionLag]) -> list[PlannedOffset]:
+    logs = {row.partition: row.stored for row in rows if row.stored is not None}
+    committed = {row.partition: row.committed for row in rows if row.committed is not None}
     resolved = await resolve(to, logs, admin.list_offsets, committed)
-    changes = [PlannedOffset(rows[key], *one) for key, one in resolved.items()]
-
-    _doubt_offsets_beyond_the_end(to, changes)
-    skipped = {change.row.partition: _skipped_by(change) for change in changes}
-    check_one_offset(to, skipped, names_topics=bool(topics), names_partitions=bool(partitions))
-    _warn_of_skips_to_a_time(to, changes)
-    _report_repeated_jobs(changes, progress, inform if to.kind is Anchor.START else doubt)
-    return ResetPlan(changes, is_new=group is None)
+    return [PlannedOffset(row, *resolved[row.partition]) for row in rows]
 
 
-def _skipped_by(change: PlannedOffset) -> range:
-    """Return the offsets from the group's first unread record to its new offset. A move backward skips none."""
-    first_unread = max(change.row.committed or 0, change.row.beginning or 0)
-    return range(first_unread, change.offset)
-
-
-def _doubt_offsets_beyond_the_end(to: Position, changes: Sequence[PlannedOffset]) -> None:
-    """Doubt an offset or a shift that was clamped to the end of a log, if that skips records."""
+def _find_offsets_beyond_the_end(changes: Sequence[PlannedOffset]) -> list[str]:
+    """Describe the first offset or shift that was clamped to the end of a log, if that skips records."""
     for change in changes:
-        is_clamped_to_end = change.remark is not None and change.offset == (change.row.high_watermark or 0)
-        if to.kind is not Anchor.TIME and is_clamped_to_end and _skipped_by(change):
-            doubt(f"{change.row.partition} {change.remark}, so {RESET.harm}", RESET.harm, option=RESET.option)
+        is_clamped_to_end = change.remark is not None and change.offset == change.row.high_watermark
+        if is_clamped_to_end and change.skipped:
+            return [f"{change.row.partition} {change.remark}, so {RESET.harm}; to do that, reset it to the end"]
+    return []
 
 
-def _warn_of_skips_to_a_time(to: Position, changes: Sequence[PlannedOffset]) -> None:
-    """Warn if a reset to a time, which is usually meant to go back, moves a committed offset forward."""
-    skipping = [one.row.partition for one in changes if one.row.committed is not None and _skipped_by(one)]
-    if to.kind is Anchor.TIME and skipping:
-        with only_warning():  # released scripts may skip to a time on purpose
-            doubt(
-                f"the group has not reached that time in {', '.join(map(str, skipping))}, so the reset moves it "
-                "forward there and skips unread records",
-                RESET.harm,
+async def _find_skips_to_a_time(admin: Admin, changes: Sequence[PlannedOffset], started: Collection[str]) -> list[str]:
+    """Count what a reset to a time skips, since such a reset is usually meant to go back.
+
+    Only the topics that the group has `started` to read count. In any other topic, the time is its first position.
+    """
+    harms = []
+    for topic in sorted(started):
+        skipping = [one for one in changes if one.row.partition.topic == topic and one.skipped]
+        offsets = {one.row.partition: one.offset for one in skipping}
+        if count := await count_unread(admin, Standing([one.row for one in skipping]), offsets):
+            harms.append(
+                f"the group has not reached that time in {some(offsets)}, so the reset moves it forward there and "
+                f"skips up to {count_text(count, 'unread record')}"
             )
+    return harms
 
 
 def count_repeated_jobs(progress: ShareOffset, new_offset: int, end_offset: int) -> int:
@@ -126,43 +162,41 @@ def count_repeated_jobs(progress: ShareOffset, new_offset: int, end_offset: int)
     return min(rewound + finished_beyond_start, end_offset - new_offset)
 
 
-def _report_repeated_jobs(
-    changes: Sequence[PlannedOffset], progress: Mapping[TopicPartition, ShareOffset], report: Callable[[str], None]
-) -> None:
+def _find_repeated_jobs(changes: Sequence[PlannedOffset], progress: Mapping[TopicPartition, ShareOffset]) -> list[str]:
     counts = {
         row.partition: count_repeated_jobs(progress[row.partition], offset, row.high_watermark or 0)
         for row, offset, _ in changes
         if row.partition in progress
     }
-    if total := sum(counts.values()):
-        jobs = "1 finished job" if total == 1 else f"{total:,} finished jobs"
-        topics = ", ".join(sorted({key.topic for key, count in counts.items() if count}))
-        with only_warning():  # released scripts may repeat jobs on purpose
-            report(
-                f"the reset makes up to {jobs} of {topics} run again, because a share group then gets every job from "
-                "its new offset on"
-            )
+    if not (total := sum(counts.values())):
+        return []
+    topics = some(sorted({partition.topic for partition, count in counts.items() if count}))
+    return [
+        f"the reset makes up to {count_text(total, 'finished job')} of {topics} run again, because a share group then "
+        "gets every job from its new offset on"
+    ]
 
 
 async def apply_reset(
     admin: Admin, name: str, offsets: Mapping[TopicPartition, int], *, is_share: bool = False
 ) -> Mapping[TopicPartition, KafkaError | None]:
     """Set the offsets of a group of any type, and return each partition's error. Raises like `plan_reset`."""
-    group = await _find_group(admin, name)
+    group = await find_group(admin, name)
     _check_is_idle(group)
     if is_share or (group is not None and group.group_type == SHARE):
         return await admin.share_groups.alter_offsets(name, offsets, return_errors=True)
     return await admin.groups.commit(name, offsets, return_errors=True)
 
 
-async def _find_group(admin: Admin, name: str) -> GroupDescription | None:
+async def find_group(admin: Admin, name: str) -> GroupDescription | None:
+    """Return None for a group that does not exist. Raises `KafkaError`."""
     found = (await admin.groups.describe([name]))[name]
     if isinstance(found, KafkaError) and not isinstance(found, GroupIdNotFound):
         raise found
     return found if isinstance(found, GroupDescription) else None
 
 
-async def _has_share_settings(admin: Admin, name: str) -> bool:
+async def has_share_settings(admin: Admin, name: str) -> bool:
     """False also if the settings cannot be read, as on a Kafka before 4.0."""
     resource = ConfigResource.group(name)
     with suppress(KafkaError):
@@ -173,22 +207,24 @@ async def _has_share_settings(admin: Admin, name: str) -> bool:
 
 def _check_is_idle(group: GroupDescription | None) -> None:
     if group is not None and group.state != EMPTY:
-        members = "1 member" if len(group.members) == 1 else f"{len(group.members):,} members"
+        members = count_text(len(group.members), "member")
         raise ResetRefused(f"group {group.group_id!r} is {group.state} with {members}; {STOP_MEMBERS}")
 
 
-async def _rows_of(admin: Admin, name: str, topics: Sequence[str], partitions: Sequence[int]) -> Sequence[PartitionLag]:
-    """Return the partitions to reset: the selected ones, or all with a committed offset.
+async def _measure(
+    admin: Admin, name: str, group: GroupDescription | None, topics: Sequence[str]
+) -> Sequence[PartitionLag]:
+    """Return all partitions of the selected topics, or else of the group's topics."""
+    if topics:
+        wanted = partitions_of([await admin.describe_topic(topic) for topic in topics])
+        return [row for row in await admin.groups.lag(name, wanted) if row.partition.topic in topics]
+    if rows := await measure_topics_of(admin, name, group):
+        return rows
+    raise TopicRequired(f"group {name!r} has no committed offsets; specify a topic")
 
-    Raises `ResetRefused` for an unknown or unavailable partition, or an empty selection.
-    """
-    wanted: list[TopicPartition] = []
-    for topic in topics:
-        info = await admin.describe_topic(topic)
-        wanted += [TopicPartition(topic, row.partition) for row in info.partitions]
-    rows = [row for row in await admin.groups.lag(name, wanted) if not topics or row.partition.topic in topics]
-    if not rows:
-        raise TopicRequired(f"group {name!r} has no committed offsets; specify a topic")
+
+def _select(rows: Sequence[PartitionLag], partitions: Sequence[int]) -> Sequence[PartitionLag]:
+    """Return the rows of the selected partitions. Raises `ResetRefused` for an unknown or unavailable partition."""
     missing = set(partitions) - {row.partition.partition for row in rows}
     if missing:
         raise ResetRefused(

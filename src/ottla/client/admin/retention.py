@@ -1,8 +1,4 @@
-"""Which changes of settings delete records, shared by the command line and the console.
-
-The console warns before the new value is typed, so it knows only the setting's name. A command also has the value, and
-warns only for the topics that have records which the old settings kept and the new ones do not.
-"""
+"""Which records a change of settings deletes: those that the old settings keep, and the new ones do not."""
 
 from __future__ import annotations
 
@@ -12,6 +8,8 @@ from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource, ResourceType
+from ottla.client.admin.lag import measure_without_commits
+from ottla.client.admin.losses import Deletion
 from ottla.client.admin.sizes import leader_sizes, partitions_of
 from ottla.client.admin.topic_settings import required_in, source_in, topic_settings
 from ottla.client.network.metadata import TopicInfo
@@ -19,9 +17,7 @@ from ottla.client.requests.list_offsets import available_offsets
 from ottla.config.required_groups import parse_groups, stored_form
 from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.errors import KafkaError
-from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
-
-DELETION_WARNING: Final = "Records that the new value no longer retains are deleted permanently."
+from ottla.model import TopicPartition
 
 _POLICY: Final = "cleanup.policy"
 _MS: Final = "retention.ms"
@@ -31,11 +27,12 @@ _DEFAULTS: Final = {_POLICY: "delete", _MS: "604800000", _BYTES: "-1"}
 _UNITS_MS: Final = {"log.retention.minutes": 60_000, "log.retention.hours": 3_600_000}
 _PRECEDENCE: Final = (ConfigSource.TOPIC, ConfigSource.BROKER, ConfigSource.CLUSTER)
 _UNLIMITED: Final = 2**63
+_NO_LIMIT: Final = "-1"
 
 
 def can_delete_records(setting: str) -> bool:
     """Whether some value of this topic or broker setting makes the broker delete records that it now keeps."""
-    return "retention" in setting or setting.removeprefix("log.") in (_POLICY, REQUIRED_GROUPS)
+    return setting.removeprefix("log.") in (*_DEFAULTS, REQUIRED_GROUPS)
 
 
 class Retention(NamedTuple):
@@ -59,15 +56,16 @@ class Retention(NamedTuple):
         return self.size_bytes != _UNLIMITED
 
 
-async def topics_losing_records(
+async def find_deletion(
     admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None], now_ms: int
-) -> list[str] | None:
-    """Return the topics in which a change would delete records, or None if that cannot be found out.
+) -> Deletion | None:
+    """Return at most which records a change would delete, or None if that cannot be found out.
 
     None in `changes` stands for the default.
     """
-    if resource.type not in (ResourceType.TOPIC, ResourceType.BROKER) or not any(map(can_delete_records, changes)):
-        return []
+    limits = [name for name, value in changes.items() if can_delete_records(name) and value != _NO_LIMIT]
+    if resource.type not in (ResourceType.TOPIC, ResourceType.BROKER) or not limits:
+        return {}
     try:
         topics = await topics_of(admin, resource)
         settings = await topic_settings(admin, [topic.name for topic in topics], [*_DEFAULTS, MIRROR, REQUIRED_GROUPS])
@@ -78,14 +76,14 @@ async def topics_losing_records(
             entries = settings[topic.name]
             if source_in(entries) is None:  # a mirror follows its source
                 alike[retention_after(entries, resource, {}), retention_after(entries, resource, changes)].append(topic)
-        losing: list[TopicPartition] = []
+        deletion: dict[TopicPartition, range | None] = {}
         for (old, new), group in alike.items():
-            losing += await _partitions_losing_records(admin, group, old, new, now_ms)
+            deletion |= await _find_deletion(admin, group, old, new, now_ms)
     except ValueError:  # the broker refuses the change
-        return []
+        return {}
     except KafkaError:
         return None
-    return sorted({partition.topic for partition in losing})
+    return deletion
 
 
 async def topics_of(admin: Admin, resource: ConfigResource) -> Sequence[TopicInfo]:
@@ -131,44 +129,58 @@ def value_after(
     return None
 
 
-async def _partitions_losing_records(
+async def _find_deletion(
     admin: Admin, topics: Sequence[TopicInfo], old: Retention, new: Retention, now_ms: int
-) -> list[TopicPartition]:
-    """A partition whose offsets or size are unknown counts as losing some."""
+) -> Deletion:
     starts_compaction = new.is_compacted and not old.is_compacted
     expires_sooner = new.age_ms < old.age_ms or bool(old.required_groups - new.required_groups)
     if not (starts_compaction or expires_sooner or new.size_bytes < old.size_bytes):
-        return []
-    partitions = partitions_of(topics)
+        return {}
     await admin.cluster.load_topics(topic.name for topic in topics)
-    starts = await available_offsets(admin.cluster, partitions, EARLIEST_TIMESTAMP)
-    ends = await available_offsets(admin.cluster, partitions, LATEST_TIMESTAMP)
-    filled = [one for one in partitions if one not in starts or starts[one] != ends.get(one)]
-    if starts_compaction:
-        return filled
-    losing = []
+    rows = await measure_without_commits(admin.cluster, partitions_of(topics))
+    unavailable = dict.fromkeys(row.partition for row in rows if not row.is_available)
+    logs = {row.partition: row.stored for row in rows if row.stored}
+    if starts_compaction:  # any record may have a successor with its key
+        return {**unavailable, **logs}
+    found: list[Mapping[TopicPartition, range]] = []
     if expires_sooner and new.age_ms < now_ms:
-        losing += await _partitions_expiring(admin, filled, old, new, now_ms)
+        found.append(await _find_expiring(admin, logs, old, new, now_ms))
     if new.size_bytes < old.size_bytes:
-        sizes = await leader_sizes(admin, filled)
-        losing += [one for one in filled if sizes.get(one, _UNLIMITED) > new.size_bytes]
-    return losing
+        found.append(await _find_excess(admin, logs, new.size_bytes))
+    longest = {partition: max((one[partition] for one in found), key=len, default=range(0)) for partition in logs}
+    return {**unavailable, **{partition: offsets for partition, offsets in longest.items() if offsets}}
 
 
-async def _partitions_expiring(
-    admin: Admin, partitions: Sequence[TopicPartition], old: Retention, new: Retention, now_ms: int
-) -> list[TopicPartition]:
-    """Return the partitions in which a shorter `retention.ms`, or the removal of a required group, deletes records."""
+async def _find_expiring(
+    admin: Admin, logs: Mapping[TopicPartition, range], old: Retention, new: Retention, now_ms: int
+) -> dict[TopicPartition, range]:
+    """Return the offsets that a shorter `retention.ms`, or the removal of a required group, deletes."""
+    partitions = list(logs)
     first = await available_offsets(admin.cluster, partitions, 0)  # compaction may have removed the start offset
     recent = await available_offsets(admin.cluster, partitions, now_ms - new.age_ms)
     kept_after = await _first_unread(admin, new.required_groups, partitions)
     kept_before = {} if new.age_ms < old.age_ms else await _first_unread(admin, old.required_groups, partitions)
-    expiring = []
-    for one in partitions:
-        first_recent = recent[one] if recent.get(one, -1) >= 0 else _UNLIMITED
-        if max(first.get(one, -1), kept_before.get(one, -1)) < min(first_recent, kept_after[one]):
-            expiring.append(one)
+    expiring = {}
+    for partition, log in logs.items():
+        start = max(log.start, first.get(partition, -1), kept_before.get(partition, -1))
+        first_recent = recent[partition] if recent.get(partition, -1) >= 0 else log.stop
+        expiring[partition] = range(start, min(log.stop, first_recent, kept_after[partition]))
     return expiring
+
+
+async def _find_excess(
+    admin: Admin, logs: Mapping[TopicPartition, range], limit_bytes: int
+) -> dict[TopicPartition, range]:
+    """Estimate the offsets that do not fit a size, as if a log's records were equally large.
+
+    If the user may not read a log's size, none of its records is known to fit.
+    """
+    sizes = await leader_sizes(admin, list(logs))
+    excess = {}
+    for partition, log in logs.items():
+        fitting = len(log) * limit_bytes // max(1, sizes.get(partition, _UNLIMITED))
+        excess[partition] = range(log.start, log.stop - fitting)
+    return excess
 
 
 async def _first_unread(

@@ -12,7 +12,7 @@ from typing import Final
 
 from ottla.acls import Acl, Permission
 from ottla.client.admin.admin import Admin
-from ottla.client.admin.configs import ConfigResource
+from ottla.client.admin.configs import ConfigEntry, ConfigResource
 from ottla.client.admin.controller import only
 from ottla.client.admin.topic_settings import required_groups, source_in, topic_settings
 from ottla.client.network.metadata import TopicInfo
@@ -28,13 +28,17 @@ from ottla.security.acl_checks import (
     name_problem,
     operation_problem,
     principal_problem,
+    problems_among,
     user_problem,
 )
 from ottla.system.timeouts import timeout_after
 
 MAX_PASSWORD_BYTES: Final = 4096
 ONGOING: Final = "Ongoing"
+TRIM_SETTINGS: Final = ("cleanup.policy", MIRROR)
 _LOOKUP_SECONDS: Final = 5.0
+_MAX_DIGITS: Final = 9
+_USUAL_HOURS_AND_DAYS: Final = (3, 7, 14, 24, 30, 48, 72, 90, 168, 365)
 
 _INTERNAL_STATE: Final = {
     OFFSETS_TOPIC: "committed offsets",
@@ -57,8 +61,9 @@ def parse_principal(text: str) -> str:
 
 
 async def check_acls(admin: Admin, acls: Sequence[Acl]) -> None:
-    """Raise `UnsafeChange` for an invalid host or a denial that would leave access open.
+    """Raise `UnsafeChange` for an invalid host or a denial that would leave access open, and doubt a useless grant.
 
+    This knows the cluster's users, unlike the warnings of `Acls.create`, so call that within `only_warning`.
     Several operations may be combined with several resources, as long as each resource has one that applies.
     """
     covered = {acl.resource for acl in acls if operation_problem(acl) is None}
@@ -69,6 +74,11 @@ async def check_acls(admin: Admin, acls: Sequence[Acl]) -> None:
             problem = name_problem(acl) or (None if acl.resource in covered else operation_problem(acl))
             if problem := problem or await _unmatched_principal(admin, acl.principal):
                 raise UnsafeChange(f"the denial would never match: {problem}")
+    problems = problems_among(acls)
+    for acl in acls:
+        for problem in problems(acl):
+            if problem != principal_problem(acl.principal) or await _unmatched_principal(admin, acl.principal):
+                doubt(f"an ACL may never match: {problem}")
 
 
 async def _unmatched_principal(admin: Admin, principal: str) -> str | None:
@@ -167,32 +177,46 @@ async def check_group_names(admin: Admin, topic: str, settings: Mapping[str, str
         doubt(describe_misspelling(unknown[0]))
 
 
-def check_retention(settings: Mapping[str, str | None]) -> bool:
-    """Doubt a limit that was probably meant in a larger unit, since the broker soon deletes what exceeds it.
+def check_retention(settings: Mapping[str, str | None]) -> None:
+    """Doubt the limits of a new topic that were probably meant in a larger unit."""
+    if problems := limits_in_wrong_units(settings):
+        doubt("; ".join(problems))
 
-    Returns whether there was one.
-    """
+
+def limits_in_wrong_units(settings: Mapping[str, str | None]) -> list[str]:
+    """Describe each limit that was probably meant in a larger unit, since the broker soon deletes what exceeds it."""
     problems = []
     for name, text in settings.items():
-        if not (text := (text or "").strip()).isdecimal() or len(text) > 7:
+        if not (text := (text or "").strip()).isdecimal() or len(text) > _MAX_DIGITS:
             continue
         number, what = int(text), name.removeprefix("log.")
-        is_round = number and number % (1000 if number < 60_000 else 60_000) == 0  # whole seconds or minutes
-        if what == "retention.ms" and number < 3_600_000 and not is_round:
-            problems.append(f"{name}={text} deletes records after {number / 1000:g} seconds")
+        if what == "retention.ms" and _is_in_larger_unit(number):
+            problems.append(f"{name}={text} counts milliseconds, so it deletes records after {number / 1000:g} seconds")
         if what == "retention.bytes" and number < PLAUSIBLE_LIMIT_BYTES:
             problems.append(f"{name}={text} keeps less than 1 MiB")
-    for problem in problems:
-        doubt(problem, option="if that is meant, add --force")
-    return bool(problems)
+    return problems
+
+
+def _is_in_larger_unit(number: int) -> bool:
+    """Return whether a time is odd as milliseconds, but round as seconds, hours or days.
+
+    For example, 604800 is a week in seconds. 90000 is accepted as a minute and a half, and so is 1 for a purge.
+    """
+    is_minutes = number < 60_000 and number % 60 == 0 and number % 500 != 0
+    is_days = number % 86_400 == 0 and number % 60_000 != 0
+    return is_minutes or is_days or number in _USUAL_HOURS_AND_DAYS
 
 
 async def trim_refusal(admin: Admin, topic: TopicInfo) -> KafkaError | None:
     """Return the error with which the broker refuses to delete records of this kind of topic, for any user."""
+    return trim_refusal_by((await topic_settings(admin, [topic.name], TRIM_SETTINGS)).get(topic.name, {}), topic)
+
+
+def trim_refusal_by(settings: Mapping[str, ConfigEntry], topic: TopicInfo) -> KafkaError | None:
+    """Like `trim_refusal`, for a caller that has read the topic's `TRIM_SETTINGS`."""
     name = topic.name
     if topic.is_internal:
         return InvalidTopicException(f"{name} is an internal topic, whose records only the broker may delete")
-    settings = (await topic_settings(admin, [name], ["cleanup.policy", MIRROR])).get(name, {})
     if source := source_in(settings):
         return PolicyViolation(f"{name} is a read-only mirror of {source}; see `ottla mirror promote`")
     policy = settings["cleanup.policy"].value if "cleanup.policy" in settings else None

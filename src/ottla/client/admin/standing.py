@@ -38,11 +38,9 @@ class Standing(NamedTuple):
     def available(self) -> Iterator[PartitionStanding]:
         """Yield the partitions whose leaders have reported their offsets."""
         for row in self.rows:
-            if row.beginning is not None and row.high_watermark is not None:
-                stored = range(row.beginning, row.high_watermark)
+            if (stored := row.stored) is not None:
                 first_unread = max(row.committed or 0, stored.start)
-                unread = len(stored) if row.lag is None else row.lag
-                yield PartitionStanding(row.partition, stored, first_unread, unread, row.committed is not None)
+                yield PartitionStanding(row.partition, stored, first_unread, row.unread or 0, row.committed is not None)
 
     def count_finished(self) -> int:
         """Count the stored records that the group has finished."""

@@ -14,7 +14,13 @@ from typing import Final, NamedTuple
 from ottla.acls import Operation
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, GroupDescription
-from ottla.client.admin.lag import GroupLag, PartitionLag, count_uncommitted, measure_without_commits
+from ottla.client.admin.lag import (
+    GroupLag,
+    PartitionLag,
+    count_uncommitted,
+    measure_whole_topics,
+    measure_without_commits,
+)
 from ottla.client.admin.share_groups import ShareOffset
 from ottla.client.admin.sizes import partitions_of
 from ottla.client.admin.topic_settings import required_in, topic_settings
@@ -70,13 +76,24 @@ async def measure_required(admin: Admin, topic: TopicInfo, names: Sequence[str])
         rows = [row for row in found if row.partition.topic == topic.name]
         return RequiredGroup(
             name,
-            unread=sum_lags(map(_unread, rows)),
+            unread=sum_lags(row.unread for row in rows),
             has_offsets=any(row.committed is not None for row in rows),
             missed=await _count_missed(admin, name, rows, may_be_share=True),
             deleted_before_start=sum(row.beginning or 0 for row in rows if row.committed is None),
         )
 
     return await asyncio.gather(*map(measure, names))
+
+
+async def measure_topics_of(admin: Admin, group_id: str, group: GroupDescription | None) -> list[PartitionLag]:
+    """Measure a group in every partition of its topics, whether or not it has committed there.
+
+    A group's topics are those in which it has an offset or an assignment, and those that require it. `group` is None
+    if it does not exist yet.
+    """
+    required = (await _find_required_partitions(admin, None)).get(group_id, [])
+    assigned = [] if group is None else group.assigned
+    return await measure_whole_topics(admin.cluster, group_id, {one.topic for one in (*required, *assigned)})
 
 
 async def measure_progress(
@@ -101,7 +118,7 @@ async def measure_all_groups(admin: Admin) -> list[tuple[GroupLag, GroupProgress
     if unlisted and await _sees_all_groups(admin):
         partitions = [partition for name in unlisted for partition in required_partitions[name]]
         rows = await measure_without_commits(admin.cluster, partitions)
-        backlogs = {row.partition: row._replace(lag=_unread(row)) for row in rows}
+        backlogs = {row.partition: row._replace(lag=row.unread) for row in rows}
         for name in unlisted:
             awaited = {partition: backlogs[partition] for partition in required_partitions[name]}
             unread = sum_lags(row.lag for row in awaited.values())
@@ -174,15 +191,8 @@ async def _measure_awaited(
     if awaited:
         with suppress(KafkaError):  # the counts then stay unknown
             rows = await admin.groups.lag(group.group_id, awaited)
-            awaited |= {row.partition: row._replace(lag=_unread(row)) for row in rows if row.partition in awaited}
+            awaited |= {row.partition: row._replace(lag=row.unread) for row in rows if row.partition in awaited}
     return awaited
-
-
-def _unread(row: PartitionLag) -> int | None:
-    """Return the lag of a group that starts at the first record if it has no offset."""
-    if row.beginning is None or row.high_watermark is None:
-        return None
-    return row.high_watermark - row.beginning if row.committed is None else row.lag
 
 
 async def count_missed(

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from typing import Final
 
 from starlette.responses import Response
 
 from ottla.client.admin.controller import only
 from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.impact import impact_of_deleting, impact_of_forgetting
-from ottla.client.admin.lag import GroupLag
-from ottla.client.admin.offset_reset import PlannedOffset, ResetRefused, apply_reset, plan_reset
-from ottla.client.admin.unread import may_be_markers, measure_progress
+from ottla.client.admin.lag import GroupLag, PartitionLag
+from ottla.client.admin.lag_causes import CauseKind, find_causes
+from ottla.client.admin.offset_reset import ResetPlan, ResetRefused, apply_reset, plan_reset
+from ottla.client.admin.unread import NOT_STARTED, UNKNOWN_TYPE, may_be_markers, measure_progress, measure_topics_of
 from ottla.client.requests.positions import RESET, parse_position
 from ottla.console.forms import Form, FormField, run_form
 from ottla.console.problems import Rejected, explain
@@ -19,9 +22,22 @@ from ottla.console.queries.lag import list_groups, time_lags
 from ottla.console.queries.partitions import all_topics
 from ottla.console.tables import paginate, search
 from ottla.console.visit import INT64_MAX, Visit, parse_integer, url
-from ottla.errors import GroupIdNotFound, UnknownTopicOrPartition
+from ottla.errors import GroupIdNotFound, InvalidTopicException, TopicAuthorizationFailed, UnknownTopicOrPartition
 from ottla.inputs.times import InvalidTime
+from ottla.inputs.wording import count_text, some
 from ottla.model import TopicPartition
+from ottla.protocol.primitives import EncodeError
+
+_INVALID_INPUT: Final = (
+    Rejected,
+    ResetRefused,
+    InvalidTime,
+    InvalidTopicException,
+    TopicAuthorizationFailed,
+    UnknownTopicOrPartition,
+    EncodeError,
+)
+"""The errors of a reset that the visitor can correct in its form."""
 
 
 async def index(visit: Visit) -> Response:
@@ -31,8 +47,17 @@ async def index(visit: Visit) -> Response:
 
 
 async def _describe(visit: Visit) -> GroupDescription:
+    """Describe the group. A required group that has never run gets an empty description, so that it has pages too."""
+    name = visit.text("id")
     await visit.admin.cluster.refresh()  # topics may have grown
-    return only(await visit.admin.groups.describe([visit.text("id")]))
+    try:
+        return only(await visit.admin.groups.describe([name]))
+    except GroupIdNotFound:
+        if not await measure_topics_of(visit.admin, name, None):
+            raise
+    return GroupDescription(
+        group_id=name, group_type=UNKNOWN_TYPE, state=NOT_STARTED, protocol_type="", assignor="", members=()
+    )
 
 
 def _home(visit: Visit) -> str:
@@ -43,16 +68,17 @@ async def offsets(visit: Visit) -> Response:
     try:
         group = await _describe(visit)
     except GroupIdNotFound:
-        if topic := visit.text("topic"):  # a problem links to a required group, which may never have run
+        if topic := visit.text("topic"):  # a problem links to a group, which the topic may not require any more
             return visit.redirect(url(f"/topics/{topic}/consumers"))
         raise
     owners: defaultdict[TopicPartition, list[str]] = defaultdict(list)
     for member in group.members:
         for partition in member.assignment or ():
             owners[partition].append(member.client_id or member.member_id)
-    rows = await visit.admin.groups.lag(group.group_id, owners)
+    rows = await measure_topics_of(visit.admin, group.group_id, group)
     measured = await measure_progress(visit.admin, [GroupLag(group.group_id, group.group_type, group.state, rows)])
     progress = measured[group.group_id]
+    causes = await find_causes(visit.admin, group, rows, visit.health, visit.now_ms)
     rows = sorted(({row.partition: row for row in rows} | progress.awaited).values())
     table = paginate(visit, rows, "partition", "lag")
     return visit.render(
@@ -61,6 +87,7 @@ async def offsets(visit: Visit) -> Response:
         table=table,
         owners=owners,
         lag=progress.unread,
+        causes=[cause for cause in causes if cause.kind is not CauseKind.BLOCKED],  # a blockage has its own message
         missed=progress.missed,
         may_be_markers=may_be_markers(progress.missed),
         uncommitted=progress.uncounted,
@@ -77,20 +104,25 @@ async def members(visit: Visit) -> Response:
 async def reset(visit: Visit) -> Response:
     """Preview a reset, then commit exactly the previewed offsets."""
     group = await _describe(visit)
+    is_share = bool(visit.text("share"))
     if visit.is_post:
-        results = await apply_reset(visit.admin, group.group_id, _parse_plan(visit.text("plan")))
+        results = await apply_reset(visit.admin, group.group_id, _parse_plan(visit.text("plan")), is_share=is_share)
         if failed := [f"{partition}: {error}" for partition, error in results.items() if error is not None]:
             raise Rejected(f"{len(failed)} of {len(results)} offsets were not reset. {failed[0]}")
         return visit.redirect(_home(visit), "The offsets were reset.")
     try:
-        changes, problem = await _preview(visit), None
-    except (Rejected, ResetRefused, InvalidTime, UnknownTopicOrPartition) as error:
-        changes, problem = [], explain(error)
-    plan = " ".join(f"{change.row.partition}:{change.offset}" for change in changes)
-    return visit.render("reset.html", group=group, table=paginate(visit, changes), plan=plan, problem=problem)
+        plan, problem = await _preview(visit, is_share=is_share), None
+    except _INVALID_INPUT as error:
+        plan, problem = None, explain(error)
+    changes = [] if plan is None else plan.changes
+    if plan is not None:
+        plan.impact.check()  # above the preview, whose button confirms it
+    offsets = " ".join(f"{change.row.partition}:{change.offset}" for change in changes)
+    table = paginate(visit, changes)
+    return visit.render("reset.html", group=group, table=table, plan=plan, offsets=offsets, problem=problem)
 
 
-async def _preview(visit: Visit) -> list[PlannedOffset]:
+async def _preview(visit: Visit, *, is_share: bool) -> ResetPlan | None:
     to, at = visit.text("to"), visit.text("at").strip()
     if to in ("start", "end"):
         text = to
@@ -99,11 +131,12 @@ async def _preview(visit: Visit) -> list[PlannedOffset]:
     elif to in (signs := {"offset": "", "back": "-", "forward": "+"}):
         text = f"{signs[to]}{parse_integer('Value', at, 0, INT64_MAX)}"
     else:
-        return []
+        return None
     partition = visit.integer("partition")
     partitions = [] if partition is None else [partition]
     target = parse_position(text, RESET, visit.now_ms)
-    return (await plan_reset(visit.admin, visit.text("id"), target, visit.text("topic").split(), partitions)).changes
+    topics = visit.text("topic").replace(",", " ").split()
+    return await plan_reset(visit.admin, visit.text("id"), target, topics, partitions, is_share=is_share)
 
 
 def _parse_plan(text: str) -> dict[TopicPartition, int]:
@@ -119,7 +152,8 @@ def _parse_plan(text: str) -> dict[TopicPartition, int]:
 
 async def forget(visit: Visit) -> Response:
     group = await _describe(visit)
-    partitions = [row.partition for row in await visit.admin.groups.lag(group.group_id)]
+    rows = await visit.admin.groups.lag(group.group_id)
+    partitions = [row.partition for row in rows]
     if not partitions:
         return visit.redirect(_home(visit), "The group has no offsets to delete.")
 
@@ -135,7 +169,18 @@ async def forget(visit: Visit) -> Response:
 
     fields = [FormField("topic", "Topic", choices=sorted({partition.topic for partition in partitions}))]
     warning = "The group loses its position in this topic."
-    return await run_form(visit, Form("Delete offsets", _home(visit), fields, group.group_id, warning), submit)
+    note = _describe_waiting_jobs(rows) if group.group_type == SHARE else ""
+    return await run_form(visit, Form("Delete offsets", _home(visit), fields, group.group_id, warning, note), submit)
+
+
+def _describe_waiting_jobs(rows: Sequence[PartitionLag]) -> str:
+    waiting: Counter[str] = Counter()
+    for row in rows:
+        waiting[row.partition.topic] += row.lag or 0
+    counts = [f"{count_text(count, 'waiting job')} in {topic}" for topic, count in waiting.most_common() if count]
+    if not counts:
+        return ""
+    return f"The queue has {some(counts)}. This may discard the chosen topic's waiting jobs, so that they never run."
 
 
 async def delete(visit: Visit) -> Response:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
 from operator import attrgetter
@@ -12,18 +13,20 @@ from typing import Final
 from starlette.responses import Response
 
 from ottla.client.network.metadata import TopicInfo
+from ottla.client.worker.letters.letter_format import is_letter, letter_id
 from ottla.console.cursors import CursorExpired
-from ottla.console.dead_letters import failure_of
+from ottla.console.dead_letters import failure_of, has_evidence, is_another_record
 from ottla.console.formats import TEXT_BYTES, VIEWS, content
 from ottla.console.pages import selection
 from ottla.console.pages.topics import render_topic
 from ottla.console.problems import Rejected, explain
 from ottla.console.queries.browsing import Found, RecordRow, Search, browse, write_of
+from ottla.console.queries.letters import find_finished, is_receipt
 from ottla.console.queries.outcomes import Outcome, Outcomes, Write, find_outcomes
 from ottla.console.queries.writing import stored_schema
 from ottla.console.tables import PAGE_ROWS
 from ottla.console.visit import Visit, url
-from ottla.errors import CorruptMessage, InvalidRecord, TopicAuthorizationFailed
+from ottla.errors import CorruptMessage, InvalidRecord, TopicAuthorizationFailed, UnknownTopicOrPartition
 from ottla.inputs.json_lines import json_line
 from ottla.inputs.times import InvalidTime
 from ottla.model import IsolationLevel, TopicPartition
@@ -31,7 +34,7 @@ from ottla.records.record import Headers, Record
 from ottla.schemas.model import SchemaType
 from ottla.search.decoding import Decoder, may_name_schema
 from ottla.search.errors import SearchError
-from ottla.search.fetching import Ranges, count, log_ranges
+from ottla.search.fetching import Ranges, RecordRun, count, log_ranges
 from ottla.search.fields import MAX_COLUMNS, Fields, field_names
 from ottla.search.parts import Part, as_integer, schema_format
 from ottla.search.unexamined import Unexamined
@@ -70,6 +73,7 @@ async def index(visit: Visit) -> Response:
         search=search,
         outcomes=await _outcomes(visit, [row.write for row in found.rows]),
         marks_raw=await _marks_raw(visit, found.rows),
+        finished=await _finished_letters(visit, found.rows),
         offered_columns=await _offered_columns(visit, found.rows, search, decoder),
         problem=problem,
         searched=count(ranges) - count(found.rest),
@@ -112,6 +116,7 @@ async def tail(visit: Visit) -> Response:
         search=search,
         outcomes=await _outcomes(visit, [*undecided, *(row.write for row in found.rows)]),
         marks_raw=await _marks_raw(visit, found.rows),
+        finished=await _finished_letters(visit, found.rows),
         undecided=undecided,
         skipped=expired + count(found.rest),
         has_gap=has_gap,
@@ -126,6 +131,13 @@ async def _marks_raw(visit: Visit, rows: Sequence[RecordRow]) -> bool:
         return False
     is_mixed = any(row.value.view == "text" and not (row.is_raw or row.value.problem) for row in rows)
     return is_mixed or await selection.has_schema(visit, visit.text("topic"))
+
+
+async def _finished_letters(visit: Visit, rows: Sequence[RecordRow]) -> set[tuple[int, int]]:
+    """Return the partition and offset of each dead letter that has a receipt."""
+    topic = visit.text("topic")
+    letters = {(TopicPartition(topic, row.partition), row.offset): row.letter_id for row in rows if row.letter_id}
+    return {(partition.partition, offset) for partition, offset in await find_finished(visit.admin, letters)}
 
 
 async def _offered_columns(visit: Visit, rows: Sequence[RecordRow], search: Search, decoder: Decoder) -> list[str]:
@@ -159,8 +171,7 @@ def _omitted(visit: Visit, topic: TopicInfo, shown: Sequence[object]) -> int:
 
 
 async def show(visit: Visit) -> Response:
-    topic = await visit.admin.describe_topic(visit.text("topic"))
-    run = await selection.named_record(visit, topic)
+    topic, run = await (_find_original if has_evidence(visit.request.query_params) else _find_record)(visit)
     partition, record = run.partition, run.records[0]
     if (name := visit.text("download")) in ("key", "value"):
         headers = {"Content-Disposition": f'attachment; filename="{url(f"{partition}-{record.offset}")}.{name}"'}
@@ -168,6 +179,7 @@ async def show(visit: Visit) -> Response:
     view = visit.text("view", "auto")
     parts = dict(zip(("key", "value"), await selection.decoder_of(visit).decode(record), strict=True))
     outcomes = await _outcomes(visit, [write_of(run, record)])
+    letters = {(partition, record.offset): letter_id(record)} if is_letter(record) else {}
     return await render_topic(
         visit,
         topic,
@@ -176,6 +188,8 @@ async def show(visit: Visit) -> Response:
         record=record,
         outcome=next(iter(outcomes.values()), None),
         failure=failure_of(record),
+        is_receipt=is_receipt(record),
+        is_finished=bool(await find_finished(visit.admin, letters)),
         line=_line_to_copy(partition, record),
         view=view,
         views=VIEWS,
@@ -186,6 +200,24 @@ async def show(visit: Visit) -> Response:
         headers=[
             (name, value, content(value, view), as_integer(value)) for name, value in record.headers[:MAX_HEADERS]
         ],
+    )
+
+
+async def _find_record(visit: Visit) -> tuple[TopicInfo, RecordRun]:
+    topic = await visit.admin.describe_topic(visit.text("topic"))
+    return topic, await selection.named_record(visit, topic)
+
+
+async def _find_original(visit: Visit) -> tuple[TopicInfo, RecordRun]:
+    """Follow the link from a dead letter. Raises `Rejected` rather than show another record."""
+    with suppress(Rejected, UnknownTopicOrPartition):
+        topic, run = await _find_record(visit)
+        if not is_another_record(run.records[0], visit.request.query_params):
+            return topic, run
+    raise Rejected(
+        "The original record is gone. It has expired, its topic was deleted or created again, "
+        "or the dead letter comes from another cluster.",
+        404,
     )
 
 

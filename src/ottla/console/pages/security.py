@@ -15,6 +15,7 @@ from ottla.console.problems import Rejected
 from ottla.console.tables import paginate, search
 from ottla.console.visit import Visit
 from ottla.errors import KafkaError, SecurityDisabled
+from ottla.inputs.doubts import only_warning
 from ottla.security.acl_checks import problems_among
 
 E = TypeVar("E", bound=IntEnum)
@@ -67,7 +68,8 @@ async def create_acl(visit: Visit) -> Response:
     async def submit() -> Response:
         acl = _parse_acl(visit)._replace(principal=parse_principal(visit.text("principal")))
         await check_acls(visit.admin, [acl])
-        await visit.admin.acls.create([acl])
+        with only_warning():
+            await visit.admin.acls.create([acl])
         return visit.redirect("/acls", "Created the ACL.")
 
     fields = [

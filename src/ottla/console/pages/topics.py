@@ -15,9 +15,10 @@ from starlette.responses import Response
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.controller import only
-from ottla.client.admin.impact import impact_of_settings
-from ottla.client.admin.retention import DELETION_WARNING, can_delete_records
+from ottla.client.admin.losses import loss_of_topic
+from ottla.client.admin.retention import can_delete_records, value_after
 from ottla.client.admin.rules import (
+    TRIM_SETTINGS,
     check_group_names,
     check_new_topic,
     check_not_internal,
@@ -25,7 +26,9 @@ from ottla.client.admin.rules import (
     check_topic_settings,
     collect_settings,
     trim_refusal,
+    trim_refusal_by,
 )
+from ottla.client.admin.setting_changes import check_change
 from ottla.client.admin.sizes import partitions_of, total
 from ottla.client.admin.topic_settings import mirror_source, required_groups, source_in, topic_settings
 from ottla.client.admin.unread import measure_required
@@ -33,13 +36,12 @@ from ottla.client.network.metadata import TopicInfo
 from ottla.config.documentation import has_effect, sentence
 from ottla.config.required_groups import stored_form
 from ottla.config.setting import Scope
-from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
+from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS, TOPIC_SETTINGS
 from ottla.console.formats import UNKNOWN, duration
-from ottla.console.forms import Form, FormField, parse_pairs, run_form
+from ottla.console.forms import ANYWAY, Form, FormField, parse_pairs, run_form
 from ottla.console.problems import Rejected
 from ottla.console.queries.lag import list_groups
 from ottla.console.queries.partitions import all_topics, describe_partitions
-from ottla.console.queries.unread import find_unread
 from ottla.console.tables import paginate, search
 from ottla.console.visit import Visit, parse_integer, url
 from ottla.errors import KafkaError, UnsupportedVersion
@@ -48,6 +50,9 @@ MAX_REPLICAS: Final = 2**15 - 1
 PROPAGATION_SECONDS: Final = 0.15
 """Kafka's brokers learn of a change shortly after the controller confirms it; the next page should show it."""
 HIGH_WATERMARK: Final = -1
+_DELETION_WARNING: Final = (
+    "Records that the new value no longer retains are deleted permanently. You see their number first."
+)
 _CONFIRM: Final = FormField("confirm", "Type the topic's name to confirm", is_required=True)
 
 
@@ -97,8 +102,10 @@ async def _add_settings(admin: Admin, rows: Sequence[TopicRow]) -> None:
 
 async def render_topic(visit: Visit, topic: TopicInfo, template: str, status: int = 200, **values: object) -> Response:
     """Render one of a topic's tabs. A page that refreshes itself keeps its heading."""
-    source = None if visit.is_refresh else await mirror_source(visit.admin, topic.name)
-    return visit.render(template, status, topic=topic, mirror_source=source, **values)
+    found = {} if visit.is_refresh else await topic_settings(visit.admin, [topic.name], TRIM_SETTINGS)
+    entries = found.get(topic.name, {})
+    can_empty = trim_refusal_by(entries, topic) is None
+    return visit.render(template, status, topic=topic, mirror_source=source_in(entries), can_empty=can_empty, **values)
 
 
 async def check_not_mirror(visit: Visit, topic: TopicInfo) -> None:
@@ -155,9 +162,8 @@ async def edit_setting(visit: Visit) -> Response:
     async def submit() -> Response:
         value = None if visit.form.get("reset") else stored_form(name, visit.text("value").strip())
         check_topic_settings(topic, {name: value})
-        await check_group_names(visit.admin, topic, {name: value})
-        (await impact_of_settings(visit.admin, ConfigResource.topic(topic), {name: value})).check()
-        check_retention({name: value})
+        if not visit.form.get(ANYWAY.name):  # the visitor has seen the counts
+            await check_change(visit.admin, ConfigResource.topic(topic), {name: value}, visit.now_ms)
         await visit.admin.alter_configs({ConfigResource.topic(topic): {name: value}})
         return await _changed(visit, back, f"Saved {name}.")
 
@@ -165,10 +171,17 @@ async def edit_setting(visit: Visit) -> Response:
     hint = description.replace("`", "") if description and has_effect(Scope.TOPIC, name) else ""
     fields = [
         FormField("value", name, value=entry.value or "", hint=hint),
-        FormField("reset", "Use the default", "checkbox"),
+        FormField("reset", "Use the default", "checkbox", hint=_describe_default(topic, entry)),
     ]
-    warning = DELETION_WARNING if can_delete_records(name) else ""
+    warning = _DELETION_WARNING if can_delete_records(name) else ""
     return await run_form(visit, Form("Change setting", back, fields, topic, warning), submit)
+
+
+def _describe_default(topic: str, entry: ConfigEntry) -> str:
+    value = value_after(entry, ConfigResource.topic(topic), {entry.name: None}, entry.name)
+    if value is None and (setting := TOPIC_SETTINGS.get(entry.name)):  # a broker lists only the values that are set
+        value = setting.format(setting.effective_default)
+    return f"The default is {value}." if value else "The default is empty."
 
 
 async def create(visit: Visit) -> Response:
@@ -238,14 +251,13 @@ async def empty(visit: Visit) -> Response:
 
     warning = "All of its records are deleted permanently. Its settings stay, and new records continue its offsets."
     form = Form("Empty topic", back, [_CONFIRM], topic.name, warning)
-    if not _is_confirmed(visit, topic.name):  # a later count would delay the deletion, which would take newer records
-        form = form._replace(template="empty_topic.html", details={"unread": await find_unread(visit.admin, topic)})
-    return await run_form(visit, form, submit)
+    return await run_form(visit, await _with_loss(visit, form, topic), submit)
 
 
 async def delete(visit: Visit) -> Response:
     name = visit.text("topic")
     check_not_internal(name, "deleting")
+    topic = await visit.admin.describe_topic(name)
 
     async def submit() -> Response:
         _check_confirmed(visit, name)
@@ -253,7 +265,15 @@ async def delete(visit: Visit) -> Response:
         return await _changed(visit, "/topics", f"Deleted topic {name}.")
 
     warning = "All of its records are deleted permanently."
-    return await run_form(visit, Form("Delete topic", url(f"/topics/{name}"), [_CONFIRM], name, warning), submit)
+    form = Form("Delete topic", url(f"/topics/{name}"), [_CONFIRM], name, warning)
+    return await run_form(visit, await _with_loss(visit, form, topic), submit)
+
+
+async def _with_loss(visit: Visit, form: Form, topic: TopicInfo) -> Form:
+    """Let a form show the topic's records, and the groups that have not read them."""
+    if _is_confirmed(visit, topic.name):  # a count would now delay the deletion, which would take newer records
+        return form
+    return form._replace(template="topic_loss.html", details={"loss": await loss_of_topic(visit.admin, topic)})
 
 
 def _is_confirmed(visit: Visit, name: str) -> bool:

@@ -24,8 +24,10 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from ottla.client.network.cluster import Cluster
+from ottla.client.worker.letters.letter_format import is_letter, letter_id
 from ottla.console.dead_letters import Failure, failure_of
 from ottla.console.formats import PREVIEW_BYTES, ShownContent, preview_cell, preview_part
+from ottla.console.queries.letters import is_receipt
 from ottla.console.queries.outcomes import Write
 from ottla.errors import RequestTimedOut
 from ottla.model import IsolationLevel, TopicPartition
@@ -72,7 +74,7 @@ class RecordRow(NamedTuple):
     """A record in a table. `size` is that of the stored key and value; `write` is set in a transaction.
 
     `cells` are the chosen columns, and `is_raw` means that there is a value that names no schema.
-    `failure` is set for a dead letter.
+    `failure` is set for a dead letter, and `letter_id` for one that a receipt can finish.
     """
 
     timestamp_ms: int
@@ -85,6 +87,8 @@ class RecordRow(NamedTuple):
     cells: Sequence[ShownContent]
     is_raw: bool
     failure: Failure | None
+    letter_id: bytes | None
+    is_receipt: bool
 
 
 def row_of(run: RecordRun, record: Record, fields: Fields, columns: Sequence[FieldPath]) -> RecordRow:
@@ -100,6 +104,8 @@ def row_of(run: RecordRun, record: Record, fields: Fields, columns: Sequence[Fie
         [_cell(column, fields) for column in columns],
         lacks_schema(record),
         failure_of(record),
+        letter_id(record) if is_letter(record) else None,
+        is_receipt(record),
     )
 
 

@@ -7,7 +7,8 @@ provisional letter. So only the rest of a letter's partition matters.
 from __future__ import annotations
 
 from collections import Counter
-from contextlib import aclosing
+from collections.abc import AsyncIterator, Mapping
+from contextlib import aclosing, suppress
 from typing import Final
 
 from ottla.client.admin.admin import Admin
@@ -16,12 +17,16 @@ from ottla.client.worker.replay_marks import NO_LETTER
 from ottla.errors import KafkaError
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Record
-from ottla.search.fetching import committed_ranges, read_ranges
+from ottla.search.fetching import Ranges, committed_ranges, log_ranges, read_ranges
 from ottla.system.timeouts import timeout_after
 
 SEARCH_SECONDS: Final = 5.0
 """How long a page looks for one letter's receipt."""
+LABEL_SECONDS: Final = 2.0
+"""How long a page looks for the receipts of the letters that it shows."""
 _UNKNOWN: Final = "A replay may have finished this dead letter already; not all receipts could be read."
+
+Place = tuple[TopicPartition, int]
 
 
 class Replayed:
@@ -44,28 +49,55 @@ class Replayed:
 
 async def replay_warning(admin: Admin, partition: TopicPartition, record: Record) -> str:
     """Return a warning if one record is a receipt or may be a finished letter, and otherwise an empty string."""
-    if _finished_by(record) is not None:
+    if is_receipt(record):
         return "This record is the receipt of a replay, and holds no data for a consumer."
     if not is_letter(record):
         return ""
     try:
         async with timeout_after(SEARCH_SECONDS):
             logs, open_transactions = await committed_ranges(admin, [partition])
-            if await _has_receipt(admin, partition, record, logs[partition].stop):
+            letters = {(partition, record.offset): letter_id(record)}
+            if [place async for place in _finished_among(admin, letters, logs)]:
                 return "A replay or its worker has already finished this dead letter, so a copy would be handled again."
             return _UNKNOWN if open_transactions else ""
     except (TimeoutError, KafkaError):
         return _UNKNOWN
 
 
-async def _has_receipt(admin: Admin, partition: TopicPartition, letter: Record, end: int) -> bool:
-    """Return whether a committed receipt follows a letter before the offset `end`."""
-    wanted, rest = letter_id(letter), {partition: range(letter.offset, end)}
+async def find_finished(admin: Admin, letters: Mapping[Place, bytes]) -> set[Place]:
+    """Return those of the letters, given with their ids, whose receipts are found within `LABEL_SECONDS`."""
+    finished: set[Place] = set()
+    if letters:
+        with suppress(TimeoutError, KafkaError):
+            async with timeout_after(LABEL_SECONDS):
+                partitions = {partition for partition, _ in letters}
+                logs = await log_ranges(admin, partitions, IsolationLevel.READ_COMMITTED)
+                async for place in _finished_among(admin, letters, logs):
+                    finished.add(place)
+    return finished
+
+
+async def _finished_among(admin: Admin, letters: Mapping[Place, bytes], logs: Ranges) -> AsyncIterator[Place]:
+    """Yield each letter that a committed receipt follows in its log."""
+    unfinished: dict[tuple[TopicPartition, bytes | None], list[int]] = {}
+    rest: dict[TopicPartition, range] = {}
+    for (partition, offset), wanted in sorted(letters.items()):
+        unfinished.setdefault((partition, wanted), []).append(offset)
+        rest.setdefault(partition, range(offset, logs[partition].stop))
+    left = len(letters)
     async with aclosing(read_ranges(admin.cluster, rest, IsolationLevel.READ_COMMITTED)) as runs:
         async for run in runs:
-            if wanted in map(_finished_by, run.records):
-                return True
-    return False
+            for record in run.records:
+                offsets = unfinished.get((run.partition, _finished_by(record)), [])
+                while offsets and offsets[0] < record.offset:
+                    left -= 1
+                    yield run.partition, offsets.pop(0)
+            if not left:
+                return
+
+
+def is_receipt(record: Record) -> bool:
+    return _finished_by(record) is not None
 
 
 def _finished_by(record: Record) -> bytes | None:

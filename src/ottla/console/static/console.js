@@ -13,7 +13,8 @@ function toggleTheme() {
 
 function moveRowFocus(step) {
   const links = [...document.querySelectorAll("tbody tr:not(.details) > td:first-child a")];
-  links[Math.max(0, links.indexOf(document.activeElement) + step)]?.focus();
+  const row = (document.activeElement.closest(".details")?.previousElementSibling ?? document.activeElement).closest("tr");
+  links[Math.max(0, links.findIndex((link) => link.closest("tr") === row) + step)]?.focus();
 }
 
 let awaitsSection = false;

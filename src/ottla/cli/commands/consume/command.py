@@ -134,11 +134,11 @@ def consume(
     it reads what is waiting, commits and stops. A new share group begins at its share.auto.offset.reset setting, by
     default at the end.
 
-    --registry implies --decode. A record that cannot be decoded is printed raw, and a warning gives the reason.
+    --registry implies --decode. --filter and --where are the console's search, and apply after decoding. --count counts
+    only the matches. A group also commits the records that do not match, so it does not get them again.
 
-    --filter and --where are the console's search, and apply after decoding. --count counts only the matches. A group
-    also commits the records that do not match, so it does not get them again. Records that cannot be examined are
-    reported. With --strict the exit code is then 1, and a group stops before the first.
+    A group stops before a record that cannot be decoded or examined. Without a group, such a record is reported, and
+    the exit code is 1.
 
     \b
     Formats: %t topic  %p partition  %o offset  %T timestamp in ms  %D timestamp
@@ -178,7 +178,8 @@ def consume(
         from ottla.cli.commands.consume.share import ShareReader
 
         _check_share_options(share_group)
-        run(ShareReader(bootstrap, share_group, write, count, selector, is_quiet=quiet).run(topics))
+        selector.committing_group, selector.is_share_group = share_group, True
+        run(selector.reporting(ShareReader(bootstrap, share_group, write, count, selector, is_quiet=quiet).run(topics)))
     properties = client_properties(group="group.id", protocol="group.protocol")
     fetch = properties.fetch_settings(FetchSettings(auto_offset_reset="none"))
     if committed:
@@ -198,8 +199,9 @@ def consume(
                 GroupSettings(group_id=group_id, enable_auto_commit=True, auto_commit_interval_ms=COMMIT_INTERVAL_MS)
             )
             assert member is not None
-            if matching is not None and member.enable_auto_commit:
+            if member.enable_auto_commit:
                 selector.committing_group = group_id
+            if matching is not None and member.enable_auto_commit:
                 _check_names(matching)
             if matching is not None and properties.get("enable.auto.commit") is None:
                 doubt(
@@ -221,14 +223,11 @@ def _decoder(
 ) -> SchemaDecoder | None:
     if proto is None and not uses_registry:
         return None
-    from ottla.cli.commands.consume.decoding import SchemaDecoder
+    from ottla.cli.commands.consume.decoding import Registry, SchemaDecoder
     from ottla.cli.common.local_proto import load_messages
     from ottla.cli.common.schema_registry import registry_client
-    from ottla.client.registry.decoder import RecordDecoder
 
-    registry = (
-        RecordDecoder(registry_client(), context=context, prefixed_bytes=prefixed_bytes) if uses_registry else None
-    )
+    registry = Registry(registry_client(), context=context, prefixed_bytes=prefixed_bytes) if uses_registry else None
     return SchemaDecoder(registry, {} if proto is None else load_messages(proto))
 
 

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from ottla.cli.common.output import warn
+from ottla.client.registry.client import RegistryClient, context_prefix
 from ottla.client.registry.decoder import NO_SCHEMA_ID, RecordDecoder, explain
+from ottla.client.registry.errors import RegistryError
 from ottla.inputs.json_lines import Explained, json_field
 from ottla.model import TopicPartition
 from ottla.records.record import Headers, Record
@@ -21,13 +24,32 @@ if TYPE_CHECKING:
 MAX_WARNINGS: Final = 100
 
 
+class Registry:
+    """The registry's side of decoding."""
+
+    def __init__(self, client: RegistryClient, *, context: str | None, prefixed_bytes: bool) -> None:
+        self.decoder = RecordDecoder(client, context=context, prefixed_bytes=prefixed_bytes)
+        self._client = client
+        self._context = context_prefix(context) or ""
+        self._has_schema: dict[str, bool] = {}
+
+    async def has_schema(self, topic: str) -> bool:
+        """Return whether the topic's values are known to have a subject."""
+        if topic not in self._has_schema:
+            self._has_schema[topic] = False
+            with suppress(RegistryError):
+                self._has_schema[topic] = bool(await self._client.versions(f"{self._context}{topic}-value"))
+        return self._has_schema[topic]
+
+
 class SchemaDecoder:
     """Decodes records. One that cannot be decoded keeps its bytes, and a warning gives the reason.
 
-    `local` has the messages for a "key" or "value" that names no schema in the registry.
+    `local` has the messages for a "key" or "value" that names no schema in the registry. Without such a message, a
+    value that names no schema counts as undecodable only if its topic has a schema.
     """
 
-    def __init__(self, registry: RecordDecoder | None, local: Mapping[str, LocalMessage]) -> None:
+    def __init__(self, registry: Registry | None, local: Mapping[str, LocalMessage]) -> None:
         self._registry = registry
         self._local = local
         self._warnings = 0
@@ -35,10 +57,18 @@ class SchemaDecoder:
     @property
     def has_outage(self) -> bool:
         """Whether the registry has been unreachable or has refused the login."""
-        return self._registry is not None and self._registry.outage is not None
+        return self._registry is not None and self._registry.decoder.outage is not None
 
-    async def decode(self, record: Record, report: Callable[[str], None]) -> Record:
-        """Return the record with a key and value that may be `Explained`. `report` gets the problems for `warn`."""
+    async def decode(self, partition: TopicPartition, record: Record) -> tuple[Record, list[str]]:
+        """Return the record with a key and value that may be `Explained`, and the problems for `warn`."""
+        problems: list[str] = []
+        shown = await self._decode(record, problems.append)
+        others = [problem for problem in problems if not problem.endswith(NO_SCHEMA_ID)]
+        if others != problems and self._registry is not None and not await self._registry.has_schema(partition.topic):
+            return shown, others
+        return shown, problems
+
+    async def _decode(self, record: Record, report: Callable[[str], None]) -> Record:
         stored, decoded = {"key": record.key, "value": record.value}, {}
         for name, message in self._local.items():
             is_left = self._registry is not None and may_name_schema(stored[name], record.headers, is_key=name == "key")
@@ -46,7 +76,7 @@ class SchemaDecoder:
                 decoded[name] = _explain_local(message, name, data, record.headers, report)
         if self._registry is not None:
             rest = Record(record.offset, record.timestamp, stored.get("key"), stored.get("value"), record.headers)
-            record = await explain(self._registry, rest, report)
+            record = await explain(self._registry.decoder, rest, report)
         key, value = decoded.get("key", record.key), decoded.get("value", record.value)
         return Record(record.offset, record.timestamp, key, value, record.headers)
 

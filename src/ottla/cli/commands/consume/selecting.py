@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Coroutine, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from ottla.cli.common.output import FAILED, Refused, say_error, warn
+from ottla.cli.common.output import FAILED, Refused, count_text, say_error, warn
 from ottla.inputs.doubts import Doubt, doubt
 from ottla.model import TopicPartition
 from ottla.records.record import Record
@@ -32,12 +32,14 @@ class SelectedRecords(NamedTuple):
 class RecordSelector:
     """Decodes and filters. With `suggests_decoding`, it mentions --decode at the first value that seems to need it.
 
-    A record that cannot be examined is a doubt. If the registry is unavailable it is a failure, since any record may
-    be affected and another run would examine them. Where either fails the command, a group stops before the record.
+    A record that the filter cannot examine is a doubt, and so is a selected record that cannot be decoded. If the
+    registry is unavailable it is a failure, since any record may be affected and another run would decode them. A group
+    stops before such a record, so that it does not commit it. Any other reader goes on, and fails at the end.
 
     Attributes:
         skipped: How many records the filter has left out.
-        committing_group: The group that commits the examined records.
+        committing_group: The group that commits or accepts the examined records.
+        is_share_group: Whether that group is a share group.
     """
 
     def __init__(
@@ -46,9 +48,11 @@ class RecordSelector:
         self._is_following = is_following
         self.skipped = 0
         self.committing_group: str | None = None
+        self.is_share_group = False
         self._decoder = decoder
         self._filter = wanted
         self._unexamined = Unexamined()
+        self._undecoded_count = 0
         self._suggests_decoding = suggests_decoding
 
     @property
@@ -57,14 +61,17 @@ class RecordSelector:
         return "" if self._filter is None else f"; {self.skipped:,} did not match"
 
     async def reporting(self, reading: Coroutine[Any, Any, int]) -> int:
-        """Run a reader, and say what the filter could not do, however it ends. Returns the exit code."""
+        """Run a reader, and say what could not be examined or decoded, however it ends. Returns the exit code."""
         try:
             code = await reading
         finally:
             for name in [] if self._filter is None else self._filter.absent_fields:
                 warn(f"no record had the field {name!r}; check its spelling and its whole path")
-            if self._unexamined and self._is_failure(str(self._unexamined)):
-                say_error(str(self._unexamined))
+            problems = [str(self._unexamined)] if self._unexamined else []
+            if self._undecoded_count:
+                problems.append(f"{count_text(self._undecoded_count, 'record')} could not be decoded")
+            for failure in filter(None, map(self._as_failure, problems)):
+                say_error(failure)
                 code = FAILED
         return code
 
@@ -82,19 +89,24 @@ class RecordSelector:
         examined = 0
         while examined < len(records) and len(selected) != limit:
             record = records[examined]
-            problems: list[str] = []
-            shown = record if self._decoder is None else await self._decoder.decode(record, problems.append)
+            shown, problems = (record, []) if self._decoder is None else await self._decoder.decode(partition, record)
+            unexamined = None
             try:
-                if await self._matches(unwrapper, shown):
-                    selected.append(shown)
-                    self._warn(partition, record.offset, problems)
-                else:
-                    self.skipped += 1
+                is_match = await self._matches(unwrapper, shown)
             except Unexaminable as error:
-                if not self._pass_over(found := UnexaminedRecord(partition, record.offset, str(error))):
-                    if examined:
-                        break  # the records before it are printed first
-                    raise self._group_stop(found) from None
+                is_match, unexamined = False, str(error)
+            reason = unexamined or (problems[0] if is_match and problems else None)
+            if reason is not None and self._must_stop_group():
+                if examined:
+                    break  # the records before it are printed first
+                raise self._group_stop(UnexaminedRecord(partition, record.offset, reason))
+            if is_match:
+                selected.append(shown)
+                self._note_undecoded(partition, record.offset, problems)
+            elif unexamined is not None:
+                self._note_unexamined(UnexaminedRecord(partition, record.offset, unexamined))
+            else:
+                self.skipped += 1
             examined += 1
             if examined % RECORDS_PER_YIELD == 0:
                 await asyncio.sleep(0)  # for heartbeats and signals
@@ -111,38 +123,39 @@ class RecordSelector:
             self._decoder.note_problem(value, "value", shown.value)
         return await self._filter.examine(Fields(key, value, shown.headers, is_bounded=False))
 
-    def _warn(self, partition: TopicPartition, offset: int, problems: Sequence[str]) -> None:
-        if self._decoder is not None:
+    def _note_undecoded(self, partition: TopicPartition, offset: int, problems: Sequence[str]) -> None:
+        if self._decoder is not None and problems:
+            self._undecoded_count += 1
             for problem in problems:
                 self._decoder.warn(partition, offset, problem)
 
-    def _is_failure(self, problem: str) -> bool:
-        """Return whether unexamined records fail the command, and otherwise warn of `problem`."""
-        if self._decoder is not None and self._decoder.has_outage:
-            return True
-        try:
-            doubt(problem)
-        except Doubt:
-            return True
-        return False
-
-    def _pass_over(self, record: UnexaminedRecord) -> bool:
-        """Count a record, or return False if the group must stop before it."""
-        if (group := self.committing_group) is not None and self._is_failure(
-            f"group {group!r} commits the records that cannot be examined; --strict stops before them"
-        ):
-            return False
+    def _note_unexamined(self, record: UnexaminedRecord) -> None:
         self._unexamined.add(*record)
         if self._is_following and self._unexamined.count == 1:  # the end may never come
             warn(f"{self._unexamined}; further ones are counted at the end")
-        return True
+
+    def _as_failure(self, problem: str) -> str | None:
+        """Return the error with which `problem` fails the command. If the user has confirmed it, only warn."""
+        if self._decoder is not None and self._decoder.has_outage:
+            return problem
+        try:
+            doubt(problem)
+        except Doubt as error:
+            return str(error)
+        return None
+
+    def _must_stop_group(self) -> bool:
+        problem = f"group {self.committing_group!r} commits the records that cannot be decoded or examined"
+        return self.committing_group is not None and self._as_failure(problem) is not None
 
     def _group_stop(self, record: UnexaminedRecord) -> Refused:
         topic, partition = record.partition
+        problem = f"the group stopped before a record that could not be decoded or examined, in {record}"
+        if self.is_share_group:  # a reset would make finished jobs run again
+            return Refused(f"{problem}. Remove the cause and try again, or accept such records with --no-strict")
         reset = shlex.join(["groups", "reset", str(self.committing_group), "-t", topic, "-p", str(partition)])
         return Refused(
-            f"the group stopped before a record that could not be examined, in {record}. Remove the cause and try "
-            f"again, or skip it with `ottla {reset} --to {record.offset + 1}`"
+            f"{problem}. Remove the cause and try again, or skip it with `ottla {reset} --to {record.offset + 1}`"
         )
 
     def _suggest_decoding(self, partition: TopicPartition, records: Sequence[Record]) -> None:

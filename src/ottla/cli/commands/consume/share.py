@@ -87,8 +87,10 @@ class ShareReader:
     async def _print(self, records: Sequence[ShareRecord]) -> None:
         for partition, run in groupby(records, lambda record: TopicPartition(record.topic, record.partition)):
             plain = [Record(it.offset, it.timestamp_ms, it.key, it.value, it.headers) for it in run]
-            shown, _ = await self._selector.select(partition, plain, None)
-            batch = PendingBatch(partition, shown, plain[-1].offset + 1, self._write)
-            await self._printer.write_some(batch)  # also counts records whose format is empty
-            while not batch.is_done:
-                await self._printer.write_some(batch)
+            while plain:  # the selector stops before a record that cannot be decoded, and raises at the next call
+                shown, examined = await self._selector.select(partition, plain, None)
+                batch = PendingBatch(partition, shown, plain[examined - 1].offset + 1, self._write)
+                await self._printer.write_some(batch)  # also counts records whose format is empty
+                while not batch.is_done:
+                    await self._printer.write_some(batch)
+                plain = plain[examined:]

@@ -13,6 +13,7 @@ from ottla.cli.commands.consume.outages import Outages, following_settings
 from ottla.cli.commands.consume.printing import PendingBatch, Printer
 from ottla.cli.commands.consume.selecting import RecordSelector
 from ottla.cli.common.formats import Writer
+from ottla.cli.common.open_transactions import check_unblocked, wait_for_transactions
 from ottla.cli.common.output import DONE, count_text, no_topic, say
 from ottla.cli.common.progress import Progress, no_progress, progress_bar
 from ottla.client.consumer.backlog import Backlog
@@ -89,6 +90,9 @@ class StandaloneReader:
         try:
             await self._consumer.start()
             assigned = await self._assign(topics, partitions)
+            blocked: dict[TopicPartition, int] = {}
+            if self._range.is_bounded:
+                blocked = await wait_for_transactions(self._consumer, self._range.until_ms)
             starts = await self._seek(assigned)
             self._positions.update(starts)
             if self._range.is_bounded:
@@ -100,6 +104,8 @@ class StandaloneReader:
                 rate = self._printer.count / max(seconds, 1e-9)
                 count = count_text(self._printer.count, "record")
                 say(f"{count} in {seconds:.2f} s ({rate:,.0f}/s){self._selector.summary}")
+            if self._printer.left_of(self._range.count) != 0:
+                check_unblocked(blocked)
             return DONE
         except asyncio.CancelledError:
             self._printer.report_stop(self._positions)

@@ -32,6 +32,7 @@ TIMEOUT_SECONDS: Final = 600
 @click.option("--key", "texts", multiple=True, metavar="TEXT", help="A key to erase; repeat for more.")
 @click.option("--key-hex", multiple=True, metavar="HEX", help="A binary key, as `consume --keys --hex` prints it.")
 @click.option("--key-base64", multiple=True, metavar="BASE64", help="A binary key, as `consume --json` prints it.")
+@click.option("--if-exists", is_flag=True, help="Succeed if a key has no record, as long after its erasure.")
 @click.option(
     "--timeout",
     "timeout_seconds",
@@ -49,6 +50,7 @@ def erase(
     texts: Sequence[str],
     key_hex: Sequence[str],
     key_base64: Sequence[str],
+    if_exists: bool,
     timeout_seconds: float,
     as_json: bool,
     bootstrap: str,
@@ -58,7 +60,8 @@ def erase(
     It finds the keys in every partition, writes tombstones, has the topic compacted, and restores its settings. It
     exits with 0 only after it has seen that no value is left. If it is interrupted, run it again.
 
-    It erases only the exact keys, and lists similar ones.
+    It erases only the exact keys, and lists similar ones. A key that has neither a value nor a tombstone is probably
+    mistyped, so the exit code is then 1.
 
     Run it on a standby too. There it waits for the copied tombstones instead of writing any.
     """
@@ -87,7 +90,7 @@ def erase(
         async with aclosing(Side(bootstrap, cluster_settings())) as side, producer:
             erasure = Erasure(side, producer, name, keys, timeout_seconds)
             await erasure.run()
-        return _report(name, keys, erasure, as_json=as_json)
+        return _report(name, keys, erasure, needs_keys=is_strict() and not if_exists, as_json=as_json)
 
     run(work())
 
@@ -99,7 +102,7 @@ def _decode(texts: Sequence[str], decode: Callable[[str], bytes], option: str) -
         raise click.BadParameter(str(error), param_hint=option) from None
 
 
-def _report(topic: str, keys: Keys, erasure: Erasure, *, as_json: bool) -> int:
+def _report(topic: str, keys: Keys, erasure: Erasure, *, needs_keys: bool, as_json: bool) -> int:
     from ottla.cli.commands.erase.keys import key_name
     from ottla.cli.commands.erase.likeness import key_text
 
@@ -117,7 +120,10 @@ def _report(topic: str, keys: Keys, erasure: Erasure, *, as_json: bool) -> int:
         print_json({"topic": topic, "keys": rows, "remaining_copies": copies})
     for key in keys.wanted:
         if key not in keys.found:
-            say(f"{key_name(key)} has no record in {topic}; check the key, unless it was erased before")
+            if needs_keys:
+                say_error(f"{key_name(key)} has no record in {topic}; check the key, or accept that with --if-exists")
+            else:
+                say(f"{key_name(key)} has no record in {topic}")
         elif not as_json:
             verdict = "" if key in keys.similar else ", and none is left"
             print_line(f"{key_name(key)}: erased {count_text(erasure.erased[key], 'value')}{verdict}")
@@ -129,7 +135,8 @@ def _report(topic: str, keys: Keys, erasure: Erasure, *, as_json: bool) -> int:
     say("copies may remain in:")
     for copy in copies:
         say(f"  {copy}")
-    return FAILED if doubtful or fails_for_similar else DONE
+    lacks_keys = needs_keys and any(key not in keys.found for key in keys.wanted)
+    return FAILED if doubtful or fails_for_similar or lacks_keys else DONE
 
 
 def _list_similar_keys(keys: Keys, announce: Callable[[str], None]) -> None:

@@ -1,0 +1,141 @@
+"""Why a group lags, as far as the brokers know it now. The command line and the console show the same causes.
+
+Only an open transaction takes further requests. Whatever the user may not see, or does not learn in `MAX_SECONDS`, is
+left out, so the search for causes never fails.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from ottla.client.admin.admin import Admin
+from ottla.client.admin.groups import GroupDescription
+from ottla.client.admin.health import ClusterHealth
+from ottla.client.admin.lag import PartitionLag
+from ottla.client.admin.transactions import TransactionDescription
+from ottla.client.requests.list_offsets import available_offsets
+from ottla.errors import KafkaError
+from ottla.health.report import ReportedProblem
+from ottla.inputs.times import format_time
+from ottla.inputs.wording import some
+from ottla.model import LATEST_TIMESTAMP, IsolationLevel, TopicPartition
+from ottla.system.timeouts import timeout_after
+
+MAX_SECONDS: Final = 3.0
+_REBALANCING: Final = ("PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling")
+
+
+class CauseKind(StrEnum):
+    NO_MEMBERS = "no_members"
+    REBALANCE = "rebalance"
+    UNASSIGNED = "unassigned"
+    BLOCKED = "blocked"
+    TRANSACTION = "open_transaction"
+
+
+class Cause(NamedTuple):
+    """One cause. `transaction` is the open one, if the user may describe it."""
+
+    kind: CauseKind
+    text: str
+    transaction: TransactionDescription | None = None
+
+    @property
+    def remedy(self) -> str | None:
+        """The command that ends an open transaction."""
+        if self.transaction is None:
+            return None
+        return shlex.join(["ottla", "transactions", "abort", self.transaction.transactional_id])
+
+
+async def find_causes(
+    admin: Admin, group: GroupDescription, rows: Sequence[PartitionLag], health: ClusterHealth, now_ms: int
+) -> list[Cause]:
+    """Return the known causes of the records that wait for a group. There are none if no record waits."""
+    behind = [row for row in rows if row.unread]
+    causes = _causes_among_members(group, behind) if behind else []
+    causes += [Cause(CauseKind.BLOCKED, describe_blockage(one)) for one in health.blockages(group.group_id)]
+    return causes + await _find_open_transactions(admin, behind, now_ms)
+
+
+def describe_blockage(problem: ReportedProblem) -> str:
+    summary = f"share group {problem.group!r} has stopped behind a job of {problem.topic}; see the broker's log"
+    return f"since {format_time(problem.since_ms)}, {problem.message or summary}"
+
+
+def _causes_among_members(group: GroupDescription, behind: Sequence[PartitionLag]) -> list[Cause]:
+    if group.state in _REBALANCING:
+        return [Cause(CauseKind.REBALANCE, "the group is rebalancing")]
+    if not group.members:
+        return [Cause(CauseKind.NO_MEMBERS, "no member is running")]
+    if any(member.assignment is None for member in group.members):  # a protocol whose assignments cannot be read
+        return []
+    unassigned = sorted({row.partition for row in behind}.difference(group.assigned))
+    return [Cause(CauseKind.UNASSIGNED, f"no member reads {some(unassigned)}")] if unassigned else []
+
+
+async def _find_open_transactions(admin: Admin, behind: Sequence[PartitionLag], now_ms: int) -> list[Cause]:
+    starts: Mapping[TopicPartition, int] = {}
+    owners: Mapping[TopicPartition, TransactionDescription] = {}
+    with suppress(KafkaError, TimeoutError):
+        async with timeout_after(MAX_SECONDS):
+            starts = await _find_starts(admin, behind)
+            owners = await _find_owners(admin, starts) if starts else {}
+
+    held: defaultdict[str | None, list[TopicPartition]] = defaultdict(list)
+    for partition in sorted(starts):
+        held[owners[partition].transactional_id if partition in owners else None].append(partition)
+    return [_transaction_cause(owners.get(partitions[0]), partitions, now_ms) for partitions in held.values()]
+
+
+async def _find_starts(admin: Admin, behind: Sequence[PartitionLag]) -> dict[TopicPartition, int]:
+    """Return the offset at which an open transaction starts, in each partition where the group has not passed it.
+
+    A group that has passed it reads uncommitted records. The offsets are looked up after the rows' high watermarks, so
+    that a record which is written in between is not taken for a transaction.
+    """
+    partitions = [row.partition for row in behind]
+    stable = await available_offsets(admin.cluster, partitions, LATEST_TIMESTAMP, IsolationLevel.READ_COMMITTED)
+    return {
+        row.partition: stable[row.partition]
+        for row in behind
+        if row.partition in stable and (row.committed or 0) <= stable[row.partition] < (row.high_watermark or 0)
+    }
+
+
+async def _find_owners(
+    admin: Admin, starts: Mapping[TopicPartition, int]
+) -> dict[TopicPartition, TransactionDescription]:
+    """Return the transaction that starts at each offset, if the user may see it."""
+    producer_ids = {
+        partition: producer.producer_id
+        for partition, producers in (await admin.replicas.producers(starts)).items()
+        if not isinstance(producers, KafkaError)
+        for producer in producers
+        if producer.txn_start_offset == starts[partition]
+    }
+    if not producer_ids:
+        return {}
+    listed = await admin.transactions.list_transactions(states=["Ongoing"], producer_ids=set(producer_ids.values()))
+    described = {one.producer_id: await admin.transactions.describe(one.transactional_id) for one in listed}
+    return {
+        partition: described[producer_id]
+        for partition, producer_id in producer_ids.items()
+        if producer_id in described and partition in described[producer_id].partitions
+    }
+
+
+def _transaction_cause(
+    owner: TransactionDescription | None, partitions: Sequence[TopicPartition], now_ms: int
+) -> Cause:
+    effect = f"holds back readers of committed records in {some(partitions)}"
+    if owner is None:
+        return Cause(CauseKind.TRANSACTION, f"an open transaction {effect}; see `ottla transactions list`")
+    age_seconds = max(0, now_ms - (owner.start_time_ms or now_ms)) // 1000
+    text = f"the transaction {owner.transactional_id!r} has been open for {age_seconds:,} s, and {effect}"
+    return Cause(CauseKind.TRANSACTION, text, owner)

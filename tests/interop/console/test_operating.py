@@ -1,0 +1,172 @@
+"""An operator finds the cause of a lag, resets a group, and learns what a deletion costs before confirming it."""
+
+import time
+
+import pytest
+from playwright.sync_api import expect
+
+from ottla.client import DeadLetters, ProducerSettings, TopicPartition, sync
+from tests.interop.console.actions import column, follow, row, submit
+
+pytestmark = pytest.mark.soak
+
+DAY_MS = 86_400_000
+
+
+def fill(producer, topic, counts, **options):
+    for partition, count in enumerate(counts):
+        for _ in range(count):
+            producer.enqueue(topic, b"v" * 30_000, partition=partition, **options)
+    producer.flush()
+
+
+def main(page):
+    return page.locator("main")
+
+
+def test_a_reset_covers_the_partitions_without_a_commit(page, console, admin, producer, topic):
+    wide = f"{topic}-wide"
+    admin.create_topic(wide, partitions=3)
+    fill(producer, wide, [1, 2, 3])
+    admin.groups.commit(topic, {TopicPartition(wide, 0): 1})
+    page.goto(f"{console.url}/groups/offsets?id={topic}")
+    expect(column(page, 6)).to_have_text(["0", "no commit; holds 2 records", "no commit; holds 3 records"])
+    expect(page.locator(".cause")).to_have_text("No member is running.")
+
+    follow(page, "Reset offsets")
+    for names in (f"{wide}, missing", f"{wide};{topic}"):
+        submit(page, "Preview", {"Topic": names})
+        expect(page.get_by_role("alert")).to_be_visible()
+        expect(page.get_by_label("Topic", exact=True)).to_have_value(names)
+    submit(page, "Preview", {"Move": "end", "Topic": "", "Partition": "1"})
+    expect(column(page, 5)).to_have_text(["first commit skips 2"])
+    submit(page, "Preview", {"Move": "back", "Value": "1", "Partition": ""})
+    expect(page.get_by_role("alert")).to_contain_text(f"no offset in {wide}-1, {wide}-2")
+    submit(page, "Preview", {"Move": "start"})
+    submit(page, "Apply these offsets")
+    expect(column(page, 6)).to_have_text(["1", "2", "3"])
+
+
+@pytest.mark.parametrize("is_queue", [False, True])
+def test_a_required_group_that_never_ran_is_reset_from_its_page(page, console, admin, producer, topic, is_queue):
+    admin.create_topic(f"{topic}-kept", partitions=1, configs={"ottla.required.groups": topic})
+    fill(producer, f"{topic}-kept", [2])
+    page.goto(f"{console.url}/groups?q={topic}")
+    follow(page, topic)
+    follow(page, "Reset offsets")
+    if is_queue:
+        with page.expect_navigation():
+            page.get_by_label("It is a queue").check()
+    submit(page, "Preview", {"Move": "end"})
+    expect(main(page)).to_contain_text("discards 2 waiting jobs" if is_queue else "skips 2 unread records")
+    submit(page, "Apply these offsets")
+    assert [one.committed for one in admin.groups.lag(topic)] == [2]
+    assert (admin.groups.describe([topic])[topic].group_type == "share") == is_queue
+
+
+def test_a_queues_pages_count_only_the_jobs_that_wait(page, console, admin, producer, topic):
+    fill(producer, topic, [10])
+    admin.share_groups.alter_offsets(topic, {TopicPartition(topic, 0): 0})
+    with sync.ShareConsumer(console.address, group=topic) as consumer:
+        consumer.subscribe(topic)
+        jobs = []
+        while len(jobs) < 10:
+            jobs += consumer.next_batch(1000)
+        consumer.accept(*jobs[3:])
+    page.goto(f"{console.url}/groups/reset?id={topic}&to=end")
+    expect(main(page)).to_contain_text("This discards 3 waiting jobs.")
+    follow(page, "Delete offsets")
+    expect(main(page)).to_contain_text(f"The queue has 3 waiting jobs in {topic}.")
+    submit(page, "Delete offsets")
+    expect(page.get_by_role("alert")).to_contain_text("may never run")
+
+
+def test_an_open_transaction_is_found_from_the_lag_and_aborted_on_a_phone(page, console, admin, producer, topic):
+    name = f"a-loader-with-a-rather-long-name-{time.time_ns()}"
+    admin.groups.commit(topic, {TopicPartition(topic, 0): 0})
+    with sync.Producer(console.address, settings=ProducerSettings(transactional_id=name)) as writer:
+        writer.begin_transaction()
+        writer.send_and_wait(topic, b"open")
+        page.set_viewport_size({"width": 390, "height": 800})
+        page.goto(f"{console.url}/transactions?q={topic}")
+        expect(row(page, name).get_by_role("link", name="Abort")).to_be_in_viewport(ratio=1)
+        expect(page.locator("th", has_text="Open for")).to_be_in_viewport(ratio=1)
+
+        page.goto(f"{console.url}/groups/offsets?id={topic}")
+        expect(page.locator(".cause").last).to_contain_text(f"The transaction '{name}' has been open for")
+        follow(page, "Abort the transaction")
+        expect(main(page)).to_contain_text(f"and writes to {topic}-0.")
+        submit(page, "Abort transaction")
+        expect(page.get_by_role("status")).to_contain_text("Aborted the transaction")
+
+
+@pytest.mark.parametrize(
+    ("setting", "value", "default", "loss"),
+    [("retention.ms", DAY_MS, "604800000", 40), ("retention.bytes", 1_100_000, "-1", 4)],
+)
+def test_a_lower_limit_counts_its_loss_first(page, console, admin, producer, topic, setting, value, default, loss):
+    fill(producer, topic, [40], timestamp_ms=int(time.time() * 1000) - 2 * DAY_MS)
+    admin.groups.commit(topic, {TopicPartition(topic, 0): 3})
+    page.goto(f"{console.url}/topics/{topic}/settings/{setting}")
+    expect(main(page)).to_contain_text(f"The default is {default}.")
+    submit(page, "Change setting", {setting: str(value)})
+    counts = f"up to {loss} records of {topic} (group '{topic}' has not read {loss - 3} of them)"
+    expect(page.get_by_role("alert")).to_contain_text(counts)
+    submit(page, "Change setting", {"Continue anyway": True})
+    expect(page.get_by_role("status")).to_have_text(f"Saved {setting}.")
+
+
+def test_deleting_a_topic_counts_its_records_and_a_compacted_one_cannot_be_emptied(
+    page, console, admin, producer, topic
+):
+    table = f"{topic}-table"
+    admin.create_topic(table, partitions=1, configs={"cleanup.policy": "compact"})
+    fill(producer, table, [5], key=b"k")
+    admin.groups.commit(topic, {TopicPartition(table, 0): 1})
+    page.goto(f"{console.url}/topics/{table}")
+    expect(page.get_by_role("link", name="Empty topic")).to_have_count(0)
+    follow(page, "Delete topic")
+    expect(main(page)).to_contain_text("This deletes 5 records")
+    expect(row(page, topic)).to_have_text(f"{topic} 4")
+
+
+def test_dead_letters_show_what_is_finished_and_whether_the_original_is_left(page, console, admin, producer, topic):
+    def fail_for(*values):
+        def handle(record):
+            if record.value in values:
+                raise ValueError
+
+        return handle
+
+    letters = DeadLetters(f"{topic}.dead", bad=ValueError)
+    for value in (b"mended", b"broken"):
+        producer.send_and_wait(topic, value)
+    with sync.Consumer(console.address, group=topic) as consumer:
+        consumer.subscribe(topic)
+        consumer.process(fail_for(b"mended", b"broken"), on_error=letters, until_end=True)
+    with sync.Consumer(console.address, group=topic) as consumer:
+        consumer.replay(fail_for(b"broken"), letters)
+    dead = f"{console.url}/topics/{topic}.dead"
+    page.goto(dead)
+    expect(row(page, "mended").locator(".badge", has_text="finished")).to_have_count(1)
+    expect(row(page, "broken").locator(".badge", has_text="finished")).to_have_count(0)
+    expect(page.locator(".badge", has_text="receipt").first).to_be_visible()
+    follow(page, f"{topic}-0@0")
+    expect(page.locator("#value")).to_contain_text("mended")
+
+    admin.delete_topic(topic)
+    admin.create_topic(topic, partitions=1)
+    with sync.Producer(console.address) as fresh:
+        fresh.send_and_wait(topic, b"unrelated")
+    page.goto(dead)
+    follow(page, f"{topic}-0@0")
+    expect(main(page)).to_contain_text("The original record is gone.")
+
+
+def test_j_leads_from_a_records_details_to_the_next_record(page, console, producer, topic):
+    fill(producer, topic, [5])
+    page.goto(f"{console.url}/topics/{topic}?from=oldest")
+    page.locator(".expand").nth(2).click()
+    page.locator(".details a").first.focus()
+    page.keyboard.press("j")
+    expect(page.locator(".record td:first-child a").nth(3)).to_be_focused()
