@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import codecs
 import json
+import operator
 import re
 from collections.abc import AsyncIterator, Callable
+from itertools import repeat, takewhile
 from typing import AnyStr, BinaryIO, Final
 
 from ottla.cli.common.options import BINARY
@@ -107,16 +109,17 @@ async def read_text_lines(
                 found[:] = [line.removeprefix(codecs.BOM_UTF8).removesuffix(_END_OF_FILE) for line in found]
             lines: list[str] = []
             try:
-                for line in found:
-                    if len(line) > max_bytes:
-                        raise too_large(f"{source}, line {count + len(lines) + 1}", max_bytes)
-                    lines.append(line.decode() + "\n")
-            except (UnicodeError, MessageTooLarge):
+                # If a line cannot be decoded, `extend` keeps the lines before it.
+                fitting = takewhile(lambda line: len(line) <= max_bytes, found) if len(block) > max_bytes else found
+                lines.extend(map(bytes.decode, map(operator.add, fitting, repeat(b"\n"))))
+            except UnicodeError:
                 count += len(lines)
                 yield lines
                 raise
             count += len(lines)
             yield lines
+            if len(lines) < len(found):
+                raise too_large(f"{source}, line {count + 1}", max_bytes)
     except UnicodeError:
         hint = "check --encoding" if encoding else "save it as UTF-8, or set --encoding (cp1252 on Western Windows)"
         raise Refused(f"{source}, line {count + 1}: not valid {encoding or 'Unicode text'}; {hint}") from None

@@ -7,6 +7,7 @@ A field that is declared as a string keeps its cell as it is. But a consumer's m
 from __future__ import annotations
 
 import json
+import math
 import re
 from collections.abc import Sequence
 from contextlib import suppress
@@ -39,8 +40,6 @@ _INTEGER: Final = re.compile(r"([+-]?\d{1,1000})(\.0*)?", re.ASCII)
 _AMBIGUOUS: Final = re.compile(r"[-+−]?[1-9]\d{0,2}([.,])\d{3}")
 _DECIMAL_POINT: Final = re.compile(r"[+-]?\d*\.\d+([eE][+-]?\d+)?", re.ASCII)
 _USUAL_ID: Final = re.compile(r"[1-9][0-9]*")
-_MAX_PLAIN_LENGTH: Final = 30
-"""A longer number might be out of range."""
 _MAX_EXPONENT: Final = 1000
 _FORMATS: Final = {
     "date": ("date", "2026-03-04"),
@@ -96,16 +95,16 @@ class CellReader:
     def plain_column(self, cells: Sequence[str]) -> Sequence[Any] | None:
         """Return what `convert` makes of these cells, if that is just their text or their value as JSON."""
         if self._is_only_text and not (self.shape.branches or self.shape.format):
-            return None if self._is_json and any("," in cell for cell in cells) else cells
-        if not self._plain_characters or max(map(len, cells), default=0) > _MAX_PLAIN_LENGTH:
+            return None if self._is_json and "," in "".join(cells) else cells
+        if not self._plain_characters or (self._numbers == (None, ";") and any(map(_AMBIGUOUS.fullmatch, cells))):
             return None
-        if "".join(cells).encode().translate(None, self._plain_characters):
+        text = ",".join(cells)
+        if len(text.encode().translate(None, self._plain_characters)) != len(cells) - 1:  # only the commas may remain
             return None
-        if self._numbers == (None, ";") and any(map(_AMBIGUOUS.fullmatch, cells)):
-            return None
-        with suppress(ValueError):
-            values: list[Any] = json.loads(f"[{','.join(cells)}]")
-            return values
+        with suppress(ValueError, OverflowError):
+            values: list[Any] = json.loads(f"[{text}]")
+            if len(values) == len(cells) and math.isfinite(sum(values)):
+                return values
         return None
 
     def convert(self, text: str) -> Any:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import re
 import sys
@@ -43,6 +44,7 @@ SUBJECT_SECONDS: Final = 2.0
 """How long plain input waits to learn whether its topic has a schema."""
 LONG_CHECK_BYTES: Final = 16 * 1024 * 1024
 """From this size of the input files on, their check shows its progress."""
+_OBJECTS_PER_COLLECTION: Final = 100_000
 
 
 @click.command(
@@ -216,7 +218,19 @@ def produce(
             return DONE
         return code_of(problem) if isinstance(problem, KafkaError) else problem.exit_code
 
-    run(work())
+    with _fewer_collections():
+        run(work())
+
+
+@contextmanager
+def _fewer_collections() -> Iterator[None]:
+    """A chunk's rows are thousands of lists without cycles. By default, the collector would scan them many times."""
+    thresholds = gc.get_threshold()
+    gc.set_threshold(_OBJECTS_PER_COLLECTION, *thresholds[1:])
+    try:
+        yield
+    finally:
+        gc.set_threshold(*thresholds)
 
 
 @contextmanager

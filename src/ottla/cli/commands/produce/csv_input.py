@@ -12,6 +12,7 @@ import re
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass, replace
+from itertools import accumulate
 from typing import BinaryIO, Final
 
 from ottla.cli.commands.produce.csv_header import SAMPLE_ROWS, Line, check_first_row, check_header
@@ -171,34 +172,40 @@ class _Table:
         """Return the first line and the cells of each complete row, and what is wrong with the next row."""
         lines, self._pending, first = self._pending, [], self._number
         reader = csv.reader(lines, delimiter=self._separator, skipinitialspace=bool(self._is_padded), strict=True)
-        numbers, rows, problem = [first], [], None
+        rows: list[list[str]] = []
+        error = None
         try:
-            for cells in reader:
-                if self._has_one_column and (problem := self._other_separator(numbers[-1], lines[numbers[-1] - first])):
-                    break
-                rows.append(cells)
-                numbers.append(first + reader.line_num)
-        except csv.Error as error:
-            if "end of data" in str(error):
-                self._pending = lines[numbers[-1] - first :]
-            else:
-                reason = f"text follows a closing quote in line {first + reader.line_num - 1}"
-                problem = Refused(f'{self._where(numbers[-1])}: {reason}; write a quote inside a quoted cell as ""')
+            rows.extend(reader)  # it keeps the rows before an error
+        except csv.Error as found:
+            error = found
+        if reader.line_num == len(rows):
+            numbers = list(range(first, first + len(rows) + 1))
+        else:
+            numbers = list(accumulate((1 + "".join(cells).count("\n") for cells in rows), initial=first))
         if '""' in "".join(lines):
             for index, cells in enumerate(rows):
                 if "" in cells:
                     self._mark_quoted_empty(cells, "".join(lines[numbers[index] - first : numbers[index + 1] - first]))
         self._number = numbers.pop()
-        return numbers, rows, problem
+        for index, number in enumerate(numbers if self._has_one_column else ()):
+            if problem := self._other_separator(number, lines[number - first]):
+                return numbers[:index], rows[:index], problem
+        if error is None or "end of data" in str(error):
+            self._pending = lines[self._number - first :]
+            return numbers, rows, None
+        reason = f"text follows a closing quote in line {first + reader.line_num - 1}"
+        return (
+            numbers,
+            rows,
+            Refused(f'{self._where(self._number)}: {reason}; write a quote inside a quoted cell as ""'),
+        )
 
     def _other_separator(self, number: int, line: str) -> Refused | None:
         """Return the error for a row that shows a separator, although the first row has none."""
         if (found := _OTHER_SEPARATOR.search(_QUOTED.sub("", line))) is None or not line.strip(f"{SEPARATORS} \n"):
             return None
-        problem = f"{self._where(number)}: the header has no {found[0]!r}"
-        return Refused(
-            f"{problem}; if this line is the header, add --skip-lines {number - 1}; otherwise set --separator"
-        )
+        advice = f"if this line is the header, add --skip-lines {number - 1}; otherwise set --separator"
+        return Refused(f"{self._where(number)}: the header has no {found[0]!r}; {advice}")
 
     def _mark_quoted_empty(self, cells: list[str], text: str) -> None:
         """The library does not say which cells were quoted, so find each in the row's text."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -44,11 +44,8 @@ class Totals:
         for index, cells in enumerate(columns):
             self._is_filled[index] = self._is_filled[index] and all(cells)
             sums = self._sums[index]
-            for mark in list(sums):
-                try:
-                    sums[mark] += _sum(cells, mark)
-                except ValueError:
-                    del sums[mark]
+            if sums:
+                self._sums[index] = {mark: sums[mark] + total for mark, total in _sums(cells, sums).items()}
 
     def is_total(self, row: Sequence[str]) -> bool:
         """Return whether a row, which has not been added, looks like the totals of those that have."""
@@ -67,17 +64,18 @@ class Totals:
 
 
 def _is_sum(cell: str, sums: dict[str, float]) -> bool:
-    for mark, total in sums.items():
-        with suppress(ValueError):
-            if total and math.isclose(_sum([cell], mark), total, abs_tol=_ROUNDING):
-                return True
-    return False
+    numbers = _sums([cell], sums)
+    return any(sums[mark] and math.isclose(numbers[mark], sums[mark], abs_tol=_ROUNDING) for mark in numbers)
 
 
-def _sum(cells: Sequence[str], mark: str) -> float:
-    """Empty cells count as zero. Raises `ValueError` if another cell is no number."""
-    if mark == "." or "." not in "".join(cells):
+def _sums(cells: Sequence[str], marks: Collection[str]) -> dict[str, float]:
+    """Return the sum for each decimal mark with which all cells are numbers. Empty cells count as zero."""
+    if "," not in marks or "." not in "".join(cells):
         with suppress(ValueError):
-            return sum(map(float, filter(None, cells)))
-    amounts = filter(None, (cell.strip(_AROUND_AMOUNTS) for cell in cells))
-    return sum(float(plain_numeral(amount, mark) or "") for amount in amounts)
+            return dict.fromkeys(marks, sum(map(float, filter(None, cells))))
+    sums = {}
+    for mark in marks:
+        amounts = filter(None, (cell.strip(_AROUND_AMOUNTS) for cell in cells))
+        with suppress(ValueError):
+            sums[mark] = sum(float(plain_numeral(amount, mark) or "") for amount in amounts)
+    return sums

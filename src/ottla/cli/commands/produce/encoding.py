@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache, lru_cache
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, cast
 
 from ottla.cli.commands.produce.cells import CellReader, Numbers, PointUsage
 from ottla.cli.commands.produce.csv_input import QuotedEmpty
@@ -134,7 +134,7 @@ class SchemaEncoder:
         return self._convert(cell or "", reader, None)
 
     def _column_values(self, cells: Sequence[str | None], reader: CellReader, column: str) -> Sequence[Any]:
-        filled = list(filter(None, cells))
+        filled = cast(Sequence[str], cells) if all(cells) else list(filter(None, cells))
         plain = None if self._is_key else reader.plain_column(filled)
         if plain is None:
             return [self._field_value(cell, reader, column) for cell in cells]
