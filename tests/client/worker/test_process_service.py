@@ -116,7 +116,7 @@ async def test_a_cooperative_member_works_through_a_rebalance_that_outlasts_its_
     await script.fill("other", 1)
     consumer, handler = script.consumer("cooperative"), Handler()
     either = GroupSettings(group_id="g", assignors=["cooperative-sticky", "range"], enable_auto_commit=True)
-    async with processing(consumer, handler), Consumer(PLAIN_ADDRESS, group=either) as slow:
+    async with processing(consumer, handler), Consumer(PLAIN_ADDRESS, group=either, auto_offset_reset="latest") as slow:
         await slow.subscribe("other")
         await slow.next_record(10_000)  # it is eager, so it does not join again before its next poll
         async with script.consumer("cooperative") as late, Admin(PLAIN_ADDRESS) as admin:

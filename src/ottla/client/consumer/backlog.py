@@ -91,11 +91,16 @@ class Backlog:
         """The log in which each end was looked up."""
         self._held: set[PartitionState] = set()
         """The partitions that are paused because they have reached their ends."""
+        self._has_record_waiting = False
+        """Whether the last poll has found a record below its end. A busy worker leaves it in the buffer."""
 
     async def next(self, take: Callable[[int], T | None]) -> T | None:
         """Wait for a result of `take`, which gets the offset to stop at. Return None at the end."""
         take_waiting = partial(self._take, take)
         result = await self._poll(take_waiting, 0)
+        if result is None and self._has_record_waiting:
+            # This is not the end. `is_finished` would find that out too, but only by visiting every partition.
+            result = await self._poll(take_waiting, CHECK_MS)
         while result is None and not await self.is_finished():
             result = await self._poll(take_waiting, CHECK_MS)
         return result
@@ -169,10 +174,12 @@ class Backlog:
         return ends
 
     def _take(self, take: Callable[[int], T | None]) -> T | None:
+        self._has_record_waiting = False
         while (state := self._collector.peek_partition()) is not None:
             if (end := self._ends.get(state.partition)) is None:
                 return None
             if (record := self._collector.peek_record()) is not None and record.offset < end:
+                self._has_record_waiting = True
                 return take(end)
             state.position = max(state.position, end)  # only markers and aborted records lie between
             self._held.add(state)
