@@ -107,7 +107,7 @@ def test_only_valid_acls_are_stored_and_they_survive_a_restart(tmp_path):
     settings = AS_SUPER_USER | {"log.dirs": str(tmp_path)}
     with broker_in_thread(settings) as running, sync.Admin(running.address) as admin:
         assert admin.describe_acls() == []
-        results = admin.create_acls(invalid + valid)
+        results = admin.create_acls(invalid + valid, return_errors=True)
         assert [acl for acl, error in results.items() if isinstance(error, InvalidRequest)] == invalid
     with broker_in_thread(settings) as running, sync.Admin(running.address) as admin:
         assert admin.describe_acls() == valid
@@ -121,7 +121,8 @@ async def test_the_largest_requests_fit_into_the_metadata_log(wire_broker):
     run_to_completion(broker.administration.create_acls([allow("READ", f"{number:0200}") for number in range(10_000)]))
     async with Admin(wire_broker.address) as admin:
         await admin.acls.create([allow("WRITE")])
-        too_many, deleted = (await admin.acls.delete([AclFilter(), AclFilter(operation=Operation.READ)])).values()
+        filters = [AclFilter(), AclFilter(operation=Operation.READ)]
+        too_many, deleted = (await admin.acls.delete(filters, return_errors=True)).values()
     assert (type(too_many), len(deleted), len(broker.image.access_rules)) == (InvalidRequest, 10_000, 1)
 
 
@@ -159,8 +160,8 @@ async def test_write_permission_suffices_for_an_idempotent_producer_and_nothing_
     with_topic(broker, "WRITE")
     async with Producer(broker.address) as producer, Admin(broker.address) as admin:
         assert (await producer.send(TOPIC, b"v")).offset == 0
-        (error,) = (await admin.users.alter_quotas({QuotaEntity("ann"): {"producer_byte_rate": 1}})).values()
-    assert isinstance(error, ClusterAuthorizationFailed)
+        with pytest.raises(ClusterAuthorizationFailed):
+            await admin.users.alter_quotas({QuotaEntity("ann"): {"producer_byte_rate": 1}})
     assert (await broker.request(FindCoordinatorRequest(key="x", key_type=1), 3)).error_code == 53
 
 

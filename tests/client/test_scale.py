@@ -7,6 +7,7 @@ import pytest
 
 from ottla.client import Admin, Consumer, Producer
 from ottla.client.admin import NewTopic
+from ottla.client.consumer.backlog import Backlog
 from ottla.client.errors import BufferFull
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.negotiation import negotiate_versions
@@ -14,6 +15,8 @@ from ottla.protocol.apis import ApiKey
 from ottla.testing.cluster import running_broker
 from tests.client.scripted import TOPIC, ScriptedCluster
 from tests.client.scripted_producer import a_producer
+from tests.simulation.applications.network import PLAIN_ADDRESS
+from tests.simulation.applications.scripted import staged
 
 KAFKA_2_7 = {
     ApiKey.METADATA: 9,
@@ -111,3 +114,18 @@ def test_acks_0_blocks_when_the_broker_stops_reading():
         assert (producer.delivered_count, producer.failed_count) == (1, 10)
 
     cluster.run(work)
+
+
+@staged
+async def test_a_busy_worker_does_not_look_for_the_end_after_each_partition(script, monkeypatch):
+    """Each look visits every partition, so the cost would grow with the square of their number."""
+    looks, is_finished = [], Backlog.is_finished
+    monkeypatch.setattr(Backlog, "is_finished", lambda self: looks.append(self) or is_finished(self))
+    await script.fill("t", 0, partitions=100)
+    async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
+        for number in range(2000):
+            await producer.enqueue("t", b"", partition=number % 100)
+    async with Consumer(PLAIN_ADDRESS) as consumer:
+        await consumer.assign_topics("t")
+        await consumer.process(lambda record: asyncio.sleep(0), until_end=True)
+    assert len(looks) < 20

@@ -49,7 +49,7 @@ COMMANDS = (
     "configs get broker default",
     *(f"configs get topic {topic}" for topic in TOPICS),
     *(f"consume {topic} --until end --committed" for topic in TOPICS),
-    "consume atomic --until end",
+    "consume atomic --until end -X isolation.level=read_uncommitted",
 )
 
 
@@ -163,7 +163,10 @@ def test_a_restored_broker_shows_all_that_the_original_showed(ottla):
         expected = view(ottla, address, jafka_port)
     ottla("backup create of-a-killed-broker --data killed/a,killed/b")
     assert expected["producers"][TopicPartition("expired", 0)]
-    assert expected["consume atomic --until end --committed"] != expected["consume atomic --until end"]
+    assert (
+        expected["consume atomic --until end --committed"]
+        != expected["consume atomic --until end -X isolation.level=read_uncommitted"]
+    )
     assert expected["Jafka's fetch from jafka"].endswith(jafka.message(b"3"))
 
     ottla("backup restore of-a-running-broker --data first,second")
