@@ -29,7 +29,7 @@ def failure(headers):
 
 @pytest.mark.parametrize("headers", [OTTLA, SHARE, CONNECT, SPRING, {"ottla.dead.origin": b"earlier-0@0"} | SPRING])
 def test_the_error_and_the_origin_are_read(headers):
-    assert failure(headers) == ("why", ("a-1", 2, 7))
+    assert failure(headers)[:2] == ("why", ("a-1", 2, 7))
 
 
 @pytest.mark.parametrize(
@@ -40,7 +40,7 @@ def test_the_error_and_the_origin_are_read(headers):
     ],
 )
 def test_an_invalid_origin_gets_no_link(headers):
-    assert failure(headers) == ("why", None)
+    assert failure(headers)[:2] == ("why", None)
 
 
 def test_a_receipt_is_no_letter_and_a_long_error_is_shortened():

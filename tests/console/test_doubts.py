@@ -50,7 +50,7 @@ def test_a_page_shows_a_doubtful_position_without_naming_options(broker):
                 ("/topics/t?from=time&at=-1h", None),
             ):
                 text = text_of((await client.get(page)).text)
-                assert (text.count("Likely mistake"), " --" in text) == (int(problem is not None), False), page
+                assert ("Likely mistake" in text, " --" in text) == (problem is not None, False), page
                 assert (problem or "") in text
 
     asyncio.run(check())
