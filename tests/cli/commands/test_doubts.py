@@ -219,6 +219,7 @@ def test_a_strict_copy_does_not_stop_at_what_is_stored(ottla, ottla_broker, monk
     Path("either.avsc").write_text(json.dumps([VISIT, other]))
     line = '{"value":{"Call":{"at":1772619300000000}},"timestamp_ms":1772619300}\n'
     assert ottla("produce visits -i json --schema either.avsc --no-strict", line).code == 0
+    ottla("topics create copies -c retention.ms=-1")
     copied = ottla("produce copies -i json --strict", ottla("consume visits --until end --decode --json").out)
     assert copied.code == 0, copied
     (original,), (copy,) = ottla_broker.records("visits"), ottla_broker.records("copies")
