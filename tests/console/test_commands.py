@@ -13,6 +13,7 @@ import pytest
 
 from ottla.client.sync import Admin
 from ottla.console.app import ACTIONS, VIEWS
+from ottla.testing import EmbeddedBroker
 from tests.support.polling import wait_until
 from tests.support.process import OTTLA, command, refused, serving
 from tests.support.web import FREE, csrf_token, request, serve_with_http, standalone_console
@@ -81,6 +82,21 @@ def test_read_only_console_refuses_every_action_and_stops_cleanly(server):
             assert "This console is read-only" in request(console, path).text
         console.process.terminate()
         assert console.process.wait(20) == 0
+
+
+def test_a_console_with_a_login_of_its_own_needs_its_token():
+    with EmbeddedBroker(secure=True) as broker:
+        broker.create_topic("salaries")
+        login = [f"-X{name}={value}" for name, value in broker.client_config().items()]
+        with standalone_console(broker.address, *login) as console:
+            for path in ("/topics", "/topics?token=", "/topics?token=%C3%A9", "/topics-create"):
+                assert request(console, path).status == 403
+            page = request(console, f"/topics?token={console.token}")
+            assert "salaries" in page.text and console.token not in page.text
+            cookie = page.headers["Set-Cookie"].partition(";")[0]
+            assert [request(console, "/topics", Cookie=one).status for one in (cookie, cookie + "x")] == [200, 403]
+        with standalone_console(broker.address, *login, "--allow-anonymous") as console:
+            assert "salaries" in request(console, "/topics").text
 
 
 def test_console_is_refused_off_loopback_without_a_login(tmp_path):

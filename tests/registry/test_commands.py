@@ -6,6 +6,7 @@ import sys
 import pytest
 
 from ottla.cli.registry import run_command
+from ottla.security.development import create_setup
 from tests.support.process import command, refused, serving
 from tests.support.registry import FREE
 
@@ -56,3 +57,11 @@ def test_without_the_extra_one_line_names_the_install_command(broker, tmp_path):
 def test_nothing_is_imported_without_the_option(tmp_path):
     with serving([sys.executable, "-X", "importtime", *command(tmp_path / "data")[1:]]) as broker:
         assert not re.search(r"ottla\.(registry|schemas|web)|serve_registry", broker.printed)
+
+
+def test_a_registry_does_not_lend_its_client_certificate_unasked(broker, capsys, tmp_path):
+    create_setup(tmp_path)
+    (key,) = [path for path in tmp_path.glob("*.pem") if "PRIVATE KEY" in path.read_text()][:1]
+    tls = ["-Xsecurity.protocol=SSL", "-Xssl.keystore.type=PEM", f"-Xssl.keystore.location={key}"]
+    code, message = run(capsys, "-b", broker.address, *tls)
+    assert (code, "--no-login" in message) == (2, True), message

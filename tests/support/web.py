@@ -13,7 +13,8 @@ FREE = "127.0.0.1:0"
 @contextmanager
 def _with_url(launch):
     with launch as server:
-        server.url = server.wait_for_output(r"^ottla (?:console|metrics) on (\S+)\n")[1].removesuffix("/metrics")
+        printed = server.wait_for_output(r"^ottla (?:console|metrics) on (\S+)\n")[1]
+        server.url, _, server.token = printed.removesuffix("/metrics").partition("/?token=")
         yield server
 
 

@@ -14,6 +14,7 @@ from starlette.routing import Mount, Route
 from starlette.types import Receive, Scope, Send
 
 from ottla.clock import Clock, SystemClock
+from ottla.console.access_token import RequireToken
 from ottla.console.guard import Guard
 from ottla.console.pages import (
     brokers,
@@ -106,7 +107,10 @@ class Console:
             self._route("/logout", login.log_out, "POST"),
             self._route("/{path:path}", _not_found, "GET"),
         ]
-        self._app = Guard(Starlette(routes=routes), settings.allowed_hosts)
+        pages = Starlette(routes=routes)
+        self._app = Guard(
+            pages if settings.token is None else RequireToken(pages, settings.token), settings.allowed_hosts
+        )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         await self._app(scope, receive, send)

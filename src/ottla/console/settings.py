@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ssl import SSLContext
 from typing import Any, Final
 
@@ -51,6 +51,7 @@ class ConsoleSettings:
         list_clients: Returns the broker's connections, if the console belongs to a broker.
         listeners: Where logins are tried, in this order. By default only at `bootstrap`.
         registry: The schema registry, if there is one.
+        token: What each visitor must present, if `cluster` or `registry` has a login that all visitors share.
     """
 
     bootstrap: str
@@ -61,3 +62,4 @@ class ConsoleSettings:
     list_clients: Callable[[], Awaitable[list[Mapping[str, Any]]]] | None = None
     listeners: Sequence[LoginListener] = ()
     registry: RegistryTarget | None = None
+    token: str | None = field(default=None, repr=False)

@@ -65,3 +65,25 @@ def test_tls_trusts_the_registrys_own_store(tmp_path):
         with pytest.raises(RegistryUnavailable, match="certificate verify failed"):
             asyncio.run(ClientProperties(given).registry_client().subjects())
     assert "https://" in ClientProperties({"schema.registry.url": "http://h"}, trust).warnings[0]
+
+
+@pytest.mark.parametrize(("scheme", "is_sent"), [("", False), ("http://", True)])
+def test_the_password_of_a_tls_login_goes_in_clear_text_only_to_a_url_that_says_http(scheme, is_sent):
+    inherited = {"security.protocol": "SASL_SSL", "basic.auth.credentials.source": "SASL_INHERIT"}
+    with scripted_registry(ROUTES) as server:
+        url = scheme + server.url.removeprefix("http://")
+        limits = {"max.retries": 0, "http.read.timeout.ms": 5000}
+        client = ClientProperties(KAFKA, inherited, limits, {"schema.registry.url": url}).registry_client()
+        if is_sent:
+            assert asyncio.run(client.subjects()) == []
+        else:
+            with pytest.raises(RegistryUnavailable, match="tried https://"):
+                asyncio.run(client.subjects())
+
+
+@pytest.mark.parametrize("name", ["ssl.ca.location", "ssl.key.pem", "sasl.password", "sasl.jaas.config"])
+def test_a_ca_or_a_login_needs_a_protocol(name):
+    with pytest.raises(ConfigError, match=r"security\.protocol is not"):
+        ClientProperties({name: "x"}).cluster_settings()
+    for harmless in ({name: ""}, {name: "x", "security.protocol": "PLAINTEXT"}, {"schema.registry.ssl.ca.pem": "x"}):
+        assert ClientProperties(harmless).cluster_settings().connection.ssl is None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 import socket
 import ssl
 from contextlib import aclosing, suppress
@@ -11,10 +12,11 @@ from pathlib import Path
 
 import click
 
-from ottla.cli.common.client_config import client_properties
+from ottla.cli.common.client_config import client_properties, has_client_certificate
 from ottla.cli.common.https import check_exposure, tls_cert_option, tls_context, tls_key_option
 from ottla.cli.common.options import bootstrap_option, examples
 from ottla.cli.common.output import DONE, Refused, run, warn
+from ottla.client.config.property_rules import CLIENT_CERTIFICATES, LOGINS, REGISTRY_PREFIX
 from ottla.client.security.sasl import SaslPlain
 from ottla.console.settings import CLIENT_DEFAULTS, REGISTRY_DEFAULTS, ConsoleSettings, RegistryTarget
 from ottla.schemas.extra import MissingExtra, require_extra
@@ -34,7 +36,7 @@ from ottla.web.logins import MECHANISMS
 )
 @click.option("--read-only", is_flag=True, help="Refuse all changes.")
 @click.option("--login", is_flag=True, help="Ask each visitor for SASL credentials, even if some are configured.")
-@click.option("--allow-anonymous", is_flag=True, help="Listen off loopback even without a login.")
+@click.option("--allow-anonymous", is_flag=True, help="Admit everyone without a login or token, also off loopback.")
 @click.option("--allow-host", "hosts", multiple=True, metavar="NAME", help="A DNS name of the console.")
 @click.option(
     "--registry",  # takes effect through `client_properties`
@@ -61,12 +63,14 @@ def console(
 ) -> None:
     """Serve the web console for a cluster until interrupted.
 
-    Visitors act with the configured client credentials. With a SASL security.protocol but no credentials, they log in
-    with their own.
+    Visitors act with the configured client credentials, so they need the token in the address that is printed. With a
+    SASL security.protocol but no credentials, they log in with their own.
     """
     settings = _connection_settings(bootstrap, login)
     target = _registry_target(has_logins=bool(settings.mechanisms), passes_login=registry_login)
     settings = replace(settings, is_read_only=read_only, allowed_hosts=hosts, registry=target)
+    if _lends_login(settings) and not allow_anonymous:
+        settings = replace(settings, token=secrets.token_urlsafe())
 
     async def work() -> int:
         context = tls_context(tls_cert, tls_key)
@@ -94,19 +98,26 @@ def _connection_settings(bootstrap: str, login: bool) -> ConsoleSettings:
     uses_sasl = (properties.get("security.protocol") or "").startswith("SASL")
     if login and not uses_sasl:
         raise click.UsageError("--login needs -X security.protocol=SASL_SSL or SASL_PLAINTEXT")
-    credentials = (
-        "sasl.username",
-        "sasl.jaas.config",
-        "sasl.oauthbearer.token.endpoint.url",
-        "sasl.oauthbearer.config",
-    )
-    if not uses_sasl or (not login and any(map(properties.get, credentials))):
+    if not uses_sasl or (not login and any(map(properties.get, LOGINS))):
         return ConsoleSettings(bootstrap, properties.cluster_settings(CLIENT_DEFAULTS))
     # The placeholder keeps configured credentials from being loaded; each login replaces it.
     connection = replace(CLIENT_DEFAULTS.connection, authenticate=SaslPlain("", ""))
     cluster = properties.cluster_settings(replace(CLIENT_DEFAULTS, connection=connection))
     preferred = (properties.get("sasl.mechanism") or "").upper()
     return ConsoleSettings(bootstrap, cluster, sorted(MECHANISMS, key=lambda name: name != preferred))
+
+
+def _lends_login(settings: ConsoleSettings) -> bool:
+    """Return whether visitors who have not logged in would act with a password, a token or a client certificate."""
+    if settings.mechanisms:
+        return False
+    properties = client_properties()
+    if settings.cluster.connection.authenticate is not None or has_client_certificate():
+        return True
+    if (registry := settings.registry) is None:
+        return False
+    has_certificate = any(properties.get(REGISTRY_PREFIX + name) for name in CLIENT_CERTIFICATES)
+    return bool(registry.settings.username or registry.settings.token or "@" in registry.url or has_certificate)
 
 
 def _registry_target(*, has_logins: bool, passes_login: bool) -> RegistryTarget | None:
@@ -132,6 +143,7 @@ async def _serve(settings: ConsoleSettings, listener: socket.socket, context: ss
     from ottla.web.http_server import serve_http
 
     async with aclosing(Console(settings)) as app:
-        print(f"ottla console on {url_of(listener, uses_tls=context is not None)}", flush=True)
+        query = "" if settings.token is None else f"/?token={settings.token}"
+        print(f"ottla console on {url_of(listener, uses_tls=context is not None)}{query}", flush=True)
         with suppress(asyncio.CancelledError):  # a signal is the normal way to stop
             await serve_http(app, listener, context)

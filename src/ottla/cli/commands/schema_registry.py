@@ -12,7 +12,7 @@ from pathlib import Path
 
 import click
 
-from ottla.cli.common.client_config import client_properties
+from ottla.cli.common.client_config import client_properties, has_client_certificate
 from ottla.cli.common.https import check_exposure, tls_cert_option, tls_context, tls_key_option
 from ottla.cli.common.log_format import StandardErrorLog
 from ottla.cli.common.options import bootstrap_option, examples
@@ -58,6 +58,11 @@ def registry(
 
             admin = Admin(bootstrap, cluster=client_properties().cluster_settings(CLIENT_DEFAULTS))
             logins = _login_listeners(bootstrap, admin, login)
+            if not logins and login is None and not allow_anonymous and has_client_certificate():
+                raise click.UsageError(
+                    "every user of this machine could change schemas with this client certificate; "
+                    "use SASL, so that callers log in, or pass --no-login to accept that"
+                )
             context = tls_context(tls_cert, tls_key)
             listener = listen("--listen", address)
         except MissingExtra as error:

@@ -134,3 +134,11 @@ def client_logging(*, is_verbose: bool) -> Iterator[None]:
     finally:
         logger.setLevel(level)
         logger.removeHandler(handler)
+
+
+def has_client_certificate() -> bool:
+    """Return whether the running command logs in to its cluster with a certificate."""
+    from ottla.client.config.property_rules import CLIENT_CERTIFICATES
+
+    properties = client_properties()
+    return properties.get("security.protocol", "").endswith("SSL") and any(map(properties.get, CLIENT_CERTIFICATES))

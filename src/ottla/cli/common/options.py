@@ -23,7 +23,8 @@ if TYPE_CHECKING:
     from ottla.client.requests.positions import Position, Use
 
 DEFAULT_BOOTSTRAP: Final = "localhost:9092"
-DEFAULT_REGISTRY: Final = "http://localhost:8081"
+DEFAULT_REGISTRY: Final = "localhost:8081"
+"""It has no scheme, so that the password of a TLS login is not sent in clear text."""
 CLIENT_ID: Final = "ottla-cli"
 MAX_PARTITIONS: Final = 2**31 - 1
 MAX_REPLICAS: Final = 2**15 - 1

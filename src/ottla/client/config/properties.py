@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
 
 from ottla.client.arguments.validation import conform
 from ottla.client.config.profiles import read_profile
-from ottla.client.config.property_rules import REGISTRY_PREFIX, superseded_by, why_unused
+from ottla.client.config.property_rules import REGISTRY_PREFIX, missing_protocol, superseded_by, why_unused
 from ottla.client.network.cluster_settings import MIN_CALL_TIMEOUT_MS, ClusterSettings
 from ottla.client.network.metadata import parse_bootstrap
 from ottla.client.partitioner import KEY_PLACEMENTS
@@ -374,7 +374,13 @@ class ClientProperties:
         return self._values.get(name, default)
 
     def cluster_settings(self, defaults: ClusterSettings | None = None) -> ClusterSettings:
-        """Return the `cluster` argument of a producer, consumer or admin client. Raises `ConfigError`."""
+        """Return the `cluster` argument of a producer, consumer or admin client.
+
+        Raises:
+            ConfigError: A file or credential is unusable, or a CA or a login is given without `security.protocol`.
+        """
+        if problem := missing_protocol(self._values):
+            raise ConfigError(problem)
         defaults = defaults or ClusterSettings()
         connection = replace(defaults.connection, **self._fields("connection"))
         if self.get("security.protocol") in _SECURE_PROTOCOLS:
@@ -421,6 +427,8 @@ class ClientProperties:
         from ottla.client.registry.settings import RegistrySettings
 
         settings = replace(defaults or RegistrySettings(), **self._fields("registry"))
+        if self.get("security.protocol", "").endswith("SSL"):
+            settings = replace(settings, login_implies_https=True)
         access = {name: text for name, text in self._values.items() if PROPERTIES[name].section == "registry access"}
         return apply_access(settings, access, lambda: self.cluster_settings().connection.authenticate)
 

@@ -10,12 +10,15 @@ REGISTRY_PREFIX: Final = "schema.registry."
 
 _KEY: Final = ("ssl.key.location", "ssl.keystore.key")
 _CHAIN: Final = ("ssl.certificate.location", "ssl.keystore.certificate.chain")
+_AUTHORITIES: Final = ("ssl.truststore.location", "ssl.truststore.certificates")
 _ALTERNATIVES: Final = (
     (*_KEY, "ssl.keystore.location"),
     (*_CHAIN, "ssl.keystore.location"),
-    ("ssl.truststore.location", "ssl.truststore.certificates"),
+    _AUTHORITIES,
 )
 _PASSWORD_LOGIN: Final = ("sasl.username", "sasl.password")
+LOGINS: Final = (*_PASSWORD_LOGIN, "sasl.jaas.config", "sasl.oauthbearer.token.endpoint.url", "sasl.oauthbearer.config")
+CLIENT_CERTIFICATES: Final = (*_KEY, *_CHAIN, "ssl.keystore.location")
 
 
 def superseded_by(source: Mapping[str, str]) -> Iterator[str]:
@@ -29,6 +32,18 @@ def superseded_by(source: Mapping[str, str]) -> Iterator[str]:
         yield from ("bearer.auth.token", "bearer.auth.credentials.source", "bearer.auth.issuer.endpoint.url")
     if "username" in source.get("sasl.jaas.config", ""):
         yield from _PASSWORD_LOGIN
+
+
+def missing_protocol(properties: Mapping[str, object]) -> str | None:
+    """Explain why properties that name a CA or a login need `security.protocol`, whose default would ignore them."""
+    named = [name for name in (*LOGINS, *_AUTHORITIES, *CLIENT_CERTIFICATES) if properties.get(name)]
+    if "security.protocol" in properties or not named:
+        return None
+    protocol = "SASL_SSL (or SASL_PLAINTEXT)" if named[0] in LOGINS else "SSL"
+    return (
+        f"{named[0]} is set but security.protocol is not, so the client would connect in clear text and without a "
+        f"login; set security.protocol={protocol}, or PLAINTEXT if you mean that"
+    )
 
 
 def why_unused(name: str, properties: Mapping[str, str]) -> str | None:

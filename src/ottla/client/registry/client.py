@@ -57,7 +57,7 @@ class RegistryClient:
     """How often a test broker has replaced this registry's data. See `note_reset`."""
 
     def __init__(self, url: str, *, settings: RegistrySettings | None = None) -> None:
-        endpoints = parse_urls(url)
+        endpoints = parse_urls(url, settings)
         require_extra()
         from ottla.client.registry.transport import Transport
 

@@ -27,6 +27,8 @@ class RegistrySettings:
         retry_backoff_ms: The wait before the first retry. It doubles with each.
         retry_backoff_max_ms: The limit for that wait.
         cache_capacity: How many entries each cache of schemas holds.
+        login_implies_https: With credentials, a URL without a scheme means https. `ClientProperties` sets this for a
+            cluster with TLS, whose password must not reach a registry in clear text unless the URL says `http://`.
     """
 
     username: str | None = None
@@ -39,6 +41,7 @@ class RegistrySettings:
     retry_backoff_ms: int = 250
     retry_backoff_max_ms: int = 5_000
     cache_capacity: int = 1_000
+    login_implies_https: bool = False
 
     def __post_init__(self) -> None:
         check_settings(
@@ -69,9 +72,12 @@ class RegistryEndpoint(NamedTuple):
     login: tuple[str, str] | None
 
 
-def parse_urls(text: str) -> list[RegistryEndpoint]:
-    """Parse URLs that are separated by commas; HOST:PORT means http. Raises `ConfigError`, which quotes no password."""
-    endpoints = [_endpoint(url.strip()) for url in text.split(",") if url.strip()]
+def parse_urls(text: str, settings: RegistrySettings | None = None) -> list[RegistryEndpoint]:
+    """Parse URLs that are separated by commas. Raises `ConfigError`, which quotes no password."""
+    scheme = "http"
+    if settings is not None and settings.login_implies_https and (settings.username or settings.token or "@" in text):
+        scheme = "https"
+    endpoints = [_endpoint(url.strip(), scheme) for url in text.split(",") if url.strip()]
     if not endpoints:
         raise ConfigError("the schema registry's URL is empty; expected http://HOST:PORT or https://HOST:PORT")
     if "@" in text and endpoints[0].login is None and "://" not in text.partition(",")[2].partition("@")[0]:
@@ -79,9 +85,9 @@ def parse_urls(text: str) -> list[RegistryEndpoint]:
     return endpoints
 
 
-def _endpoint(url: str) -> RegistryEndpoint:
+def _endpoint(url: str, default_scheme: str) -> RegistryEndpoint:
     try:
-        parts = urlsplit(url if "://" in url else f"http://{url}")
+        parts = urlsplit(url if "://" in url else f"{default_scheme}://{url}")
         is_valid = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0
     except ValueError:
         raise _invalid(url) from None

@@ -39,6 +39,7 @@ MAX_MESSAGE_CHARACTERS: Final = 8_000
 _NEXT_ADDRESS_SECONDS: Final = 2.0
 """How long connecting may take while the host has another address, as when a firewall drops IPv6."""
 _UNREACHABLE: Final = "cannot reach the schema registry"
+_NOT_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 _TEMPORARY: Final = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS, *range(500, 600))
 
 
@@ -210,7 +211,9 @@ def _describe_failure(error: BaseException) -> str:
     if isinstance(error, ssl.SSLError):
         from ottla.security.tls.contexts import describe_error
 
-        return f"TLS failed: {describe_error(error)}"
+        is_plain_http = getattr(error, "reason", None) in _NOT_TLS
+        hint = "; if the registry has no TLS, begin its URL with http://" if is_plain_http else ""
+        return f"TLS failed: {describe_error(error)}{hint}"
     if isinstance(error, ConnectionRefusedError):  # `os.strerror` does not know Windows's socket errors
         return "connection refused"
     if isinstance(error, OSError) and error.errno:
