@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from ottla.client.share.fetch_plan import BUSY_WAIT_MS, IDLE_WAIT_MS, SessionFacts, plan_fetch
+from ottla.client.share.group_setup import GroupSetup
 from ottla.client.share.locks import Locks
 from ottla.client.share.session import OVERDUE_SECONDS, ShareSessionHandler
 from tests.simulation.applications.scripted import staged
@@ -44,7 +45,7 @@ def test_a_turn_does_not_wait_while_another_broker_probably_has_jobs():
 async def test_a_broker_that_hangs_outside_a_fetch_is_left_out_too(script):
     """The other sessions would otherwise keep their fetches short for its sake."""
     locks, frozen = Locks(), SimpleNamespace(connection_to=lambda *_: asyncio.Future())
-    session = ShareSessionHandler(frozen, 1, "g", "m", locks, [])
+    session = ShareSessionHandler(frozen, 1, "g", "m", locks, [], GroupSetup(frozen, "g"))
     locks.demand, session.partitions = 1, {("t", 0)}
     task = asyncio.create_task(session.run())
     await asyncio.sleep(OVERDUE_SECONDS)

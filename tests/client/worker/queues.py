@@ -3,6 +3,8 @@
 import asyncio
 from contextlib import asynccontextmanager
 
+import pytest
+
 from ottla.client import Admin, DeadLetters, ShareConsumer
 from ottla.client.admin import ConfigResource, ResourceType
 from ottla.client.registry.errors import RegistryUnavailable
@@ -16,6 +18,12 @@ class BadJob(Exception):
 
 
 POLICY = DeadLetters("dead", bad=BadJob)
+with_acls = pytest.mark.ottla(
+    {
+        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "allow.everyone.if.no.acl.found": True,
+    }
+)
 
 
 class Jobs(Handler):
@@ -49,7 +57,8 @@ async def prepare(script, count, *, start="earliest"):
     await fill(script, distinct(count))
     async with Admin(PLAIN_ADDRESS) as admin:
         await admin.alter_configs({ConfigResource(ResourceType.GROUP, "g"): {"share.auto.offset.reset": start}})
-        await admin.create_topic("dead", partitions=1, configs={"message.timestamp.type": "LogAppendTime"})
+        for topic in ("dead", "g.dead"):
+            await admin.create_topic(topic, partitions=1, configs={"message.timestamp.type": "LogAppendTime"})
 
 
 async def lag():

@@ -90,6 +90,11 @@ def silence(script, api_key):
     script.stage.network.is_silent = lambda _, key: key == api_key
 
 
+def hide_limit(monkeypatch):
+    """Leave only the lookup of the delivery limit unanswered. A worker reads other settings before it starts."""
+    monkeypatch.setattr("ottla.client.worker.queue.delivery_limit.read_settings", lambda *_: asyncio.Future())
+
+
 async def run_until_killed(script, handle, *, is_batched=False, **options):
     """Run a worker in a process of its own. `handle` gets the jobs of a call, and returns "kill" to end the process."""
 
@@ -283,11 +288,11 @@ async def test_no_job_is_retried_or_fetched_while_a_letter_is_on_its_way(script)
 
 @pytest.mark.parametrize("limit", [3, 10])
 @staged
-async def test_an_unknown_limit_makes_each_further_delivery_store_the_job(script, limit):
+async def test_an_unknown_limit_makes_each_further_delivery_store_the_job(script, monkeypatch, limit):
     await prepare(script, 1)
     await set_limit(limit)
     await use_up(2)
-    silence(script, ApiKey.DESCRIBE_CONFIGS)
+    hide_limit(monkeypatch)
     async with working(lambda _: Retry(FOREVER), on_error=POLICY) as consumer:
         await asyncio.sleep(6)
     assert (await kinds_of_letters(), consumer.status().dead_letters) == (["provisional"], 0)
@@ -296,21 +301,21 @@ async def test_an_unknown_limit_makes_each_further_delivery_store_the_job(script
 
 
 @staged
-async def test_an_unknown_limit_draws_no_warning_for_a_job_that_one_stop_has_released(script):
+async def test_an_unknown_limit_draws_no_warning_for_a_job_that_one_stop_has_released(script, monkeypatch):
     await prepare(script, 1)
     await use_up(1)
-    silence(script, ApiKey.DESCRIBE_CONFIGS)
+    hide_limit(monkeypatch)
     await work(handler := Jobs(), on_error=POLICY)
     assert (handler.finished, await replayed(), script.warnings) == ([0], [], [])
 
 
 @pytest.mark.parametrize("limit", [5, 10])
 @staged
-async def test_with_an_unknown_limit_a_stop_counts_and_releases_a_fifth_delivery(script, limit):
+async def test_with_an_unknown_limit_a_stop_counts_and_releases_a_fifth_delivery(script, monkeypatch, limit):
     await prepare(script, 1)
     await set_limit(limit)
     await use_up(4)
-    silence(script, ApiKey.DESCRIBE_CONFIGS)
+    hide_limit(monkeypatch)
     async with working(Jobs(errors={0: ConnectionError("gone")}, default=0), on_error=POLICY) as consumer:
         await asyncio.sleep(6)
     assert (await kinds_of_letters(), consumer.status().dead_letters) == (["provisional", "letter"], 1)
@@ -494,10 +499,12 @@ async def test_a_silent_topic_holds_up_the_stop_only_briefly_and_is_logged(scrip
 
 @pytest.mark.parametrize("is_limit_known", [True, False])
 @staged
-async def test_a_job_that_kills_its_worker_waits_until_there_is_room_for_its_letter(script, is_limit_known):
+async def test_a_job_that_kills_its_worker_waits_until_there_is_room_for_its_letter(
+    script, monkeypatch, is_limit_known
+):
     await prepare_last_delivery(script)
     if not is_limit_known:
-        silence(script, ApiKey.DESCRIBE_CONFIGS)
+        hide_limit(monkeypatch)
     script.loop.call_later(200, run_out_of_space(script))  # after api_timeout_ms and delivery_timeout_ms
     await run_until_killed(script, lambda _: "kill")
     await asyncio.sleep(5)
@@ -520,10 +527,10 @@ async def test_a_worker_says_why_it_waits_and_goes_on_when_there_is_room(script)
 
 
 @staged
-async def test_an_early_delivery_under_an_unknown_limit_does_not_wait_for_room(script):
+async def test_an_early_delivery_under_an_unknown_limit_does_not_wait_for_room(script, monkeypatch):
     await prepare(script, 1)
     await use_up(1)
-    silence(script, ApiKey.DESCRIBE_CONFIGS)
+    hide_limit(monkeypatch)
     run_out_of_space(script)
     async with working(handler := Jobs(default=0), on_error=POLICY):
         await asyncio.sleep(70)

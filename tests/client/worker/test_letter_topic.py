@@ -1,4 +1,4 @@
-"""A dead-letter topic that nobody has created keeps its letters, if the broker would have created it anyway."""
+"""A dead-letter topic keeps its letters, unless somebody has given it a limit."""
 
 from contextlib import ExitStack
 
@@ -7,7 +7,8 @@ import pytest
 from ottla.acls import Acl, Operation, Resource
 from ottla.client import ClusterSettings, DeadLetters, ProducerSettings, sync
 from ottla.client.admin import ConfigResource, ResourceType
-from ottla.errors import GroupAuthorizationFailed, UnknownTopicOrPartition
+from ottla.errors import GroupAuthorizationFailed, TopicAuthorizationFailed, UnknownTopicOrPartition
+from tests.client.worker.queues import with_acls
 
 KINDS = ["process", "transform", "queue"]
 FOR_EVER, ONE_WEEK = "-1", "604800000"
@@ -22,8 +23,6 @@ def run(broker, kind="process", handler=refuse, **settings):
     if "t" not in broker.topics():
         broker.create_topic("t")
     broker.produce("t", "bad")
-    with sync.Admin(broker.address) as admin:
-        admin.alter_configs({ConfigResource(ResourceType.GROUP, "g"): {"share.auto.offset.reset": "earliest"}})
     cluster = ClusterSettings(**settings)
     options = {"on_error": DeadLetters("dead", bad=LookupError), "until_end": True}
     with ExitStack() as stack:
@@ -48,22 +47,47 @@ def retention_of(broker, topic):
 
 @pytest.mark.ottla({"num.partitions": 3})
 @pytest.mark.parametrize("kind", KINDS)
-def test_the_first_letter_creates_a_topic_whose_letters_never_expire(ottla_broker, kind):
+def test_a_worker_creates_a_topic_whose_letters_never_expire(ottla_broker, kind):
     run(ottla_broker, kind)
     ottla_broker.advance(8 * 86400)
     assert [letter.value for letter in ottla_broker.records("dead")] == [b"bad"]
     assert ottla_broker.leader("dead", 2) >= 0
 
 
-def test_a_worker_without_letters_creates_no_topic(ottla_broker):
+@pytest.mark.ottla({"auto.create.topics.enable": False})
+def test_a_worker_creates_the_topic_before_its_first_letter(ottla_broker):
     run(ottla_broker, handler=lambda _: None)
-    assert "dead" not in ottla_broker.topics()
+    assert retention_of(ottla_broker, "dead") == FOR_EVER
 
 
-def test_an_existing_topic_keeps_its_retention(ottla_broker):
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(("configs", "expected"), [({}, FOR_EVER), ({"retention.ms": ONE_WEEK}, ONE_WEEK)])
+def test_only_the_brokers_default_retention_is_lifted(ottla_broker, kind, configs, expected):
+    ottla_broker.create_topic("dead", configs=configs)
+    run(ottla_broker, kind)
+    assert retention_of(ottla_broker, "dead") == expected
+
+
+@with_acls
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_worker_that_sees_the_default_retention_and_may_not_lift_it_does_not_start(ottla_broker, kind):
     ottla_broker.create_topic("dead")
+    with sync.Admin(ottla_broker.address) as admin:
+        granted = (Operation.WRITE, Operation.DESCRIBE_CONFIGS)
+        admin.acls.create([Acl("User:ANONYMOUS", operation, Resource.TOPIC, "dead") for operation in granted])
+    handled = []
+    with pytest.raises(TopicAuthorizationFailed, match=r"`ottla configs set topic dead retention\.ms=-1`"):
+        run(ottla_broker, kind, handled.append)
+    assert not handled
+
+
+@with_acls
+def test_a_worker_that_may_only_write_letters_starts(ottla_broker):
+    ottla_broker.create_topic("dead")
+    with sync.Admin(ottla_broker.address) as admin:
+        admin.acls.create([Acl("User:ANONYMOUS", Operation.WRITE, Resource.TOPIC, "dead")])
     run(ottla_broker)
-    assert retention_of(ottla_broker, "dead") == ONE_WEEK
+    assert len(ottla_broker.records("dead")) == 1
 
 
 def test_a_topic_that_is_deleted_under_a_worker_is_created_again_without_expiry(ottla_broker):
@@ -79,37 +103,21 @@ def test_a_topic_that_is_deleted_under_a_worker_is_created_again_without_expiry(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "client_allows",
-    [pytest.param(None, marks=pytest.mark.ottla({"auto.create.topics.enable": False})), False],
-    ids=["broker forbids", "client forbids"],
-)
-def test_no_topic_is_created_where_a_lookup_would_create_none(ottla_broker, client_allows):
+def test_no_topic_is_created_if_the_clients_settings_forbid_that(ottla_broker):
     with pytest.raises(UnknownTopicOrPartition):
-        run(ottla_broker, allow_auto_create_topics=client_allows, api_timeout_ms=3000)
+        run(ottla_broker, allow_auto_create_topics=False, api_timeout_ms=3000)
     assert "dead" not in ottla_broker.topics()
 
 
-@pytest.mark.ottla(
-    {
-        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-        "allow.everyone.if.no.acl.found": True,
-    }
-)
-def test_a_worker_that_may_not_read_the_brokers_settings_leaves_the_creation_to_the_broker(ottla_broker, caplog):
+@with_acls
+def test_a_worker_that_may_not_read_the_brokers_settings_creates_the_topic_too(ottla_broker):
     with sync.Admin(ottla_broker.address) as admin:  # any ACL on the cluster ends the default permission
         admin.acls.create([Acl("User:ANONYMOUS", Operation.DESCRIBE, Resource.CLUSTER, "kafka-cluster")])
     run(ottla_broker)
-    assert (len(ottla_broker.records("dead")), retention_of(ottla_broker, "dead")) == (1, ONE_WEEK)
-    assert caplog.text.count("cannot create it with retention.ms=-1") == 1
+    assert (len(ottla_broker.records("dead")), retention_of(ottla_broker, "dead")) == (1, FOR_EVER)
 
 
-@pytest.mark.ottla(
-    {
-        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-        "allow.everyone.if.no.acl.found": True,
-    }
-)
+@with_acls
 def test_a_worker_that_may_only_consume_stores_no_letter_for_a_second_delivery(ottla_broker):
     ottla_broker.create_topic("t", configs={"ottla.required.groups": "g"})
     ottla_broker.produce("t", "job")
@@ -128,4 +136,4 @@ def test_a_worker_that_may_only_consume_stores_no_letter_for_a_second_delivery(o
     with sync.ShareConsumer(ottla_broker.address, group="g") as consumer:
         consumer.subscribe("t")
         consumer.process(jobs.append, on_error=DeadLetters("dead", bad=LookupError), until_end=True)
-    assert ([job.delivery_count for job in jobs], "dead" in ottla_broker.topics()) == ([2], False)
+    assert ([job.delivery_count for job in jobs], ottla_broker.records("dead")) == ([2], [])

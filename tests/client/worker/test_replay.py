@@ -9,7 +9,7 @@ from ottla.client import Admin, Consumer, DeadLetters, Producer, ProducerSetting
 from ottla.client.admin.configs import ConfigResource
 from ottla.client.worker.letters.letter_format import REPLAYED, letter_id
 from ottla.client.worker.replay import Replay
-from ottla.errors import MessageTooLarge, RequestTimedOut
+from ottla.errors import GroupIdNotFound, MessageTooLarge, RequestTimedOut, UnknownTopicOrPartition
 from ottla.protocol.apis import ApiKey
 from tests.client.worker.processing import T0, Handler, committed, dead_letters, distinct, fill, process, processing
 from tests.simulation.applications.network import PLAIN_ADDRESS
@@ -452,18 +452,24 @@ async def test_process_gives_no_receipt_to_a_handler(script):
 
 
 @staged
-async def test_a_replay_says_why_it_has_found_nothing(script):
-    assert await replayed() == []
+async def test_a_replay_with_a_wrong_name_raises_instead_of_finding_nothing(script):
+    with pytest.raises(UnknownTopicOrPartition, match="'dead' does not exist"):
+        await replayed()
     await script.fill("dead", 1)
     async with Producer(PLAIN_ADDRESS, clock=script.loop) as producer:
         await producer.enqueue("dead", b"", headers=letter_headers(0))
-    assert await replayed(group=None) == []
-    missing, stranger, no_group = script.warnings
-    assert ("does not exist" in missing, "dead-0@0" in stranger, "workers' group" in no_group) == (True, True, True)
+    for group, error in ((None, ValueError), ("gx", GroupIdNotFound)):
+        with pytest.raises(error, match="the workers' group, such as 'g'"):
+            await replayed(group)
+    assert await replayed() == [0]
+    (stranger,) = script.warnings
+    assert "dead-0@0" in stranger
 
 
 @staged
 async def test_a_group_without_letters_in_a_shared_topic_gets_no_warning(script):
     await reject(script, 1, groups=("g", "mail"))
     assert ([await replayed(), await replayed()], script.warnings) == ([[0], []], [])
+    async with Admin(PLAIN_ADDRESS) as admin:
+        await admin.groups.commit("audit", {T0: 0})
     assert (await replayed("audit"), script.warnings) == ([], [])

@@ -522,22 +522,17 @@ async def test_a_refused_output_that_is_not_bad_is_retried_slowly_and_ends_a_run
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", ["missing", "too small"])
 @staged
-async def test_a_dead_letter_waits_until_its_topic_takes_it(script, fault):
+async def test_a_dead_letter_waits_until_its_topic_takes_it(script):
     await prepare(script, 3)
     handler, consumer = Copier(errors={1: BadOrder()}), new_consumer()
     async with Admin(PLAIN_ADDRESS) as admin:
-        if fault == "too small":
-            await admin.create_topic("late", configs={"max.message.bytes": "100"})
+        await admin.create_topic("late", configs={"max.message.bytes": "100"})
         async with transforming(script, handler, consumer=consumer, on_error=DeadLetters("late", bad=Exception)):
             await asyncio.sleep(60)
             assert handler.started.count(1) < 15
             assert (await numbers(), consumer.status().dead_letters, *consumer.status().problems) == ([0], 0, "handler")
-            if fault == "missing":
-                await admin.create_topic("late")
-            else:
-                await admin.alter_configs({ConfigResource.topic("late"): {"max.message.bytes": "1000"}})
+            await admin.alter_configs({ConfigResource.topic("late"): {"max.message.bytes": "1000"}})
             await asyncio.sleep(40)
             assert (await numbers(), await numbers("late"), consumer.status().dead_letters) == ([0, 2], [1], 1)
 

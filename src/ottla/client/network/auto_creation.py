@@ -1,12 +1,10 @@
-"""Creates a missing topic with settings of the client's choice, where the broker would create it automatically.
+"""Creates a missing topic with settings of the client's choice, before the broker can create it with its defaults.
 
 A broker creates a missing topic when a producer looks it up, and gives it the default settings. Those do not suit every
 topic: after seven days, the default retention would delete dead letters that are the only copies of their records.
 
-So the client first looks such a topic up without allowing its creation. If the topic is missing, the client reads the
-broker's `auto.create.topics.enable`, and only if that is true does it create the topic. An operator who has turned the
-setting off wants no client to create topics as a side effect. If the broker refuses either request, the usual lookup
-follows, and the broker decides.
+So the client first looks such a topic up without allowing its creation, and creates the topic if it is missing. That
+does not depend on the broker's `auto.create.topics.enable`, since a record would be lost or held up without the topic.
 """
 
 from __future__ import annotations
@@ -39,7 +37,6 @@ BROKER_RESOURCE: Final = 4
 DEFAULT_SOURCE: Final = 5
 CONTROLLER_DEFAULT: Final = -1
 CREATION_TIMEOUT_MS: Final = 5000
-IS_ENABLED: Final = "auto.create.topics.enable"
 PARTITIONS: Final = "num.partitions"
 REPLICAS: Final = "default.replication.factor"
 
@@ -74,8 +71,6 @@ class AutoCreation:
     async def _create(self, topic: str, node_id: int) -> None:
         connection = await self._connection_to(node_id)  # with KRaft, a broker that forwards to the controller
         settings = await _read_broker_settings(connection, node_id)
-        if IS_ENABLED not in settings or settings[IS_ENABLED].value != "true":
-            return
         new_topic = CreatableTopic(
             name=topic,
             num_partitions=_explicit_count(settings.get(PARTITIONS)),
@@ -92,23 +87,20 @@ class AutoCreation:
         if topic not in self._warned_topics:
             self._warned_topics.add(topic)
             _log.warning(
-                "topic %r does not exist, and this client cannot create it with %s: %s; "
-                "if the broker creates the topic with its defaults, change that setting yourself",
+                "topic %r does not exist, and this client cannot create it: %s; create it with %s",
                 topic,
-                ", ".join(f"{name}={value}" for name, value in self.configs[topic].items()),
                 error,
+                ", ".join(f"{name}={value}" for name, value in self.configs[topic].items()),
             )
 
 
 async def _read_broker_settings(connection: Connection, node_id: int) -> dict[str, DescribeConfigsResourceResult]:
-    """Return the settings by which a broker creates topics."""
+    """Return the settings by which a broker creates topics, or none if this user may not read them."""
     resource = DescribeConfigsResource(
-        resource_type=BROKER_RESOURCE, resource_name=str(node_id), configuration_keys=[IS_ENABLED, PARTITIONS, REPLICAS]
+        resource_type=BROKER_RESOURCE, resource_name=str(node_id), configuration_keys=[PARTITIONS, REPLICAS]
     )
     request = DescribeConfigsRequest(resources=[resource])
     response = await connection.call(ApiKey.DESCRIBE_CONFIGS, request, DescribeConfigsResponse)
-    for result in response.results:
-        raise_error(result.error_code, result.error_message)
     return {setting.name: setting for result in response.results for setting in result.configs}
 
 

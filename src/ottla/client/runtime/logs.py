@@ -15,10 +15,12 @@ import logging
 import threading
 import traceback
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import copy_context
 from typing import Any, Final
 
 from ottla.client.runtime.foreign_errors import format_error
+from ottla.client.runtime.url_secrets import without_url_secrets
 
 HANDLER_SECONDS: Final = 1.0
 """How long the background loop waits for the handlers of a record. It waits for no other until they finish."""
@@ -32,6 +34,7 @@ def client_logger(name: str) -> logging.Logger:
     """Return the logger of a module whose code may run on the background loop."""
     logger = logging.getLogger(name)
     logger.addFilter(_replace_unformattable_error)
+    logger.addFilter(_hide_url_secrets)
     logger.addFilter(_unless_relayed)
     return logger
 
@@ -73,6 +76,18 @@ def _replace_unformattable_error(record: logging.LogRecord) -> bool:
     if record.exc_info and (error := record.exc_info[1]) is not None and format_error(error) is None:
         record.exc_info = None
         record.exc_text = "".join(traceback.format_tb(error.__traceback__)) + type(error).__name__
+    return True
+
+
+def _hide_url_secrets(record: logging.LogRecord) -> bool:
+    """Replace a message or a traceback that has a URL with secrets. Any other keeps its arguments or its exception."""
+    with suppress(Exception):  # the handlers report a message that cannot be formatted
+        if (hidden := without_url_secrets(message := record.getMessage())) != message:
+            record.msg, record.args = hidden, ()
+    if record.exc_info and record.exc_info[1] is not None:
+        text = logging.Formatter().formatException(record.exc_info)
+        if (hidden := without_url_secrets(text)) != text:
+            record.exc_info, record.exc_text = None, hidden
     return True
 
 

@@ -56,7 +56,9 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
     """Reads topics as a work queue. Each record is locked for one member until it is acknowledged or times out.
 
     Tasks on one event loop may share a consumer. The start offset, isolation level, lock duration and delivery limit
-    are settings of the group, stored on the broker.
+    are settings of the group, stored on the broker. Before its first fetch, the consumer sets the group to start at the
+    oldest record and to skip aborted ones, unless the group has values of its own. If it may not, reading raises an
+    error that names the command to run, but only when records would be skipped or come from a transaction.
 
     Args:
         bootstrap: HOST:PORT addresses, as a list or separated by commas.
@@ -195,9 +197,10 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
         such as `renew` does not count as finished. A stop accepts the running jobs once they have finished, and
         releases the waiting ones.
 
-        The broker gives a job up after its last delivery. With `DeadLetters`, the worker therefore stores such a job as
-        a dead letter before it calls the handler, and adds a receipt if the job succeeds. So every job either finishes
-        or is in the dead-letter topic, even if the worker crashes.
+        The broker gives a job up after its last delivery. The worker therefore stores such a job as a dead letter
+        before it calls the handler, and adds a receipt if the job succeeds. So every job either finishes or is in the
+        dead-letter topic, even if the worker crashes. Without `DeadLetters`, that topic is `GROUP.dead`, which is
+        created when it is first needed.
 
         Outages are logged and outlasted, except with `until_end`. Cancelling this call cancels the running handlers.
 
@@ -229,8 +232,8 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
 
         self._check_subscribed()
         new_producer = partial(Producer, self._bootstrap_addresses, cluster=self._cluster.settings)
-        host = Host(self._member.group_id, new_producer, self._running_call.letters, self._cluster.api_timeout_ms)
-        return assemble_for_queue(options, host, self._cluster, self._member, self._deserializers)
+        host = Host(self._member.group_id, new_producer, self._running_call.letters, self._cluster)
+        return assemble_for_queue(options, host, self._member, self._deserializers)
 
     def status(self) -> ConsumerStatus:
         """Describe the consumer for a health check or for metrics, without sending a request.

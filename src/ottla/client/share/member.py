@@ -12,6 +12,7 @@ from ottla.client.errors import ConnectionLost
 from ottla.client.group.coordinator import CoordinatorLink
 from ottla.client.group.unmatched import log_missing_topics
 from ottla.client.network.cluster import Cluster
+from ottla.client.share.group_setup import GroupSetup
 from ottla.client.share.locks import Locks, RecordLock
 from ottla.client.share.membership import PartitionId, ShareMembership
 from ottla.client.share.session import PendingAcknowledgement, ShareSessionHandler
@@ -37,6 +38,7 @@ class ShareGroupMember:
         self.group_id = group_id
         self.acknowledged_at: float | None = None
         """The loop time at which a broker last confirmed an acknowledgement other than a renewal."""
+        self._setup = GroupSetup(cluster, group_id)
         self._sessions: dict[int, ShareSessionHandler] = {}
         self._session_tasks: set[asyncio.Task[None]] = set()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -179,7 +181,13 @@ class ShareGroupMember:
                 routes[leader].add((topic_id, number))
         for node_id in routes.keys() - self._sessions.keys():
             session = ShareSessionHandler(
-                cluster, node_id, self.group_id, self.membership.member_id, self.locks, self._sessions.values()
+                cluster,
+                node_id,
+                self.group_id,
+                self.membership.member_id,
+                self.locks,
+                self._sessions.values(),
+                self._setup,
             )
             self._sessions[node_id] = session
             self._spawn(session.run(), self._session_tasks)

@@ -12,8 +12,9 @@ from ottla.client.runtime.type_variables import ReadKeyT, ReadValueT
 from ottla.client.serializers import Deserializer
 from ottla.errors import KafkaError
 from ottla.protocol.messages.share_fetch import PartitionData
+from ottla.records.batch import RecordBatch
 from ottla.records.excerpts import Excerpts
-from ottla.records.reading import RecordReader, split_readable
+from ottla.records.reading import Batches, RecordReader, split_readable
 from ottla.records.record import Headers
 
 
@@ -31,12 +32,16 @@ class ShareRecord(NamedTuple, Generic[ReadKeyT, ReadValueT]):
 
 
 class Acquired(NamedTuple):
-    """One partition's acquired offsets: records, gaps (markers or compacted offsets), and those in corrupt batches."""
+    """One partition's acquired offsets: records, gaps (markers or compacted offsets), and those in corrupt batches.
+
+    `transactional` has the offsets of the fetched batches that belong to transactions.
+    """
 
     records: list[ShareRecord]
     gaps: list[range]
     corrupt: list[range]
     error: KafkaError | None
+    transactional: list[range]
 
 
 def read_acquired(topic: str, row: PartitionData, excerpts: Excerpts) -> Acquired:
@@ -63,7 +68,17 @@ def read_acquired(topic: str, row: PartitionData, excerpts: Excerpts) -> Acquire
             record = next(decoded, None)
         if expected <= span.last_offset:
             (gaps if reader.problem is None else corrupt).append(range(expected, span.last_offset + 1))
-    return Acquired(records, gaps, corrupt, reader.problem.error if corrupt and reader.problem else None)
+    error = reader.problem.error if corrupt and reader.problem else None
+    return Acquired(records, gaps, corrupt, error, transactional_offsets(batches))
+
+
+def transactional_offsets(batches: Batches) -> list[range]:
+    """Return the offsets of the batches that hold the records of transactions."""
+    return [
+        range(batch.base_offset, batch.last_offset + 1)
+        for batch in batches
+        if isinstance(batch, RecordBatch) and batch.is_transactional and not batch.is_control
+    ]
 
 
 def deserialize_all(records: Sequence[ShareRecord], deserializers: Sequence[Deserializers]) -> list[ShareRecord]:

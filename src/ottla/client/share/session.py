@@ -21,6 +21,7 @@ from ottla.client.network.connection import Connection
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.outage import Outage, outage_from
 from ottla.client.share.fetch_plan import BUSY_WAIT_MS, IDLE_WAIT_MS, FetchPlan, SessionFacts, plan_fetch
+from ottla.client.share.group_setup import GroupSetup, Verdict
 from ottla.client.share.locks import Locks, RecordLock
 from ottla.client.share.membership import PartitionId
 from ottla.client.share.records import read_acquired
@@ -92,6 +93,7 @@ class ShareSessionHandler:
         member_id: str,
         locks: Locks,
         sessions: Iterable[ShareSessionHandler],
+        setup: GroupSetup,
     ) -> None:
         self.outage: Outage | None = None
         """The failures since the broker last served a fetch."""
@@ -106,6 +108,11 @@ class ShareSessionHandler:
         self._connection: Connection | None = None
         self._epoch = OPEN_EPOCH
         self._in_session: set[PartitionId] = set()
+        self._setup = setup
+        self._prepared: set[PartitionId] = set()
+        """The partitions that `setup` has checked on this connection. A restarted Kafka may have lost a position."""
+        self._unjudged: list[RecordLock] = []
+        """The jobs of the latest fetch whose transactions may have been aborted."""
         self._queue: list[PendingAcknowledgement] = []
         self._excerpts = Excerpts()
         self._failures = 0
@@ -189,6 +196,7 @@ class ShareSessionHandler:
         if self._connection is not None:
             self._connection.abandon()
         self._connection, self._epoch, self._in_session = None, OPEN_EPOCH, set()
+        self._prepared, self._unjudged = set(), []
         self._locks.drop(lambda lock: lock.node_id == self._node_id)
         while self._queue:
             self._queue.pop().done.set_result(error)
@@ -220,6 +228,9 @@ class ShareSessionHandler:
         if self._locks.has_worker and self._connection.version_for(ApiKey.SHARE_ACKNOWLEDGE) < RENEW_FROM_VERSION:
             # It would also hand out whole batches, whose jobs would use up their attempts while they wait.
             raise UnsupportedVersion(f"broker {self._node_id} cannot renew locks; `process` needs Kafka 4.2 or later")
+        if not (self._setup.is_ready_at(self._node_id) or self.partitions <= self._prepared):
+            await self._prepare(self.partitions - self._prepared)
+            return
         added, removed = self.partitions - self._in_session, self._in_session - self.partitions
         if added or removed:  # free the batches of partitions that have moved
             self._excerpts = Excerpts()
@@ -266,17 +277,50 @@ class ShareSessionHandler:
                 self._cluster.refresh_soon()
         else:
             self._back_off(min(errors, key=lambda error: error.retriable))
+        if self._unjudged:
+            await self._judge_transactional_jobs()
+
+    async def _prepare(self, partitions: set[PartitionId]) -> None:
+        """Have the group set up for new partitions. A failure leaves the session and its locks as they are."""
+        try:
+            await self._setup.prepare(self._node_id, [self._named(partition) for partition in partitions])
+        except KafkaError as error:
+            self._back_off(error)
+        else:
+            self._prepared |= partitions
+
+    async def _judge_transactional_jobs(self) -> None:
+        locks, self._unjudged = self._unjudged, []
+        verdicts = await self._setup.judge(self._node_id, [lock.record for lock in locks])
+        for lock, verdict in zip(locks, verdicts, strict=True):
+            offsets = [range(lock.record.offset, lock.record.offset + 1)]
+            if verdict is Verdict.RUN:
+                self._locks.add(lock)
+            elif verdict is Verdict.DISCARD:
+                self.acknowledge(PendingAcknowledgement(lock.partition, AcknowledgeType.ACCEPT, offsets))
+            else:
+                self.acknowledge(PendingAcknowledgement(lock.partition, AcknowledgeType.RELEASE, offsets))
+                self._locks.report(self._setup.transaction_error(self._named(lock.partition)))
+
+    def _named(self, partition: PartitionId) -> TopicPartition:
+        topic_id, number = partition
+        return TopicPartition(self._cluster.topic_name(topic_id) or "", number)
 
     def _receive(self, topic_id: TopicId, row: PartitionData, sent_at: float, lock_ms: int) -> KafkaError | None:
         partition = topic_id, row.partition_index
-        named = TopicPartition(self._cluster.topic_name(topic_id) or "", row.partition_index)
+        named = self._named(partition)
         error = error_for_code(row.error_code, row.error_message)
         if isinstance(error, NotLeaderOrFollower):
             self._locks.drop(lambda lock: (lock.node_id, lock.partition) == (self._node_id, partition))
         if row.acquired_records and self._connection is not None:
             acquired = read_acquired(named.topic, row, self._excerpts)
+            doubtful = acquired.transactional if self._setup.may_get_aborted_jobs else ()
             for record in acquired.records:
-                self._locks.add(RecordLock(record, self._node_id, partition, sent_at, lock_ms / 1000))
+                lock = RecordLock(record, self._node_id, partition, sent_at, lock_ms / 1000)
+                if doubtful and any(record.offset in offsets for offsets in doubtful):
+                    self._unjudged.append(lock)
+                else:
+                    self._locks.add(lock)
             if acquired.gaps:
                 self.acknowledge(PendingAcknowledgement(partition, AcknowledgeType.GAP, acquired.gaps))
             if acquired.error is not None:

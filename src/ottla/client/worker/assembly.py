@@ -23,6 +23,7 @@ from ottla.client.worker.letters.letter_format import is_no_receipt
 from ottla.client.worker.letters.policy import DeadLetters
 from ottla.client.worker.letters.sender import ProducerFactory
 from ottla.client.worker.letters.tally import LetterTally
+from ottla.client.worker.letters.topic import default_topic
 from ottla.client.worker.letters.writer import DeadLetterWriter
 from ottla.client.worker.options import ProcessOptions
 from ottla.client.worker.partitions.completion import Completion
@@ -47,7 +48,7 @@ class Host(NamedTuple):
     group_id: str | None
     new_producer: ProducerFactory
     letters: LetterTally
-    api_timeout_ms: int
+    cluster: Cluster
 
 
 def assemble_for_partitions(
@@ -63,7 +64,9 @@ def assemble_for_partitions(
     options.check()
     throttle = Throttle()
     group, keeper = parts.poller.group, None
-    dead_letters = _dead_letter_writer(options, host, throttle)
+    dead_letters = None
+    if isinstance(options.on_error, DeadLetters):
+        dead_letters = _dead_letter_writer(options.on_error, options, host, throttle)
     if options.producer is not None:
         writer = OutputWriter(options.producer)
         keeper = OutputKeeper(options.function, writer, _patience(options, host), options.receipts, throttle)
@@ -99,7 +102,6 @@ def assemble_for_partitions(
 def assemble_for_queue(
     options: ProcessOptions,
     host: Host,
-    cluster: Cluster,
     member: ShareGroupMember,
     deserializers: Deserializers | Preparations,
 ) -> QueueSource:
@@ -118,14 +120,17 @@ def assemble_for_queue(
     ledger = QueueLedger(options.max_pending_records, max_bytes=sys.maxsize)
     new_schedule = partial(_new_schedule, options, ledger, may_start)
     options = options._replace(admits=admits, decode=deserialized_share_record)
-    if (dead_letters := _dead_letter_writer(options, host, throttle)) is not None:
-        dead_letters.is_subscribed_to = lambda topic: topic in membership.topics
+    policy = options.on_error if isinstance(options.on_error, DeadLetters) else None
+    letters = _dead_letter_writer(policy or DeadLetters(default_topic(member.group_id)), options, host, throttle)
+    letters.is_subscribed_to = lambda topic: topic in membership.topics
     preparations = deserializers if isinstance(deserializers, Preparations) else None
-    worker = Worker(options, new_schedule, dead_letters, host.letters, preparations, throttle)
-    end = partial(wait_for_end, cluster, member) if options.until_end else None
+    worker = Worker(options, new_schedule, letters if policy else None, host.letters, preparations, throttle)
+    end = partial(wait_for_end, host.cluster, member) if options.until_end else None
     acknowledgements = Acknowledgements(member)
-    limit = DeliveryLimit(cluster, member.group_id, throttle)
-    last_deliveries = LastDeliveries(worker, member, acknowledgements, limit, host.api_timeout_ms / 1000)
+    limit = DeliveryLimit(host.cluster, member.group_id, throttle)
+    last_deliveries = LastDeliveries(
+        worker, letters, member, acknowledgements, limit, host.cluster.api_timeout_ms / 1000
+    )
     return QueueSource(worker, ledger, member, acknowledgements, last_deliveries, deserializers, end)
 
 
@@ -146,14 +151,14 @@ def _new_schedule(
     )
 
 
-def _dead_letter_writer(options: ProcessOptions, host: Host, throttle: Throttle) -> DeadLetterWriter | None:
-    if not isinstance(options.on_error, DeadLetters):
-        return None
+def _dead_letter_writer(
+    policy: DeadLetters, options: ProcessOptions, host: Host, throttle: Throttle
+) -> DeadLetterWriter:
     return DeadLetterWriter(
-        options.on_error, host.new_producer, host.group_id, host.letters, throttle, _patience(options, host)
+        policy, host.cluster, host.new_producer, host.group_id, host.letters, throttle, _patience(options, host)
     )
 
 
 def _patience(options: ProcessOptions, host: Host) -> float:
     """Return how many seconds a call waits for what keeps failing. A service waits for ever."""
-    return host.api_timeout_ms / 1000 if options.until_end else math.inf
+    return host.cluster.api_timeout_ms / 1000 if options.until_end else math.inf

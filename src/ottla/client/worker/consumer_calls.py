@@ -69,7 +69,7 @@ class ConsumerCalls(RunningCall["PartitionSource"]):
             core.require_group()
         return assemble_for_partitions(
             options,
-            Host(core.group_id, self._new_letter_producer, self.letters, core.cluster.api_timeout_ms),
+            Host(core.group_id, self._new_letter_producer, self.letters, core.cluster),
             self._consumer,
             ConsumerParts(core.poller, core.subscription, core.collector, core.fetcher),
             deserializers=core.plain_deserializers,
@@ -117,7 +117,9 @@ class ConsumerCalls(RunningCall["PartitionSource"]):
             return ReplayResult(0, 0)
         from ottla.client.worker.replay import Replay
 
-        replay = self._replay = Replay(options, self.core.group_id, self._new_reader, self._new_letter_producer)
+        replay = self._replay = Replay(
+            options, self.core.cluster, self.core.group_id, self._new_reader, self._new_letter_producer
+        )
         try:
             error = await replay.run()
         finally:

@@ -42,6 +42,7 @@ class ProcessOptions(NamedTuple):
     max_pending_records: int
     drain_timeout_ms: float
     uses_threads: bool = False
+    is_replay: bool = False
     admits: Callable[[ConsumerRecord], bool] | None = None
     """For `replay` and a queue, which raw records the handler gets."""
     decode: Callable[[Any, Deserializers], Any] = deserialized_for_handler

@@ -6,6 +6,7 @@ from collections.abc import Container
 from typing import Final, NamedTuple
 
 from ottla.client.runtime.foreign_errors import format_error
+from ottla.client.runtime.url_secrets import without_url_secrets
 from ottla.client.worker.retries import RetryRequested
 
 MAX_CHARACTERS: Final = 1000
@@ -28,9 +29,9 @@ def reason_of(error: BaseException, unrelated: Container[int] = (), *, with_cont
     were merely being handled, as a traceback does. Those may quote data that the program has kept out of its own error.
     """
     if isinstance(error, RetryRequested):
-        return Reason(f"Retry: {error}", frozenset({"Retry"}))
+        return Reason(without_url_secrets(f"Retry: {error}"), frozenset({"Retry"}))
     errors = _unwrap(error, unrelated, with_context)
-    texts = list(dict.fromkeys(format_error(one) or type(one).__name__ for one in errors))
+    texts = list(dict.fromkeys(without_url_secrets(format_error(one) or type(one).__name__) for one in errors))
     del texts[MAX_ERRORS // 2 : -MAX_ERRORS // 2]  # the outermost and the innermost errors say most
     own_text = texts[0][:MAX_CHARACTERS]
     causes_text = _join_causes(texts[1:], room=MAX_CHARACTERS - len(own_text))

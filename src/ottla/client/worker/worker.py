@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import Final, Protocol
 
 from ottla.client.consumer.deserializing import Preparations
+from ottla.client.group.membership import race
 from ottla.client.runtime.logs import client_logger
 from ottla.client.worker.attempts import Attempts
 from ottla.client.worker.jobs import JobWindow, Work, describe
@@ -23,6 +24,7 @@ from ottla.client.worker.options import ProcessOptions
 from ottla.client.worker.runner import TaskRunner, ThreadRunner
 from ottla.client.worker.schedule import Schedule
 from ottla.client.worker.throttle import Throttle
+from ottla.errors import KafkaError
 from ottla.system.timeouts import timeout_after
 
 _log = client_logger(__name__)
@@ -60,7 +62,7 @@ class Source(Protocol):
     async def complete(self) -> None:
         """Wait until the finished records are permanent. A cancellation skips this."""
 
-    def close(self) -> None:
+    async def close(self) -> None:
         """Undo what `start` has changed in the consumer."""
 
 
@@ -107,7 +109,13 @@ class Worker:
     async def run(self, source: Source) -> BaseException | None:
         """Process records until the end, a stop or an error. Returns the first error, for the caller to raise."""
         self._source = source
-        reader = source.start()
+        try:
+            await self._prepare_letter_topic()
+            reader = source.start()
+        except BaseException:
+            self._source = None
+            self._ended.set()
+            raise
         reader.add_done_callback(self._on_reader_done)
         self._check(source)
         try:
@@ -123,11 +131,20 @@ class Worker:
             _report_errors(self._errors)
             raise
         finally:
-            source.close()
             self._source = None  # an abandoned handler may still report its end
             self._ended.set()
+            await source.close()
         _report_errors(self._errors[1:])
         return self._errors[0] if self._errors else None
+
+    async def _prepare_letter_topic(self) -> None:
+        """Wait until the dead-letter topic keeps its letters, or until a stop. A replay stores no new letters."""
+        if self.dead_letters is not None and not self.options.is_replay:
+            try:
+                await race(self.dead_letters.prepare_topic(), self._stopping.wait())
+            except KafkaError as error:
+                self.fail(error)
+                self.request_stop()
 
     async def _wind_down(self, source: Source, reader: asyncio.Task[None]) -> None:
         """Run the steps of the stop. Even if the wait for the handlers is cancelled, the records are given back."""

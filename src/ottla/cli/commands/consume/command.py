@@ -131,8 +131,8 @@ def consume(
     """Read records from TOPICs. Offsets are committed only with a group.
 
     A group resumes from its committed offsets, and otherwise begins at --from (start, end or @TIME). With --until
-    it reads what is waiting, commits and stops. A new share group begins at its share.auto.offset.reset setting, by
-    default at the end.
+    it reads what is waiting, commits and stops. A new share group begins at the oldest record, unless it has
+    share.auto.offset.reset.
 
     --registry implies --decode. --filter and --where are the console's search, and apply after decoding. --count counts
     only the matches. A group also commits the records that do not match, so it does not get them again.

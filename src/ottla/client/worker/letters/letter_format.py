@@ -25,7 +25,8 @@ PROVISIONAL: Final = HEADER_PREFIX + "provisional"
 REPLAYED: Final = HEADER_PREFIX + "replayed"
 """The first header of a receipt, with the `letter_id` of the letter that is finished."""
 
-TOPIC_CONFIGS: Final = {"retention.ms": "-1"}
+UNLIMITED: Final = "-1"
+TOPIC_CONFIGS: Final = {"retention.ms": UNLIMITED}
 """For a dead-letter topic that nobody has created. A letter may be the only copy of its record, so it never expires."""
 
 _ORIGIN_FORM: Final = re.compile(r"(.+)-([0-9]{1,10})@([0-9]{1,19})")

@@ -52,7 +52,9 @@ class DeadLetters:
     with a warning.
 
     Attributes:
-        topic: The dead-letter topic, which is written with the consumer's addresses and connection settings.
+        topic: The dead-letter topic, which is written with the consumer's addresses and connection settings. At its
+            start, a worker creates the topic if it may. If the worker sees that the topic has only the broker's default
+            retention, it lifts that limit, or else raises.
         bad: The exceptions by which the handler says that no later attempt can succeed.
         retry_undecodable: Retry a record that a deserializer rejects, unless the error is one of `bad`. A registry that
             has lost its schemas then holds the records back, and so does a record that nobody can decode.

@@ -19,9 +19,11 @@ from typing import Final, NamedTuple
 
 from ottla.client.consumer.decoding import is_undecoded
 from ottla.client.consumer.records import ConsumerRecord
+from ottla.client.network.cluster import Cluster
 from ottla.client.network.retry import Backoff
 from ottla.client.runtime.foreign_errors import add_note
 from ottla.client.runtime.logs import client_logger
+from ottla.client.runtime.outage import is_outage
 from ottla.client.worker.failures import FailedRecord, Retry, Skip
 from ottla.client.worker.jobs import Job
 from ottla.client.worker.letters import letter_format
@@ -36,6 +38,7 @@ from ottla.client.worker.letters.outside_failures import (
 from ottla.client.worker.letters.policy import DeadLetters, ErrorTypes
 from ottla.client.worker.letters.sender import LetterSender, ProducerFactory
 from ottla.client.worker.letters.tally import LetterTally
+from ottla.client.worker.letters.topic import create_if_missing, lift_default_limits
 from ottla.client.worker.reasons import Reason, reason_of
 from ottla.client.worker.retries import RetryRequested
 from ottla.client.worker.throttle import Throttle, subject_of
@@ -45,6 +48,8 @@ from ottla.records.record import Headers
 _log = client_logger(__name__)
 
 RETRY_BACKOFF: Final = Backoff(initial_ms=100, maximum_ms=30_000)
+MAX_RETRY_SECONDS: Final = 2.0
+"""The longest delay before the next try of a request for which all records may be waiting."""
 PROVISIONAL_REASON: Final = "Unfinished: stored before the job's last delivery; a receipt follows if the job succeeds"
 
 
@@ -64,6 +69,7 @@ class DeadLetterWriter:
     def __init__(
         self,
         policy: DeadLetters,
+        cluster: Cluster,
         new_producer: ProducerFactory,
         group_id: str | None,
         tally: LetterTally,
@@ -74,6 +80,7 @@ class DeadLetterWriter:
         """For `transform`, takes a letter's topic, record and headers, to write it in the record's transaction."""
         self.is_subscribed_to: Callable[[str], bool] = lambda _: False
         self._policy = policy
+        self._cluster = cluster
         self._sender = LetterSender(policy.topic, new_producer)
         self._group_id = group_id
         self._tally = tally
@@ -91,6 +98,29 @@ class DeadLetterWriter:
                 message = "dead letter %s is handled, although it belongs to group %r; `replay` would leave it out"
                 self._throttle.warn(_log, message, letter_format.place_of(record), group_id)
         return letter_format.is_no_receipt(record)
+
+    async def prepare_topic(self) -> None:
+        """Create the topic or lift its default retention. Raises a refusal, or with `until_end` a long outage."""
+        failures = 0
+        while True:
+            try:
+                await create_if_missing(self._cluster, self._policy.topic)
+                await lift_default_limits(self._cluster, self._policy.topic)
+                return
+            except KafkaError as error:
+                if not is_outage(error) or math.isfinite(self._patience_seconds):
+                    raise
+                message = "the worker cannot check its dead-letter topic %s yet, and keeps trying: %s"
+                self._throttle.remind(_log, message, self._policy.topic, error)
+            failures += 1
+            await asyncio.sleep(min(retry_delay_seconds(failures), MAX_RETRY_SECONDS))
+
+    async def keep_letters(self) -> None:
+        """Lift the default retention of a topic that was not prepared. The worker is running, so only warn."""
+        try:
+            await lift_default_limits(self._cluster, self._policy.topic)
+        except KafkaError as error:
+            self._throttle.remind(_log, "dead letters may expire: %s", error)
 
     async def close(self) -> None:
         await self._sender.close()

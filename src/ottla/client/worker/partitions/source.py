@@ -151,7 +151,7 @@ class PartitionSource:
             await group.commits.commit_finished()
         await self._completion.close()
 
-    def close(self) -> None:
+    async def close(self) -> None:
         self._poller.sole_reader = None
         if (group := self._poller.group) is not None:
             group.replayed_topic = None

@@ -11,25 +11,19 @@ import math
 from contextlib import suppress
 from typing import Final
 
-from ottla.client.group.consumer import GROUP_RESOURCE
+from ottla.client.admin.configs import ConfigResource
+from ottla.client.admin.settings import read_settings
 from ottla.client.network.cluster import Cluster
 from ottla.client.runtime.logs import client_logger
+from ottla.client.share.group_setup import LIMIT_SETTING
 from ottla.client.worker.throttle import Throttle
 from ottla.errors import KafkaError
-from ottla.protocol.apis import ApiKey
-from ottla.protocol.messages.describe_configs import (
-    DescribeConfigsRequest,
-    DescribeConfigsResource,
-    DescribeConfigsResponse,
-)
 from ottla.system.timeouts import timeout_after
 
 _log = client_logger(__name__)
 
-LIMIT_SETTING: Final = "share.delivery.count.limit"
 LOWEST_LIMIT: Final = 2
 """No group can have a lower limit, so a first delivery is never the last."""
-DEFAULT_LIMIT: Final = 5
 LOOKUP_SECONDS: Final = 4.0
 FRESH_SECONDS: Final = 10.0
 """How long the result of a lookup is used. An operator can change the limit while workers run."""
@@ -64,14 +58,9 @@ class DeliveryLimit:
         self._throttle.remind(_log, message, LIMIT_SETTING, self._group_id)
 
     async def _ask_broker(self) -> int | None:
-        resource = DescribeConfigsResource(
-            resource_type=GROUP_RESOURCE, resource_name=self._group_id, configuration_keys=[LIMIT_SETTING]
-        )
-        request = DescribeConfigsRequest(resources=[resource])
         with suppress(KafkaError, TimeoutError):
             async with timeout_after(LOOKUP_SECONDS):
-                response = await self._cluster.call(ApiKey.DESCRIBE_CONFIGS, request, DescribeConfigsResponse)
-            settings = {row.name: row.value for result in response.results for row in result.configs}
-            if limit := settings.get(LIMIT_SETTING):
+                settings = await read_settings(self._cluster, ConfigResource.group(self._group_id), [LIMIT_SETTING])
+            if LIMIT_SETTING in settings and (limit := settings[LIMIT_SETTING].value):
                 return int(limit)
         return None

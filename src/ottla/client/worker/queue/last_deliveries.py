@@ -1,4 +1,4 @@
-"""Keeps the promise of a queue with `DeadLetters`: every job either finishes or is in the dead-letter topic.
+"""Keeps the promise of a queue's worker: every job either finishes or is in the dead-letter topic.
 
 The broker delivers a job only a limited number of times, five by default. If the last delivery ends without an
 acceptance, the broker gives the job up. A crash, a lost lock and a stop all end a delivery in that way, and a worker
@@ -24,6 +24,9 @@ A stop stores the ordinary letter because a subscriber of the topic may skip pro
 if the delivery is known to be the last and the provisional letter is stored. Otherwise it releases the job, which the
 broker may yet deliver again. For example, take a stop while the limit cannot be read. In a job's second delivery, the
 worker only releases the job. From the fifth delivery on, which is the default limit, it also stores an ordinary letter.
+
+Without `DeadLetters`, the topic is `GROUP.dead`, which the first letter creates. A job that such a worker's `on_error`
+skips gets a receipt, like one that succeeds.
 
 A receipt is stored only after the handler has returned, so a crash at any later step can only make a job run twice.
 
@@ -52,7 +55,7 @@ from ottla.client.share.locks import RecordLock
 from ottla.client.share.member import ShareGroupMember
 from ottla.client.worker.jobs import Ending, Job
 from ottla.client.worker.letters.letter_format import place_of
-from ottla.client.worker.letters.writer import DeadLetterWriter, retry_delay_seconds
+from ottla.client.worker.letters.writer import MAX_RETRY_SECONDS, DeadLetterWriter, retry_delay_seconds
 from ottla.client.worker.queue.acknowledgements import Acknowledgements
 from ottla.client.worker.queue.delivery_limit import LOWEST_LIMIT, DeliveryLimit
 from ottla.client.worker.queue.standstills import Delivery, Standstills
@@ -62,8 +65,6 @@ from ottla.model import AcknowledgeType
 
 _log = client_logger(__name__)
 
-MAX_RETRY_SECONDS: Final = 2.0
-"""The longest delay before a letter or a receipt is sent again. It is short, because all jobs may be waiting."""
 REVIEW_SECONDS: Final = 0.25
 """How often the standstills are reviewed, while there are any."""
 STOP_STORE_SECONDS: Final = 13.0
@@ -76,18 +77,22 @@ NO_ANSWER: Final = "the topic has not answered before the end of the stop"
 class LastDeliveries:
     """Follows each delivery that may be the last with a task, from `add` until its letter or receipt is stored.
 
-    `patience_seconds` is that of `Standstills`. Without `DeadLetters`, no delivery is followed.
+    `patience_seconds` is that of `Standstills`.
     """
 
     def __init__(
         self,
         worker: Worker,
+        letters: DeadLetterWriter,
         member: ShareGroupMember,
         acknowledgements: Acknowledgements,
         limit: DeliveryLimit,
         patience_seconds: float,
     ) -> None:
         self._worker = worker
+        self._letters = letters
+        self._has_policy = worker.dead_letters is not None
+        """Whether the worker has `DeadLetters`. If so, it has prepared the topic, and stores the jobs that it skips."""
         self._member = member
         self._acknowledgements = acknowledgements
         self._limit = limit
@@ -109,13 +114,12 @@ class LastDeliveries:
 
     def add(self, lock: RecordLock) -> None:
         """Take note of a job that has just arrived. The caller must later pass it to `end` or `give_back`."""
-        letters = self._worker.dead_letters
-        if letters is None or lock.record.delivery_count < LOWEST_LIMIT:
+        if lock.record.delivery_count < LOWEST_LIMIT:
             return
         delivery = self._deliveries[lock] = Delivery(lock)
         self._standstills.begin_for_letter(delivery, self._loop.time())
         self._review_standstills_soon()
-        task = asyncio.create_task(self._follow(letters, delivery))
+        task = asyncio.create_task(self._follow(delivery))
         self._tasks.add(task)
         task.add_done_callback(partial(self._forget, delivery))
 
@@ -123,6 +127,8 @@ class LastDeliveries:
         """Note how a delivery has ended. The caller acknowledges the job."""
         if (delivery := self._deliveries.get(lock)) is None:
             return
+        if ending is Ending.SKIPPED and not self._has_policy:
+            ending = Ending.SUCCEEDED
         delivery.ending, delivery.job = ending, job
         delivery.ended.set()
         if ending is Ending.SUCCEEDED and delivery.letter is not None:
@@ -144,10 +150,14 @@ class LastDeliveries:
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=STOP_STORE_SECONDS)
         if self._tasks:
-            self.close()
+            self._cancel_tasks()
             await asyncio.wait(self._tasks)
 
-    def close(self) -> None:
+    async def close(self) -> None:
+        self._cancel_tasks()
+        await self._letters.close()
+
+    def _cancel_tasks(self) -> None:
         for task in self._tasks:
             task.cancel()
 
@@ -161,39 +171,43 @@ class LastDeliveries:
 
     # ---- the task of one delivery
 
-    async def _follow(self, letters: DeadLetterWriter, delivery: Delivery) -> None:
+    async def _follow(self, delivery: Delivery) -> None:
         limit = await self._limit.read()
         delivery_count = delivery.lock.record.delivery_count
         # The count can exceed the limit, because an operator can lower the limit while a job has deliveries behind it.
         has_deliveries_left = limit is not None and delivery_count < limit
-        if has_deliveries_left or not letters.can_store(delivery.record):
+        if has_deliveries_left or not self._letters.can_store(delivery.record):
             return
         delivery.is_known_last = limit is not None
         if delivery.is_probably_last and not delivery.is_known_last:
             self._limit.warn_of_unknown_limit()
 
-        await self._store_letter(letters, delivery)
+        await self._store_letter(delivery)
         # A fetch that is in flight at another broker may bring a last delivery too, and this job may kill the worker.
         await self._member.wait_for_fetches()
         # If the job has already run and succeeded, `end` may have begun the standstill for its receipt, which must go
         # on. `_forget` ends any standstill that is left when this task returns.
         if not delivery.ended.is_set():
             self._end_standstill(delivery)
+        if delivery.letter is not None and not self._has_policy:
+            await self._letters.keep_letters()
 
         await delivery.ended.wait()
         if delivery.letter is None:  # the job has finished before the topic took its letter
             return
         if delivery.ending is Ending.SUCCEEDED:
-            while not await self._try(delivery, partial(letters.store_receipt, delivery.letter)):
+            while not await self._try(delivery, partial(self._letters.store_receipt, delivery.letter)):
                 await asyncio.sleep(MAX_RETRY_SECONDS)
         elif delivery.ending is Ending.UNFINISHED and delivery.is_probably_last:
-            await self._leave_to_replay(letters, delivery)
+            await self._leave_to_replay(delivery)
 
-    async def _store_letter(self, letters: DeadLetterWriter, delivery: Delivery) -> None:
+    async def _store_letter(self, delivery: Delivery) -> None:
         """Try until the letter is stored or the job has finished. After a lost lock, we may have its only copy."""
 
         async def store() -> None:
-            delivery.letter = await letters.store_provisional(delivery.record, delivery.lock.record.delivery_count)
+            delivery.letter = await self._letters.store_provisional(
+                delivery.record, delivery.lock.record.delivery_count
+            )
 
         failures = 0
         while delivery.needs_letter and not await self._try(delivery, store):
@@ -214,7 +228,7 @@ class LastDeliveries:
         self._standstills.note_topic_works()
         return True
 
-    async def _leave_to_replay(self, letters: DeadLetterWriter, delivery: Delivery) -> None:
+    async def _leave_to_replay(self, delivery: Delivery) -> None:
         """Count and log the letter of a job that has not finished. At a stop, also store an ordinary letter."""
         if self._is_delivered_again(delivery):
             return
@@ -223,13 +237,13 @@ class LastDeliveries:
         is_stop = delivery.is_given_back and self._member.locks.is_held(delivery.lock)
         cause = "the worker stopped" if is_stop else "the worker lost or released the lock"
         reason = f"{failure or NO_FAILURE}; {cause} during the job's last delivery"
-        letters.note_unfinished(delivery.record, 0 if job is None else job.attempts, reason)
+        self._letters.note_unfinished(delivery.record, 0 if job is None else job.attempts, reason)
         if not is_stop:
             # Without the lock, another worker may have finished the job. A letter after its receipt would repeat it.
             return
         try:
             # A subscriber of the topic skips provisional letters, since their jobs may succeed. It needs this letter.
-            await letters.store(delivery.record, reason)
+            await self._letters.store(delivery.record, reason)
         except KafkaError as error:
             _report_only_provisional(delivery, error)
         except asyncio.CancelledError:

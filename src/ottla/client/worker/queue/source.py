@@ -137,12 +137,12 @@ class QueueSource:
         await self._last_deliveries.wait()
         await self._acknowledgements.wait(deadline)
 
-    def close(self) -> None:
+    async def close(self) -> None:
         self._locks.end_worker()
-        self._last_deliveries.close()
         self._acknowledgements.close()
         if self._end is not None:
             self._end.cancel()
+        await self._last_deliveries.close()
 
     # ---- acquiring jobs
 

@@ -29,11 +29,11 @@ from enum import Enum, auto
 from typing import Final, NamedTuple, cast
 
 from ottla.client.consumer.records import ConsumerRecord
+from ottla.client.share.group_setup import DEFAULT_LIMIT
 from ottla.client.share.locks import RecordLock
 from ottla.client.worker.jobs import Ending, Job
 from ottla.client.worker.letters.outside_failures import is_cluster_outage
 from ottla.client.worker.letters.writer import StoredLetter
-from ottla.client.worker.queue.delivery_limit import DEFAULT_LIMIT
 from ottla.errors import (
     ClusterAuthorizationFailed,
     KafkaError,

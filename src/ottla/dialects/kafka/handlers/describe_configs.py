@@ -7,6 +7,7 @@ to have settings. An unknown resource type fails the whole request.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final
 
 from ottla.acls import Operation, Resource
@@ -27,8 +28,10 @@ from ottla.config.describe import (
     describe_topic,
     documented,
 )
+from ottla.config.required_groups import parse_groups
 from ottla.config.resource_type import ResourceType
 from ottla.config.setting import Scope
+from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.dialects.kafka.authorization import config_denial
 from ottla.dialects.kafka.health_report import report_for
 from ottla.dialects.kafka.responses import RequestContext, map_in_steps
@@ -89,7 +92,8 @@ def _result(
     resource: DescribeConfigsResource, request: DescribeConfigsRequest, context: RequestContext
 ) -> DescribeConfigsResult:
     kind = ResourceType(resource.resource_type)
-    if not _is_member_asking_for_limit(resource, context):
+    is_reader = _is_reader_asking_for_groups(resource, context)
+    if not (is_reader or _is_member_asking_for_limit(resource, context)):
         denial = config_denial(context, Operation.DESCRIBE_CONFIGS, kind, resource.resource_name)
         if denial is not None:
             return _refused(resource, denial)
@@ -97,6 +101,8 @@ def _result(
         entries = _DESCRIBERS[kind](resource, context.broker)
     except KafkaError as error:
         return _refused(resource, error)
+    if is_reader:
+        entries = [_with_own_groups(entry, context) for entry in entries]
     scope = SCOPES.get(kind)
     if request.include_documentation and scope is not None:
         entries = documented(entries, scope)
@@ -112,6 +118,24 @@ def _is_member_asking_for_limit(resource: DescribeConfigsResource, context: Requ
     if resource.resource_type != ResourceType.GROUP or resource.configuration_keys != [DELIVERY_LIMIT]:
         return False
     return context.allows(Operation.READ, Resource.GROUP, resource.resource_name, log=False)
+
+
+def _is_reader_asking_for_groups(resource: DescribeConfigsResource, context: RequestContext) -> bool:
+    """Return whether a principal that may read a topic, but not its settings, asks only for its required groups.
+
+    It is told which of its own groups are required. A queue's worker must know that before its first fetch.
+    """
+    if resource.resource_type != ResourceType.TOPIC or resource.configuration_keys != [REQUIRED_GROUPS]:
+        return False
+    may = partial(context.allows, resource=Resource.TOPIC, name=resource.resource_name, log=False)
+    return may(Operation.READ) and not may(Operation.DESCRIBE_CONFIGS)
+
+
+def _with_own_groups(entry: DescribedSetting, context: RequestContext) -> DescribedSetting:
+    own = [
+        name for name in parse_groups(entry.value) if context.allows(Operation.READ, Resource.GROUP, name, log=False)
+    ]
+    return entry._replace(value=",".join(own), synonyms=())
 
 
 def _described(

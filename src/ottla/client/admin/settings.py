@@ -1,0 +1,36 @@
+"""Reads and changes the settings of one topic or group, for a client that sets up what it works with."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from ottla.client.admin.configs import ConfigEntry, ConfigResource, alteration_rows, config_entries, describe_rows
+from ottla.client.errors import raise_error
+from ottla.client.network.cluster import Cluster
+from ottla.protocol.apis import ApiKey
+from ottla.protocol.messages.describe_configs import DescribeConfigsRequest, DescribeConfigsResponse
+from ottla.protocol.messages.incremental_alter_configs import (
+    IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResponse,
+)
+
+
+async def read_settings(
+    cluster: Cluster, resource: ConfigResource, names: Sequence[str], node_id: int | None = None
+) -> dict[str, ConfigEntry]:
+    """Return those of the settings that a broker knows (any broker if `node_id` is None). Raises `KafkaError`."""
+    request = DescribeConfigsRequest(resources=describe_rows([resource], names))
+    response = await cluster.call(ApiKey.DESCRIBE_CONFIGS, request, DescribeConfigsResponse, node_id)
+    settings: dict[str, ConfigEntry] = {}
+    for result in response.results:
+        raise_error(result.error_code, result.error_message)
+        settings |= config_entries(result)
+    return settings
+
+
+async def change_settings(cluster: Cluster, resource: ConfigResource, values: Mapping[str, str]) -> None:
+    """Set these values. Raises `KafkaError`. In a cluster, each broker applies them a moment later."""
+    request = IncrementalAlterConfigsRequest(resources=alteration_rows({resource: values}))
+    response = await cluster.call(ApiKey.INCREMENTAL_ALTER_CONFIGS, request, IncrementalAlterConfigsResponse)
+    for result in response.responses:
+        raise_error(result.error_code, result.error_message)
