@@ -82,7 +82,7 @@ def _measure(server: Running, data: Path, address: str) -> dict[str, float]:
     end = max(int(path.stem) for path in (data / f"{TOPIC}-0").glob("*.log"))
     before, cpu, begin = _size(data), server.cpu_seconds(), time.monotonic()
     subprocess.run(
-        [str(ottla_program()), "configs", "set", "topic", TOPIC, "cleanup.policy=compact", "-b", address],
+        [str(ottla_program()), "configs", "set", "topic", TOPIC, "cleanup.policy=compact", "--force", "-b", address],
         check=True,
         capture_output=True,
     )

@@ -123,8 +123,8 @@ class ShareConsumerConformance:
             assert take(consumer, 1)[0].value == b"b"
             (member,) = json.loads(ottla("groups", "members", "cli", "--json").out)["members"]
             assert (member["protocol"], member["assignment"]) == ("share", [{"topic": "cli", "partition": 0}])
-            assert ottla("groups", "forget", "cli").code == 1
-        assert (ottla("groups", "forget", "cli").code, jobs.lag()) == (0, [])
+            assert ottla("groups", "forget", "cli", "--force").code == 1
+        assert (ottla("groups", "forget", "cli", "--force").code, jobs.lag()) == (0, [])
         assert ottla("groups", "delete", "cli").code == 0
         assert ottla(*consume, "--from", "start").code == ottla(*consume, "-g", "g").code == 2
         assert ottla("consume", "missing", "--share-group", "cli").code == 1

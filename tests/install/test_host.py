@@ -184,7 +184,7 @@ def test_a_renewal_with_another_key_is_not_copied(production):
 
 def test_a_mistyped_name_is_reported_and_corrected(production):
     _, _, init, *_ = commands("production.md", "test_the_page_sets_up_a_secured_broker")
-    mistyped = production.attempt(init.replace("init kafka.example.com", f"init --strict {TYPO}"))
+    mistyped = production.attempt(init.replace("init kafka.example.com", f"init {TYPO}"))
     corrected = production.attempt(init)
     assert (mistyped.returncode, f"cannot log in at {TYPO}" in mistyped.stderr) == (1, True)
     assert f"still advertises {TYPO}" in corrected.stderr

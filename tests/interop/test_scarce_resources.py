@@ -163,7 +163,7 @@ def test_a_broker_restarts_on_a_full_disk_and_retention_frees_it(tmp_path, on_tm
 
 REMEDIES = {
     "delete": "topics delete ballast",
-    "retention": "topics alter ballast -c retention.ms=1",
+    "retention": "topics alter ballast -c retention.ms=1 --force",
     "trim": "topics trim ballast --before end",
     "cap": "configs set broker default ottla.log.max.total.bytes=4000000 ottla.size.cap.policy=delete",
 }
