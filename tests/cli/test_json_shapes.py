@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import io
 import json
-import os
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -79,7 +78,6 @@ WORDS: Final = {
     "backup create": ("nightly", "--data", "{stopped}"),
     "backup verify": ("nightly",),
     "backup restore": ("nightly", "--data", "restored"),
-    "backup keep-expired": ("--data", "copy"),
     "backup report-failure": ("--data", "copy"),
     "storage info": ("{data}",),
     "storage verify": ("{stopped}",),
@@ -180,10 +178,6 @@ def test_json_output_matches_the_declared_shape(
             main(["commitlog", "append", "values.log", "first", "second"])
     if path in ("storage repair", "backup report-failure"):
         shutil.copytree(places["stopped"], "copy")
-    if path == "backup keep-expired":
-        shutil.copytree(places["stopped"], "copy")
-        Path("copy/ottla-backup-state").write_text("restored\n")
-        os.utime(f"copy/damaged-0/{0:020}.log", (0, 0))
     if first := FIRST.get(path):
         with pytest.raises(SystemExit):
             main([*first.split(), *(word.format(**places) for word in WORDS[first])])

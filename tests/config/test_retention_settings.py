@@ -9,7 +9,6 @@ from ottla.config.retention_settings import (
     describe_vanished_retention,
     extend_retention,
     format_retention,
-    original_settings,
     required_settings,
 )
 
@@ -39,7 +38,7 @@ def config(*lines):
 @pytest.mark.parametrize("line", KEEP_MORE)
 def test_a_broker_needs_each_setting_that_kept_more(line):
     stored = format_retention(config(line))
-    assert original_settings(stored) == as_dict(line)
+    assert required_settings(stored) == [line]
     assert f"with -o {line} " in describe_vanished_retention(stored, config())
     assert describe_vanished_retention(stored, config(line)) is None
 
@@ -47,8 +46,7 @@ def test_a_broker_needs_each_setting_that_kept_more(line):
 @pytest.mark.parametrize("line", KEEP_LESS + KEEP_THE_SAME)
 def test_no_other_setting_is_needed(line):
     stored = format_retention(config(line))
-    assert required_settings(stored) == []
-    assert original_settings(stored) == (as_dict(line) if line in KEEP_LESS else {})
+    assert stored == ""
 
 
 def test_all_settings_are_stored_but_of_synonyms_only_the_one_that_applies():
@@ -62,8 +60,8 @@ def test_any_value_of_any_synonym_confirms_a_change_even_a_dynamic_one():
     assert describe_vanished_retention(stored, config().with_changes({"log.retention.ms": "1"})) is None
 
 
-def test_only_retention_settings_are_taken_from_a_restored_file():
-    assert original_settings("log.dirs=/elsewhere\nlog.retention.ms=-1\n") == {"log.retention.ms": "-1"}
+def test_the_comments_of_an_earlier_release_are_no_settings():
+    assert required_settings("# shorter: log.retention.ms=1\n") == []
 
 
 def test_a_record_is_extended_by_the_valid_settings_that_keep_more():

@@ -23,6 +23,7 @@ from ottla.testing.cluster import broker_in_thread
 from tests.storage.disks import FaultyDisk
 from tests.storage.harness import TOPIC_ID, TP, LogHarness, start_manager
 from tests.support.batches import writable_batch
+from tests.support.polling import wait_until
 
 OTHER_ID = TopicId(b"\x07" * 16)
 COMPACTED = LogConfig(cleanup_policy=("compact",), internal_segment_bytes=100, min_cleanable_dirty_ratio=0.0)
@@ -136,7 +137,7 @@ def test_stray_files_survive_recovery_and_the_tools(data):
 
 
 @pytest.mark.parametrize("has_checkpoint", [True, False])
-def test_a_missing_partition_is_reported(data, caplog, has_checkpoint):
+def test_a_missing_partition_is_offline_if_it_is_known_to_have_had_records(data, caplog, has_checkpoint):
     shutil.rmtree(data / "t-0")
     if not has_checkpoint:
         (data / "recovery-point-offset-checkpoint").unlink()
@@ -144,18 +145,19 @@ def test_a_missing_partition_is_reported(data, caplog, has_checkpoint):
     assert problem.startswith("t-0: the partition directory is missing")
     assert CliRunner().invoke(cli, ["storage", "repair", str(data)]).exit_code == 1
     with serve(data):
-        (warning,) = warnings(caplog)
-    assert "t-0" in warning
-    assert ("offset 5" in warning) is has_checkpoint
+        assert (
+            any("t-0 is missing, and had records below offset 5" in one for one in warnings(caplog)) is has_checkpoint
+        )
+    assert (data / "t-0").exists() is not has_checkpoint
 
 
 @pytest.mark.parametrize(
     ("pattern", "problem", "logged"),
     [
-        ("*", "ends at offset 0 (expected at least 5)", "restarts empty"),
-        ("*4.*", "ends at offset 4 (expected at least 5)", "below its recovery point"),
-        ("*0.log", "records from offset 0 are missing", "0.log is missing"),
-        ("*2.*", "records from offset 2 are missing", None),
+        ("*", "ends at offset 0 (expected at least 5)", "all records below offset 5 are missing"),
+        ("*4.*", "ends at offset 4 (expected at least 5)", "offsets 4 to 4 are missing"),
+        ("*0.log", "records from offset 0 are missing", "offsets 0 to 1 are missing"),
+        ("*2.*", "records from offset 2 are missing", "offsets 2 to 3 are missing"),
     ],
 )
 def test_missing_segments_are_reported(data, caplog, pattern, problem, logged):
@@ -163,15 +165,20 @@ def test_missing_segments_are_reported(data, caplog, pattern, problem, logged):
         path.unlink()
     (found,) = problems(data)
     assert problem in found
-    if logged:
-        with serve(data) as broker, Consumer(broker.address) as consumer:
-            consumer.end_offsets([TP])
-        assert logged in caplog.text
+    with serve(data, **{"log.initial.task.delay.ms": "0"}):
+        wait_until(lambda: logged in caplog.text)
 
 
 @pytest.mark.parametrize(
     ("pattern", "remaining"),
-    [("*0.log", [2, 3, 4]), ("*2.log", [0, 1, 4]), ("*2.*", [0, 1, 4]), ("*4.log", [0, 1, 2, 3])],
+    [
+        ("*", []),
+        ("*0.*", [2, 3, 4]),
+        ("*0.log", [2, 3, 4]),
+        ("*2.log", [0, 1, 4]),
+        ("*2.*", [0, 1, 4]),
+        ("*4.log", [0, 1, 2, 3]),
+    ],
 )
 def test_a_missing_segment_is_not_reported_again_once_it_is_given_up(data, caplog, pattern, remaining):
     for path in (data / "t-0").glob(pattern):

@@ -9,6 +9,7 @@ from ottla.server import Server, StartError
 from ottla.testing.faults.filesystem import PowerCut
 from tests.simulation.disk import Disk
 from tests.simulation.loop import PROCESS
+from tests.simulation.lost_files import check_inventories
 
 
 class Process:
@@ -47,6 +48,8 @@ class Machine:
         self.disk = Disk(world.loop, world.device)
         self.process = None
         self.starts = 0
+        self.has_lost_files = False
+        """True while a drill has taken files away."""
         self._world = world
 
     @property
@@ -109,6 +112,8 @@ class Machine:
         self._world.trace("machine:", kind)
         self.disk.is_detached = True
         self.disk = surviving_disk
+        if not self.has_lost_files:
+            check_inventories(surviving_disk)
         if self.is_running:
             self.process.exit()
 

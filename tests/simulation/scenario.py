@@ -32,6 +32,7 @@ from tests.simulation.drills import (
 from tests.simulation.faults import Faults
 from tests.simulation.hangs import hang_disk
 from tests.simulation.loop import DAY, HOUR, MINUTE
+from tests.simulation.lost_files import lost_segment
 from tests.simulation.mirror import mirror
 from tests.simulation.model import require
 from tests.simulation.out_of_space import out_of_space
@@ -55,6 +56,7 @@ DRILLS = {
     size_cap: 0.05,
     backup: 0.03,
     required_groups: 0.06,
+    lost_segment: 0.05,
 }
 """The probability of each after an episode."""
 OUT_OF_SPACE_PROBABILITY = 0.3

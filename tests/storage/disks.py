@@ -11,6 +11,7 @@ from ottla.model import ProducerIdentity, TxnMarker
 from ottla.records.batch import split_batches
 from ottla.records.control import ControlType, marker_of
 from ottla.storage.fs.files import LocalFileSystem
+from ottla.storage.log.inventory import remove_inventory
 from ottla.storage.tools.repair import repair_partition
 from ottla.storage.tools.verify import verify_partition
 from ottla.testing.clock import START_WALL_MS, ManualClock
@@ -152,6 +153,10 @@ class SimulatedPartition:
     def files(self, *suffixes):
         paths = (f"{self.directory}/{name}" for name in self.disk.list(self.directory) if name.endswith(suffixes))
         return {path: self.disk.read(path) for path in paths}
+
+    def remove_inventory(self):
+        """For a test that changes a segment as if it were not synced yet, or as if the broker had removed it."""
+        remove_inventory(self.disk, self.directory)
 
     def locate(self, offset):
         """Return the path, position and size of a batch."""

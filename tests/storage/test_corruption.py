@@ -12,7 +12,7 @@ import pytest
 
 from ottla.errors import KafkaStorageError
 from ottla.model import TopicId
-from ottla.records.batch import BATCH_LENGTH_AT, HEADER_BYTES, LEADER_EPOCH_AT, MAGIC_AT, split_batches
+from ottla.records.batch import HEADER_BYTES, LEADER_EPOCH_AT, MAGIC_AT, split_batches
 from ottla.records.jafka import GZIP, build_set
 from ottla.storage.tools.gaps import MARKER_BYTES
 from ottla.storage.tools.repair import repair_partition
@@ -212,6 +212,7 @@ def test_a_marker_that_is_lost_with_its_segment_exposes_nothing(loss, end):
 def test_a_marker_that_a_power_cut_took_before_a_roll_exposes_nothing():
     log = transactions_across_segments()
     log.cut_power()
+    log.remove_inventory()
     log.disk.write(log.locate(2)[0], b"")
     log.start()
     assert (log.read_committed(), log.problems(), log.append(b"new")) == ({}, {"truncation"}, 6)
@@ -282,6 +283,7 @@ def test_a_removed_transaction_is_not_taken_for_the_next_one_of_its_producer():
     log.stop()
     path, position, _ = log.locate(2)
     log.disk.write(path, log.disk.read(path)[:position])  # as compaction removes a marker without batches
+    log.remove_inventory()
     log.start()
     assert (log.read_committed(), log.problems()) == ({1: b"plain", 3: b"next"}, set())
 
@@ -331,6 +333,7 @@ def test_the_retry_of_a_batch_lost_before_a_roll_is_not_a_duplicate():
     log.cut_power()
     path, position, _ = log.locate(1)
     log.disk.open(path).truncate(position)
+    log.remove_inventory()
     log.start()
     log.manager.checkpoint()
     log.kill()
@@ -481,38 +484,18 @@ def test_a_jafka_log_keeps_positions_and_offsets(is_indexed, byte):
 
 
 @pytest.mark.parametrize("offset", [1, 6], ids=["inactive segment", "active segment"])
-def test_corruption_that_startup_does_not_read_is_reported_until_it_expires(offset, monkeypatch):
+def test_corruption_that_startup_does_not_read_is_reported_until_it_expires(offset, monkeypatch, caplog):
     monkeypatch.setattr("ottla.storage.scrubber.STEP_BYTES", 1)
     log = filled(internal_segment_bytes=320, retention_ms=3_600_000)
     log.stop()
     path, position, _ = log.locate(offset)
     log.flip(path, position + 70)
-    assert f"{path}, byte {position}: " in scrubbed_message(log)
+    assert f"offsets {offset} to {offset} are damaged" in scrubbed_message(log)
+    assert f"{path}, byte {position}: " in caplog.text
     assert log.append(b"new") == len(VALUES)
     for _ in range(4):
         log.advance(3600)
     assert not log.problems()
-
-
-def test_the_report_of_a_segment_that_is_cut_short_says_that_consumers_skip_its_end():
-    log = filled(internal_segment_bytes=320)
-    log.stop()
-    path, position, _ = log.locate(2)
-    log.disk.open(path).truncate(position + 30)
-    message = scrubbed_message(log)
-    assert log.read_committed() == without(2, 3)
-    assert "consumers skip the missing records without an error" in message
-    assert "move the groups that have passed offset 2 back" in message
-
-
-def test_the_report_of_a_wrong_length_says_that_consumers_may_skip_records():
-    log = filled(internal_segment_bytes=320)
-    log.stop()
-    path, position, _ = log.locate(2)
-    log.flip(path, position + BATCH_LENGTH_AT + 1)
-    message = scrubbed_message(log)
-    assert "consumers may fail there, skip records or get damaged ones" in message
-    assert "move the groups that have passed offset 2 back" in message
 
 
 def test_compaction_during_a_scrub_is_not_reported_as_corruption(monkeypatch, caplog):

@@ -588,7 +588,7 @@ def test_a_new_log_rejects_appends_if_the_metadata_log_has_failed(tmp_path: Path
         manager.begin_append(TP, make_batch(), leader_epoch=0)
 
 
-def test_an_emptied_log_does_not_prevent_a_clean_shutdown(tmp_path: Path) -> None:
+def test_an_emptied_log_takes_no_writes_and_is_recovered_by_the_next_start(tmp_path: Path) -> None:
     manager = with_partition(tmp_path)
     for _ in range(3):
         manager.begin_append(TP, make_batch(3), leader_epoch=0)
@@ -596,10 +596,11 @@ def test_an_emptied_log_does_not_prevent_a_clean_shutdown(tmp_path: Path) -> Non
     (tmp_path / f"{TP}" / f"{0:020d}.log").write_bytes(b"")
 
     manager = start_manager(tmp_path)
-    assert manager.begin_append(TP, make_batch(1), leader_epoch=0).base_offset == 9
+    with pytest.raises(KafkaStorageError, match="has lost its newest records"):
+        manager.begin_append(TP, make_batch(1), leader_epoch=0)
     manager.close()
 
-    assert (tmp_path / ".kafka_cleanshutdown").exists()
+    assert not (tmp_path / ".kafka_cleanshutdown").exists()
 
 
 @pytest.mark.parametrize("is_clean", [True, False])
@@ -646,7 +647,7 @@ def test_corruption_in_the_last_segment_is_reported_with_file_and_position(tmp_p
 def test_records_appended_after_a_torn_tail_and_a_clean_shutdown_are_readable(
     tmp_path: Path, whole_batches: int, *, is_read_first: bool
 ) -> None:
-    """A copy that was cut short, say. Kafka appends behind what is torn, and nobody can read that."""
+    """An old copy without a checkpoint, say. Kafka appends behind what is torn, and nobody can read that."""
     manager = with_partition(tmp_path)
     for _ in range(whole_batches + 1):
         manager.begin_append(TP, make_batch(1), leader_epoch=0)
@@ -654,14 +655,15 @@ def test_records_appended_after_a_torn_tail_and_a_clean_shutdown_are_readable(
     path = tmp_path / f"{TP}" / f"{0:020d}.log"
     torn = path.read_bytes()[:-5]
     path.write_bytes(torn)
+    (tmp_path / "recovery-point-offset-checkpoint").unlink()
 
     manager = start_manager(tmp_path)
     if is_read_first:
-        assert manager.offsets(TP).log_end_offset == whole_batches + 1
+        assert manager.offsets(TP).log_end_offset == whole_batches
     for number in range(3):
-        assert manager.begin_append(TP, make_batch(1), leader_epoch=0).base_offset == whole_batches + 1 + number
+        assert manager.begin_append(TP, make_batch(1), leader_epoch=0).base_offset == whole_batches + number
     for _ in range(2):
-        for offset in range(whole_batches + 4):
+        for offset in range(whole_batches + 3):
             (first, *_) = split_batches(take_bytes(manager.read(TP, offset, EVERYTHING)))
             assert first.base_offset == offset
             assert first.is_crc_valid()

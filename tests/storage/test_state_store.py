@@ -174,7 +174,8 @@ def test_a_segment_that_ends_within_a_batch_fails_the_load(tmp_path: Path, slot:
     paths, size = stored_batches(tmp_path)
     paths[slot].write_bytes(paths[slot].read_bytes()[: 2 * size - 5])
 
-    with pytest.raises(KafkaStorageError, match=f"{paths[slot]}, byte {size}: incomplete batch"):
+    problem = f"{paths[slot]}, byte {size}: incomplete batch" if slot else "the records from offset 1 are missing"
+    with pytest.raises(KafkaStorageError, match=problem):
         load_again(tmp_path)
 
 

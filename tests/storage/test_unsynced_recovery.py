@@ -88,6 +88,7 @@ def check_power_cuts_in_recovery(log, *, is_killed_first=False):
 
 def test_a_segment_whose_deletion_is_undone_has_its_transaction_index():
     log, stem = with_aborted_transaction()
+    log.remove_inventory()
     log.disk.rename(f"{stem}.log", f"{stem}.log.deleted")
     check_power_cuts_in_recovery(log)
 

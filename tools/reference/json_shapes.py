@@ -370,12 +370,8 @@ SHAPES: Final[dict[str, Shape]] = {
         **BACKUP,
         "data": ["text"],
         "settings": ["text"],
-        "expired_topics": ["text"],
     },
     "backup report-failure": {"file": "text"},
-    "backup keep-expired": [
-        {"topic": "text", "retention_ms": "number", "is_own_setting": "yes/no", "required_groups": ["text"]}
-    ],
     "storage info": {
         "directory": "text",
         "cluster_id": "text?",
@@ -414,7 +410,7 @@ OFTEN_ABSENT: Final = {
     "groups list": ("lag", "partitions_without_commit", "missed", "blocked"),
     "groups describe": ("unread", "blocked"),
     "decode": ("error",),
-    "backup restore": ("data", "settings", "expired_topics"),
+    "backup restore": ("data", "settings"),
     "storage info": ("problem",),
 }
 """Fields that appear only when requested or applicable."""

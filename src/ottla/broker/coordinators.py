@@ -95,10 +95,16 @@ class Coordinators:
 
             from ottla.broker.groups.classic.rebalance import GroupServices
             from ottla.broker.groups.coordinator import GroupCoordinator
+            from ottla.broker.metadata.restore_mark import read_pauses
 
             self._groups = GroupCoordinator(
                 runtime=self._shard_services(),
-                services=GroupServices(self._broker.clock, self._metadata.settings, new_uuid=lambda: str(uuid4())),
+                services=GroupServices(
+                    self._broker.clock,
+                    self._metadata.settings,
+                    new_uuid=lambda: str(uuid4()),
+                    pauses=read_pauses(self._metadata.view),
+                ),
                 metadata=self._metadata.view,
                 share_calls=self._broker.share_calls,
                 on_expired=self.unread.expired_offsets.add,

@@ -16,8 +16,6 @@ from ottla.config.broker_config import BrokerConfig
 from ottla.config.broker_settings import BROKER_SETTINGS
 from ottla.config.values import Value
 
-_SHORTER: Final = "# shorter: "
-"""Begins a line with a setting that keeps less than its default. Losing it is harmless, so no start needs it."""
 _BUCKET_DELAY: Final = "ottla.cluster.delete.delay.ms"
 _RETENTION_SETTINGS: Final = (
     {"log.retention.ms": 1, "log.retention.minutes": 60_000, "log.retention.hours": 3_600_000},
@@ -32,7 +30,7 @@ _RETENTION_SETTINGS: Final = (
 
 
 def format_retention(config: BrokerConfig) -> str:
-    """Return a `name=value` line for each setting that keeps more data than its default, and a comment if less."""
+    """Return a `name=value` line for each setting that keeps more data than its default."""
     lines = []
     for synonyms in _applicable(config):
         name = _find_explicit(config, synonyms)
@@ -41,9 +39,8 @@ def format_retention(config: BrokerConfig) -> str:
         last = [*synonyms][-1]
         default = _amount(BROKER_SETTINGS[last].effective_default, synonyms[last])
         amount = _amount(config.get(name), synonyms[name])
-        if amount != default:
-            prefix = _SHORTER if amount < default else ""
-            lines.append(f"{prefix}{name}={config.raw[name].strip()}\n")
+        if amount > default:
+            lines.append(f"{name}={config.raw[name].strip()}\n")
     return "".join(lines)
 
 
@@ -59,13 +56,7 @@ def extend_retention(stored: str, layers: Iterable[Mapping[str, str]]) -> str:
 
 def required_settings(stored: str) -> list[str]:
     """Return the `name=value` lines for which a broker needs a value."""
-    return [line for line in stored.splitlines() if not line.startswith(_SHORTER)]
-
-
-def original_settings(stored: str) -> dict[str, str]:
-    """Return all retention settings in which the original broker differed from the defaults."""
-    pairs = (line.removeprefix(_SHORTER).partition("=") for line in stored.splitlines())
-    return {name: value for name, _, value in pairs if any(name in synonyms for synonyms in _RETENTION_SETTINGS)}
+    return [line for line in stored.splitlines() if not line.startswith("#")]
 
 
 def describe_vanished_retention(stored: str, config: BrokerConfig) -> str | None:

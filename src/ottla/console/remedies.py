@@ -44,8 +44,9 @@ ADVICE: Final[Mapping[str, Advice]] = {
     ProblemKind.MIRROR: Advice("The index of a Jafka copy cannot be written", _FIX_DISK),
     # Stored data
     ProblemKind.CORRUPTION: Advice("Stored data is corrupt", f"{_VERIFY} In a cluster, run `ottla cluster check`."),
+    ProblemKind.DAMAGED_RECORDS: Advice("Stored records are damaged", _VERIFY),
     ProblemKind.DATA_LOSS: Advice(
-        "Records were missing at startup", "Restore them from a backup, or restart the broker to go on without them."
+        "Stored records are missing", "Restore their files from a backup, or give them up with `ottla storage repair`."
     ),
     ProblemKind.STRAY_LOG: Advice(
         "A log belongs to no topic", "If its topic was deleted on purpose, stop the broker and remove the log."

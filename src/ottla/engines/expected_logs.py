@@ -44,9 +44,6 @@ def read_expected_logs(filesystem: FileSystem, path: str) -> ExpectedLogs | None
         return None
     return ExpectedLogs(
         partitions=set(assigned_partitions(state, meta.node_id)),
-        compacted_topics={
-            topic.name for topic in state.topics() if "compact" in topic.configs.get("cleanup.policy", "")
-        },
         is_only_directory=list(registration.log_dirs) == [meta.directory_id],
         topic_ids={topic.topic_id for topic in state.topics()},
         directory_ids=registration.log_dirs,

@@ -18,16 +18,15 @@ from ottla.broker.metadata.control import (
     snapshot_header_body,
     voters_body,
 )
-from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import ListenerImage, MetadataView
 from ottla.broker.metadata.local_controller import LocalController
 from ottla.broker.metadata.quorum import QuorumListener, Voter
 from ottla.broker.metadata.records import encode_record
 from ottla.broker.metadata.registration import BrokerIdentity, format_records
+from ottla.broker.metadata.restore_mark import decide_pause, read_pauses
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
-from ottla.config.resource_type import ResourceType
 from ottla.config.retention_settings import format_retention
 from ottla.engine import Offload, RetentionGuard, StateRecord
 from ottla.engines.base import EngineParts, ObserverFactory, StartError
@@ -40,12 +39,13 @@ from ottla.storage.backup.responder import BackupResponder, BackupStatus
 from ottla.storage.backup.state import (
     check_usable,
     forget_restore,
-    read_kept_topics,
+    read_backup_time,
     read_retention,
     store_retention,
 )
 from ottla.storage.directory_watch import DirectoryWatch
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
+from ottla.storage.inventory_stamp import write_stamps
 from ottla.storage.kraft.log import MetadataLog, find_metadata_directory, metadata_log_config
 from ottla.storage.kraft.snapshots import ControlBodies
 from ottla.storage.logdir.checkpoint_files import CorruptCheckpoint
@@ -167,10 +167,11 @@ class LocalEngine:
             self._metadata_log.open(self._metadata_log_config())
             loaded, known = self._progress, read_progress(self._filesystem, paths)
             self._log.resolve_deleted(self._topic_of)
-            assigned = list(assigned_partitions(self._metadata.view, self._config.node_id))
-            self._log.loader.registry.report_missing(assigned, self._log.health)
+            assigned = assigned_partitions(self._metadata.view, self._config.node_id)
+            self._log.review_losses(assigned)
             self._log.loader.registry.identify_strays(assigned)
             self._metadata.begin()
+            write_stamps(self._filesystem, self._log.all_directories, self._metadata_log.directory)
             self._metadata_log.has_space()  # the reserves come first: recovery takes whatever space is left
             for path in paths:
                 renew_reserve(self._filesystem, path)
@@ -182,7 +183,8 @@ class LocalEngine:
         self._metadata.register(self._identity(self._meta, listeners))
         if not self._is_read_only:
             if self._is_restored:
-                self._keep_expired_records()
+                backup_ms = read_backup_time(self._filesystem, self._metadata_log.directory.path)
+                self._metadata.commit(decide_pause(self._metadata.view, backup_ms, self._clock.wall_ms()))
             if self._metadata_log.was_truncated_by_repair or loaded.is_behind(known) or self._is_restored:
                 self._skip_lost_ids(known)
             store_retention(self._filesystem, self._metadata_log.directory.path, format_retention(self._config))
@@ -195,6 +197,7 @@ class LocalEngine:
     def start_background_tasks(self, guard: Callable[[], RetentionGuard]) -> None:
         if not self._is_read_only:
             self._log.consult(guard)
+            self._log.note_pauses(read_pauses(self._metadata.view))
             self._log.start_maintenance(self._timers, self._metadata.settings.values)
             self._watch.start()
         if not self._filesystem.is_temporary():  # test brokers, whose clocks leap, and read-only ones
@@ -382,20 +385,6 @@ class LocalEngine:
             self._durable_progress = self._progress
         return self._durable_progress
 
-    def _keep_expired_records(self) -> None:
-        """Do what `ottla backup keep-expired` has asked for. `_skip_lost_ids` then makes it durable."""
-        from ottla.broker.metadata.create_topics import config_records  # rarely needed
-
-        for directory in self._log.all_directories:
-            for name in read_kept_topics(self._filesystem, directory.path):
-                topic = self._metadata.view.topic(name)
-                if topic is None:
-                    continue
-                before = topic.configs.get("retention.ms", "that of the broker")
-                records = config_records(ResourceType.TOPIC, name, {"retention.ms": "-1"})
-                self._metadata.commit(Decision(records, None))
-                _log.warning("%s now has retention.ms=-1, to keep its expired records; it was %s", name, before)
-
     def _skip_lost_ids(self, known: MetadataProgress) -> None:
         from ottla.broker.metadata.lost_ids import skip_lost_ids  # rarely needed
 
@@ -443,12 +432,14 @@ class LocalEngine:
         self._log.configure_maintenance(settings)
 
 
-def assigned_partitions(view: MetadataView, node_id: int) -> Iterator[TopicPartition]:
-    """Yield the partitions that have a replica on a node."""
-    for topic in view.topics():
-        for partition in topic.partitions:
-            if node_id in partition.replicas:
-                yield TopicPartition(topic.name, partition.partition)
+def assigned_partitions(view: MetadataView, node_id: int) -> dict[TopicPartition, TopicId]:
+    """Return the partitions that have a replica on a node, with the ids of their topics."""
+    return {
+        TopicPartition(topic.name, partition.partition): topic.topic_id
+        for topic in view.topics()
+        for partition in topic.partitions
+        if node_id in partition.replicas
+    }
 
 
 @contextmanager

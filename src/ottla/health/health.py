@@ -62,9 +62,13 @@ class ProblemKind(StrEnum):
     """Outage, or a warning if the rest is served: a log has invalid data. Ends with a
     [repair](../operations/repair.md). In a cluster, a warning: a sealed segment that a consumer requested is missing or
     corrupt."""
+    DAMAGED_RECORDS = "damaged-records"
+    """Warning: the scan of old records has found corrupt batches, and consumers stop there. Ends with a
+    [repair](../operations/repair.md)."""
     DATA_LOSS = "data-loss"
-    """Warning: records were missing at startup. Ends with a restart, unless
-    [journaled records](../operations/repair.md#unapplied-journals) still wait for their partition."""
+    """Warning: files are missing or cut short, and consumers stop at the gap. Outage: a partition has lost its newest
+    records or its directory, and takes no writes. Ends when you
+    [restore the files or give the records up](../operations/repair.md)."""
     STRAY_LOG = "stray-log"
     """Warning: startup found a log without a topic, for example after a crash during its deletion. Ends with a restart
     after you remove it."""

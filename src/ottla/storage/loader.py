@@ -91,7 +91,10 @@ class LogLoader:
             unclean = [
                 partition
                 for partition, location in self.registry.by_partition.items()
-                if location.directory is directory and not location.is_clean and location.has_kafka_format
+                if location.directory is directory
+                and not location.is_clean
+                and location.has_kafka_format
+                and not location.is_missing
             ]
             if len(unclean) > MANY_LOGS:
                 paths = [directory.partition_path(partition) for partition in unclean]

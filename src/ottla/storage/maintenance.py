@@ -7,7 +7,7 @@
 | The cap on the total size, if set | Ten seconds, or retention's interval if that is shorter; sooner under load |
 | Producer expiration | `producer.id.expiration.check.interval.ms` |
 | Compaction | `log.cleaner.backoff.ms` |
-| Check for corruption | A week |
+| Checks for lost segments and for corruption | A week |
 | Time-based flush | The smallest `flush.ms` of any log, if set |
 | Deletion of obsolete files | When their delay expires |
 
@@ -42,6 +42,7 @@ from ottla.storage.logdir.checkpointer import Checkpointer
 from ottla.storage.logdir.directory import LocalLogDirectory
 from ottla.storage.partitions.location import Ownership, PartitionLocation
 from ottla.storage.scheduler import Scheduler
+from ottla.storage.stocktaking import Stocktaking
 
 if TYPE_CHECKING:
     from ottla.storage.cleanup.cleaner import Cleaner
@@ -141,6 +142,7 @@ class LogMaintenance:
             partial(self._start_task, ProblemKind.COMPACTION, self._clean),
             _cleaning_interval_ms(settings),
         )
+        scheduler.add("stocktaking", self._take_stock, SCRUB_INTERVAL_MS)
         if settings.integer(SCRUB_RATE):
             scheduler.add("scrub", partial(self._start_task, ProblemKind.SCRUB, self._scrub), SCRUB_INTERVAL_MS)
         self._clean_offsets = self._read_clean_offsets()
@@ -276,13 +278,16 @@ class LogMaintenance:
             self._cleaner.configure(self._settings)
         self._cleaner.clean()
 
+    def _take_stock(self) -> None:
+        Stocktaking(self._logs, self._context, self._background).run()
+
     def _scrub(self) -> None:
         if self._scrubber is None:
             from ottla.storage.scrubber import Scrubber
 
-            self._scrubber = Scrubber(self._context, self._background, self._timers, self._settings.integer(SCRUB_RATE))
-        locations = self._registry.by_partition.items()
-        self._scrubber.scrub([one.directory.partition_path(partition) for partition, one in locations if one.is_clean])
+            rate = self._settings.integer(SCRUB_RATE)
+            self._scrubber = Scrubber(self._logs, self._context, self._background, self._timers, rate)
+        self._scrubber.scrub()
 
     def _write_checkpoints(self) -> None:
         self._checkpointer.write_soon(self._registry.all_directories)

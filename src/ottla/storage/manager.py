@@ -1,8 +1,8 @@
 """The local `engine.RecordLog`: creates, deletes and routes requests to the logs of all partitions.
 
-Startup calls `open`, `find_logs`, `begin` (the first step that writes), `resolve_deleted`, `recover` and
-`start_maintenance`. Shutdown calls `prepare_close`, `when_idle` and `close`. Everything runs on the event loop except
-`recover`, during which no other call is allowed.
+Startup calls `open`, `find_logs`, `begin` (the first step that writes), `resolve_deleted`, `review_losses`, `recover`
+and `start_maintenance`. Shutdown calls `prepare_close`, `when_idle` and `close`. Everything runs on the event loop
+except `recover`, during which no other call is allowed.
 """
 
 from __future__ import annotations
@@ -56,6 +56,7 @@ from ottla.storage.fs.delayed_delete import DeletionQueue
 from ottla.storage.fs.file_cache import OpenFiles, SegmentSpan
 from ottla.storage.fs.file_names import LOG_SUFFIX, file_offsets, is_log_file, log_directory_of
 from ottla.storage.fs.files import FileSystem
+from ottla.storage.inventory_stamp import remove_outdated_inventories
 from ottla.storage.journal.journals import Journals
 from ottla.storage.loader import LogLoader
 from ottla.storage.log.cold_read import find_cold_read
@@ -73,6 +74,7 @@ from ottla.storage.logdir.directory import (
     LocalLogDirectory,
 )
 from ottla.storage.logdir.metadata_progress import MetadataProgress
+from ottla.storage.losses import review_losses
 from ottla.storage.maintenance import LogMaintenance
 from ottla.storage.partitions.creation import DirectoryCreator
 from ottla.storage.partitions.future_log import FoundFuture
@@ -80,6 +82,7 @@ from ottla.storage.partitions.location import Creation, Ownership, Removal, coll
 from ottla.storage.partitions.moves import LogMoves
 from ottla.storage.partitions.registry import PartitionRegistry
 from ottla.storage.shutdown import prepare_close, shut_down
+from ottla.system.pauses import Pause
 
 if TYPE_CHECKING:
     from ottla.storage.cleanup.size_cap import CapUsage
@@ -204,6 +207,14 @@ class LogManager:
         self._futures = self._registry.begin(has_topic)
         self.loader.journals.note_replayed()
 
+    def review_losses(self, topic_ids: Mapping[TopicPartition, TopicId]) -> None:
+        """Tell recovery what earlier runs know about missing records. `topic_ids` has the metadata's partitions.
+
+        Call it before the metadata log's epoch is raised. Raises `OSError`, `DirectoryError`.
+        """
+        remove_outdated_inventories(self._context.filesystem, self.all_directories)
+        review_losses(self._registry, self._context, topic_ids)
+
     def resolve_deleted(self, find_topic: Callable[[TopicId, int], str | None] | None = None) -> None:
         """Schedule the `-delete` directories for removal, or restore them; see `PartitionRegistry.resolve_deleted`."""
         for path in self._registry.resolve_deleted(find_topic):
@@ -229,6 +240,10 @@ class LogManager:
     def consult(self, guard: Callable[[], RetentionGuard]) -> None:
         """Make retention and the size cap ask this guard before they delete."""
         self._context.retention_guard = guard
+
+    def note_pauses(self, pauses: Sequence[Pause]) -> None:
+        """Keep the times between backups and their restores from counting towards retention."""
+        self._context.pauses = pauses
 
     def start_maintenance(self, timers: Timers, settings: BrokerConfig) -> None:
         """Start the periodic tasks and resume interrupted moves."""
@@ -515,13 +530,16 @@ class LogManager:
     def offset_for_timestamp(self, partition: TopicPartition, timestamp_ms: int) -> TimestampOffset | None:
         log = self.log(partition)
         try:
-            return offset_for_timestamp(log, timestamp_ms)
+            found = offset_for_timestamp(log, timestamp_ms)
         except OSError as error:
             raise KafkaStorageError(f"{partition} cannot be searched by timestamp: {error}") from error
         except SearchPaused:
             next_iteration = self._new_ticket()
             self._context.offload.call_soon(next_iteration.settle)
             raise Pending(next_iteration) from None
+        if log.gaps is not None and timestamp_ms >= 0:
+            log.gaps.check_search(log.log_end_offset if found is None else found.offset)
+        return found
 
     def end_offset_for_epoch(self, partition: TopicPartition, leader_epoch: int) -> EpochEndOffset:
         return self.log(partition).end_offset_for_epoch(leader_epoch)
@@ -559,7 +577,7 @@ class LogManager:
         if log is not None:
             return log.size_bytes
         location = self._registry.location(partition)
-        if not location.is_created:
+        if not location.is_created or location.is_missing:
             return 0
         path = location.directory.partition_path(partition)
         suffix = segment_suffix(location.config)

@@ -1,7 +1,7 @@
-"""Slowly reads all segments in the background, and reports corruption.
+"""Slowly reads all segments in the background, and tells each log which of its batches are damaged.
 
 Fetch sends batches unread, and recovery reads only recent ones. Without the scrubber, a corrupt older batch would be
-noticed by a consumer, or by nobody. The scrubber changes nothing, and holds no file open between its steps.
+noticed by a consumer, or by nobody. The scrubber changes no segment, and holds no file open between its steps.
 """
 
 from __future__ import annotations
@@ -10,18 +10,22 @@ import logging
 from collections import deque
 from contextlib import closing, suppress
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from ottla.clock import Timer, Timers
+from ottla.errors import KafkaError
 from ottla.health.health import Problem, ProblemKind
+from ottla.model import TopicPartition
 from ottla.records.batch import ATTRIBUTES_AT
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.fs.file_names import LOG_SUFFIX, file_offsets
 from ottla.storage.fs.files import FileSystem
+from ottla.storage.loader import LogLoader
 from ottla.storage.log.context import LogContext
-from ottla.storage.log.corruption import REMEDY
-from ottla.storage.log.scan import NO_FOLLOWING, Defect, Invalid, SegmentScanner
-from ottla.storage.log.segment import format_offset
+from ottla.storage.log.inventory import Damage, segment_path
+from ottla.storage.log.partition_log import PartitionLog
+from ottla.storage.log.scan import NO_FOLLOWING, Invalid, SegmentScanner
+from ottla.storage.partitions.location import Ownership, PartitionLocation
 
 _log = logging.getLogger(__name__)
 
@@ -32,14 +36,23 @@ FILE_COST_BYTES: Final = 32 * 1024
 RECHECK_SECONDS: Final = 60.0
 
 
+class _ScrubbedLog(NamedTuple):
+    partition: TopicPartition
+    location: PartitionLocation
+    directory: str
+
+
 class _SegmentCursor:
     """The progress in one segment, which may grow or be compacted or deleted between steps."""
 
-    def __init__(self, directory: str, base_offset: int, *, is_active: bool) -> None:
-        self.path = f"{directory}/{format_offset(base_offset)}{LOG_SUFFIX}"
+    def __init__(self, log: _ScrubbedLog, base_offset: int, *, is_active: bool) -> None:
+        self.log = log
+        self.base_offset = self._next_offset = base_offset
+        self.path = segment_path(log.directory, base_offset)
         self.is_done = False
-        self.invalid: Invalid | None = None
-        self._base_offset = self._next_offset = base_offset
+        self.found: list[tuple[Invalid, int | None]] = []
+        """Each invalid range, with the offset of the intact batch after it if there is one."""
+        self.reported_count = 0
         self._is_active = is_active
         self._position = 0
         self._end: int | None = None
@@ -47,50 +60,63 @@ class _SegmentCursor:
 
     def advance(self, filesystem: FileSystem) -> int:
         """Check about `STEP_BYTES`, and return the cost. Raises `OSError`."""
-        cost, self.invalid = 0, None
+        cost = 0
         with closing(filesystem.open(self.path)) as file:
-            scanner = SegmentScanner(file, self._base_offset, NO_FOLLOWING)  # compaction may have merged later ones
+            scanner = SegmentScanner(file, self.base_offset, NO_FOLLOWING)  # compaction may have merged later ones
             self._end = scanner.size_bytes if self._end is None else min(self._end, scanner.size_bytes)
             header, at = self._last_header
-            self.is_done = file.pread(len(header), at) != header  # rewritten by compaction, which checks it too
-            while not self.is_done and self._position < self._end:
+            if file.pread(len(header), at) != header:  # rewritten by compaction, which checks it too
+                self._end = 0
+            while self._position < self._end:
                 if cost >= STEP_BYTES:
                     return cost
-                found = scanner.intact_at(self._position, self._next_offset)
-                if found is None:
-                    invalid = scanner.invalid_at(self._position, self._next_offset)
-                    is_being_written = (
-                        self._is_active and invalid.end == scanner.size_bytes and not invalid.is_complete_batch
-                    )
-                    self.invalid = None if is_being_written else invalid
-                    break
-                cost += max(found.end - found.position, BATCH_COST_BYTES)
-                self._last_header = (file.pread(ATTRIBUTES_AT, found.position), found.position)
-                self._position, self._next_offset = found.end, found.next_offset
+                start = self._position
+                intact = scanner.intact_at(start, self._next_offset)
+                if intact is None:
+                    self._pass_invalid_bytes(scanner)
+                else:
+                    self._last_header = (file.pread(ATTRIBUTES_AT, start), start)
+                    self._position, self._next_offset = intact.end, intact.next_offset
+                cost += max(self._position - start, BATCH_COST_BYTES)
         self.is_done = True
         return cost
+
+    def _pass_invalid_bytes(self, scanner: SegmentScanner) -> None:
+        invalid = scanner.invalid_at(self._position, self._next_offset)
+        self._position = invalid.end
+        is_being_written = self._is_active and invalid.end == scanner.size_bytes and not invalid.is_complete_batch
+        if not is_being_written:
+            following = scanner.intact_at(invalid.end, self._next_offset)
+            self.found.append((invalid, None if following is None else following.base_offset))
 
 
 class Scrubber:
     """Runs one pass at a time. `_read` runs on a thread, everything else on the event loop."""
 
-    def __init__(self, context: LogContext, background: BackgroundTasks, timers: Timers, bytes_per_second: int) -> None:
+    def __init__(
+        self, logs: LogLoader, context: LogContext, background: BackgroundTasks, timers: Timers, bytes_per_second: int
+    ) -> None:
+        self._logs = logs
         self._context = context
         self._background = background
         self._timers = timers
         self._timer: Timer | None = None
         self._bytes_per_second = bytes_per_second
         self._is_running = False
-        self._directories: deque[str] = deque()
+        self._waiting: deque[_ScrubbedLog] = deque()
         self._segments: deque[_SegmentCursor] = deque()
         self._cost = 0
-        self._results: list[tuple[_SegmentCursor, Problem | None]] = []
+        self._results: list[tuple[_SegmentCursor, OSError | None]] = []
 
-    def scrub(self, directories: list[str]) -> None:
-        """Start a pass over these partition directories, unless one is running."""
-        if directories and not self._directories:
-            self._directories.extend(directories)
-            self._directories.rotate(self._context.clock.wall_ms() % len(directories))  # restarts cut passes short
+    def scrub(self) -> None:
+        """Start a pass over the logs that are served, unless one is running."""
+        if self._waiting:
+            return
+        for partition, location in self._logs.registry.by_partition.items():
+            if location.is_clean and location.has_kafka_format and location.ownership is Ownership.TOPIC:
+                self._waiting.append(_ScrubbedLog(partition, location, location.directory.partition_path(partition)))
+        if self._waiting:
+            self._waiting.rotate(self._context.clock.wall_ms() % len(self._waiting))  # restarts cut passes short
             if not self._is_running:
                 self._step()
 
@@ -99,71 +125,88 @@ class Scrubber:
             self._timer.cancel()
 
     def _step(self) -> None:
-        self._is_running = bool(self._directories or self._segments) and not self._background.is_stopping
+        self._is_running = bool(self._waiting or self._segments) and not self._background.is_stopping
         if self._is_running:
             self._background.submit(self._read, self._on_read)
 
     def _read(self) -> None:
         self._cost = 0
-        while self._cost < STEP_BYTES and (self._segments or self._directories):
+        while self._cost < STEP_BYTES and (self._segments or self._waiting):
             self._cost += FILE_COST_BYTES
             if self._segments:
                 self._check(self._segments.popleft())
             else:
-                self._list(self._directories.popleft())
+                self._list(self._waiting.popleft())
 
-    def _list(self, directory: str) -> None:
+    def _list(self, log: _ScrubbedLog) -> None:
         with suppress(OSError):  # retention reports this, unless the log was deleted or has moved
-            bases = file_offsets(self._context.filesystem.list(directory), LOG_SUFFIX)
-            self._segments.extend(_SegmentCursor(directory, base, is_active=base == bases[-1]) for base in bases)
+            bases = file_offsets(self._context.filesystem.list(log.directory), LOG_SUFFIX)
+            self._segments.extend(_SegmentCursor(log, base, is_active=base == bases[-1]) for base in bases)
 
     def _check(self, cursor: _SegmentCursor) -> None:
-        problem = None
+        failure = None
         try:
             self._cost += cursor.advance(self._context.filesystem)
         except FileNotFoundError:
             pass
         except OSError as error:
-            problem = Problem(ProblemKind.SCRUB, cursor.path, f"{cursor.path} cannot be read: {error}")
+            failure = error
         else:
-            if cursor.invalid is not None:
-                problem = Problem(ProblemKind.CORRUPTION, cursor.path, _describe_damage(cursor.path, cursor.invalid))
-            elif not cursor.is_done:
+            if not cursor.is_done:
                 self._segments.appendleft(cursor)
-                return
-        self._results.append((cursor, problem))
+        self._results.append((cursor, failure))
 
     def _on_read(self, error: BaseException | None) -> None:
         if error is not None:
             _log.error("skipping a segment after an internal error", exc_info=error)
-        for cursor, problem in self._results:
-            for kind in (ProblemKind.SCRUB, ProblemKind.CORRUPTION):
-                if problem is None or problem.kind != kind:
-                    self._context.health.resolve(kind, cursor.path)
-            if problem is not None:
+        for cursor, failure in self._results:
+            if failure is None:
+                self._context.health.resolve(ProblemKind.SCRUB, cursor.path)
+            else:
+                problem = Problem(ProblemKind.SCRUB, cursor.path, f"{cursor.path} cannot be read: {failure}")
                 self._context.retries.report(problem, _log, partial(self._check_again, cursor), RECHECK_SECONDS)
+            if cursor.is_done or len(cursor.found) > cursor.reported_count:
+                with suppress(KafkaError):  # the log cannot be opened, so it serves nothing
+                    self._tell_log(cursor)
         self._results.clear()
         if not self._background.is_stopping:
             self._timer = self._timers.call_at(
                 self._context.clock.monotonic() + self._cost / self._bytes_per_second, self._step
             )
 
+    def _tell_log(self, cursor: _SegmentCursor) -> None:
+        """Pass on what was found, also if that is nothing: an operator may have mended the file."""
+        partition, location, _ = cursor.log
+        if self._logs.registry.by_partition.get(partition) is not location:  # its topic was deleted
+            return
+        log = self._logs.log(partition) if cursor.found else self._logs.opened.get(partition)
+        if log is None:
+            return
+        for invalid, _ in cursor.found[cursor.reported_count :]:
+            _log.warning("%s, %s", cursor.path, invalid.description)
+        cursor.reported_count = len(cursor.found)
+        damage = _find_refused_offsets(log, cursor)
+        if not cursor.is_done and log.gaps is not None:  # an earlier pass may know of more in the rest of the segment
+            scanned_end = cursor.found[-1][0].end
+            earlier = [one for one in log.gaps.damage if one.base_offset == cursor.base_offset]
+            damage += [one for one in earlier if one.position >= scanned_end]
+        log.note_damage(cursor.base_offset, damage)
+
     def _check_again(self, cursor: _SegmentCursor) -> None:
-        """Return to a reported place, so that the problem ends when the segment is deleted or can be read."""
+        """Return to a place that could not be read, so that the problem ends when it can, or the segment is deleted."""
         self._segments.appendleft(cursor)
         if not self._is_running:
             self._step()
 
 
-def _describe_damage(path: str, invalid: Invalid) -> str:
-    """Say what the damage does to consumers, and what the operator has to do."""
-    if invalid.defect is Defect.INCOMPLETE:
-        # A fetch goes on in the next segment. To a consumer, the gap looks like one that compaction has left.
-        effect = "the file is cut short, so consumers skip the missing records without an error"
-    else:
-        # A wrong length or base offset can hide the rest of the segment, and not every client verifies checksums.
-        effect = "consumers may fail there, skip records or get damaged ones"
-    return (
-        f"{path}, {invalid.description}; {effect}: {REMEDY}; "
-        f"afterwards, move the groups that have passed offset {invalid.first_offset} back to it"
-    )
+def _find_refused_offsets(log: PartitionLog, cursor: _SegmentCursor) -> list[Damage]:
+    """Leave out the end of a file that is known to be cut short, because that is reported as a loss."""
+    segment = log.segment_at(cursor.base_offset)
+    lost_from = () if log.gaps is None else [loss.start for loss in log.gaps.losses]
+    damage = [
+        Damage(
+            cursor.base_offset, invalid.position, invalid.first_offset, segment.next_offset if stop is None else stop
+        )
+        for invalid, stop in cursor.found
+    ]
+    return [one for one in damage if one.start < one.stop and one.start not in lost_from]

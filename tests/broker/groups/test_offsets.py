@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from itertools import count, islice
 
 import pytest
 
+from ottla.broker.groups.classic.rebalance import GroupServices
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.offset_commits import GROUPS_PER_STEP
 from ottla.broker.groups.offsets import (
@@ -33,6 +35,7 @@ from ottla.errors import (
     UnknownMemberId,
 )
 from ottla.model import TopicPartition
+from ottla.system.pauses import Pause
 from tests.broker.groups.harness import TOPIC_ID, GroupHarness, subscription
 from tests.support.turns import finish, start
 
@@ -269,6 +272,20 @@ def test_offsets_of_a_simple_group_expire_by_their_commit_time() -> None:
     harness.advance(10 * MINUTE)
     assert (harness.committed(), harness.states()) == ({}, {})
     assert harness.restart().states() == {}
+
+
+def test_offsets_do_not_age_between_a_backup_and_its_restore(monkeypatch) -> None:
+    pauses: list[Pause] = []
+    monkeypatch.setattr("tests.broker.groups.harness.GroupServices", partial(GroupServices, pauses=pauses))
+    harness = GroupHarness(offsets_retention_minutes=RETENTION_MINUTES)
+    harness.commit(("t", 0, 1))
+    backup_ms = harness.clock.wall_ms()
+    harness.clock.advance(1000 * MINUTE)
+    pauses.append(Pause(backup_ms, harness.clock.wall_ms()))
+    harness.advance(20 * MINUTE)
+    assert harness.committed() == {("t", 0): 1}
+    harness.advance(10 * MINUTE)
+    assert harness.committed() == {}
 
 
 @pytest.mark.parametrize("change", ["commit", "join"])

@@ -1,6 +1,5 @@
-"""The restores that people need, as the backup guide gives them: an old backup, one topic, and one log directory."""
+"""The restores that people need, as the backup guide gives them: a backlog, one topic, and one log directory."""
 
-import json
 import shlex
 import shutil
 import time
@@ -12,6 +11,7 @@ from ottla.acls import AclFilter
 from ottla.client import IsolationLevel, ProducerSettings, TopicPartition, sync
 from ottla.client.admin.configs import ConfigResource
 from ottla.storage.backup.serving import complete_backup
+from ottla.testing.clock import ManualClock
 from tests.cli.harness import Ottla
 from tests.support.acls import AS_SUPER_USER
 from tests.support.pages import ROOT, left_to
@@ -58,42 +58,20 @@ def positions(admin, group):
     return {str(key): one.offset for key, one in admin.groups.committed(group).items()}
 
 
-def test_the_expired_records_of_an_old_backup_are_named_and_can_be_kept(ottla, request):
-    shorter = "log.retention.hours=2"
-    topics = {
-        "inherited": {},
-        "own": {"retention.ms": str(HOUR_MS)},
-        "longer": {"retention.ms": str(9 * HOUR_MS)},
-        "compacted": {"cleanup.policy": "compact"},
-    }
-    with started("data", shorter, NO_RETENTION_YET) as broker:
-        with sync.Admin(broker.address) as admin, sync.Producer(broker.address) as producer:
-            for topic, configs in topics.items():
-                admin.create_topic(topic, configs=configs)
-                producer.send(topic, b"old", key=b"key", timestamp_ms=int(time.time() * 1000) - 3 * HOUR_MS)
-            producer.send("young", b"new")
-        assert ottla("backup", "create", "nightly", "--data", "data").code == 0
-        assert "was not just restored" in ottla("backup", "keep-expired", "--data", "data").err
-
-    restored = ottla("backup", "restore", "nightly", "--data", "restored", "--json")
-    assert json.loads(restored.out)["expired_topics"] == ["inherited", "own"]
-    assert (
-        "own will lose records right after the first start: they are past its own retention.ms=3600000" in restored.err
-    )
-    Path("forever.properties").write_text("log.retention.ms=-1\n")
-    with_properties = ottla("backup", "restore", "nightly", "forever.properties", "--data", "other", "--json")
-    assert json.loads(with_properties.out)["expired_topics"] == ["own"]
-
-    (keep_expired,) = commands_of("backup.md", request)
-    assert " ".join(keep_expired) in restored.err
-    assert ottla(*keep_expired[1:]).code == 0
-    with started("restored", shorter, *EAGER) as broker:
-        assert "own now has retention.ms=-1, to keep its expired records; it was 3600000" in broker.output
-    with started("restored", shorter, *EAGER) as broker, sync.Producer(broker.address) as producer:
-        assert "now has retention.ms" not in broker.output
-        producer.send("control", b"old", timestamp_ms=int(time.time() * 1000) - 3 * HOUR_MS)
-        wait_until(lambda: "control-0: deleting" in broker.output)
-        assert all(records(broker.address, topic) == {0: b"old"} for topic in topics)
+def test_a_restored_record_keeps_the_time_that_it_had_left_at_the_backup(ottla, monkeypatch):
+    backup_ms = int(time.time() * 1000) - 240 * HOUR_MS
+    settings = ("log.retention.hours=2", *SMALL)
+    with started("data", *settings, NO_RETENTION_YET) as broker, sync.Producer(broker.address) as producer:
+        producer.send("young", b"kept", timestamp_ms=backup_ms - HOUR_MS)
+        producer.send("old", b"expired", timestamp_ms=backup_ms - 3 * HOUR_MS)
+    monkeypatch.setattr("ottla.cli.commands.backup.SystemClock", lambda: ManualClock(backup_ms))
+    assert ottla("backup", "create", "nightly", "--data", "data").code == 0
+    assert ottla("backup", "restore", "nightly", "--data", "restored").code == 0
+    with started("restored", *settings, NO_RETENTION_YET):
+        pass
+    with started("restored", *settings, *EAGER) as broker:  # the pause outlasts the first start
+        wait_until(lambda: "old-0: deleting" in broker.output)
+        assert records(broker.address, "young") == {0: b"kept"}
 
 
 def test_a_restored_broker_keeps_the_backlog_of_a_required_group(ottla):
@@ -106,20 +84,10 @@ def test_a_restored_broker_keeps_the_backlog_of_a_required_group(ottla):
                 producer.flush()
             admin.groups.commit("g", {TopicPartition("jobs", 0): 1})
         assert ottla("backup", "create", "nightly", "--data", "data").code == 0
-    assert "jobs keeps the backlog" in ottla("backup", "restore", "nightly", "--data", "restored").err
+    assert ottla("backup", "restore", "nightly", "--data", "restored").code == 0
     with started("restored", *SMALL, *EAGER) as broker:
         wait_until(lambda: "jobs-0: deleting" in broker.output and "'g' keeps records of jobs" in broker.output)
         assert records(broker.address, "jobs") == {1: b"waiting"}
-
-
-def test_a_restore_says_that_the_offsets_of_an_old_backup_will_expire(ottla, monkeypatch):
-    with started("data"):
-        pass
-    assert ottla("backup", "create", "nightly", "--data", "data").code == 0
-    assert "offsets.retention.minutes" not in ottla("backup", "restore", "nightly", "--data", "fresh").err
-    later_ms = int(time.time() * 1000) + 8 * 24 * HOUR_MS
-    monkeypatch.setattr("ottla.cli.commands.backup.SystemClock", lambda: type("", (), {"wall_ms": lambda: later_ms}))
-    assert "older than offsets.retention.minutes=10080" in ottla("backup", "restore", "nightly", "--data", "old").err
 
 
 def test_a_deleted_topic_comes_back_into_the_running_broker(ottla, request):

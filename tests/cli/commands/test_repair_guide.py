@@ -10,6 +10,7 @@ import pytest
 
 from ottla.client import ProducerSettings, TopicPartition, sync
 from tests.support.pages import ROOT, left_to
+from tests.support.polling import wait_until
 from tests.support.process import OTTLA, serving, started
 
 pytestmark = pytest.mark.slow
@@ -94,19 +95,38 @@ def remove_with_indexes(path):
         (OLDER, cut_between_batches, TOTAL),
         (OLDER, remove_with_indexes, TOTAL),
         (OLDEST, Path.unlink, TOTAL),
+        (OLDEST, remove_with_indexes, TOTAL),
+        (NEWEST, remove_with_indexes, BACKED_UP),
         (NEWEST, flip_an_early_bit, TOTAL),
         (NEWEST, cut_within_a_batch, BACKED_UP),
     ],
 )
 def test_a_damaged_file_loses_no_record_that_the_backup_has(original, data, request, file, damage, kept):
     damage(data / file)
+    with started(data, "log.initial.task.delay.ms=0") as broker:
+        wait_until(lambda: "docs/operations/repair.md" in broker.output)
+        assert broker.stop() == 0
+    assert str(data / file).rpartition("/")[0] in run(f"ottla storage verify {data}", {}).stdout
     paths = {"/mnt/spare/var/lib/ottla-backup": original / "backup", "/var/lib/ottla": data, OLDEST: file}
     compare, mend, repair, verify = blocks_of("repair.md", request)
     verified = run(f"{compare}\n{mend}\n{repair}\nset -e\n{verify}", paths)
     assert verified.returncode == 0, verified.stdout + verified.stderr
     with started(data) as broker:
         assert read_numbers(broker.address) == list(range(kept))
-        assert "WARNING" not in broker.printed
+        warnings = [line for line in broker.printed.splitlines() if "WARNING" in line or "ERROR" in line]
+        assert all("recovered 1 logs" in line for line in warnings)
+
+
+def test_a_missing_partition_loses_only_the_records_after_the_backup(original, data, request):
+    shutil.rmtree(data / "orders-0")
+    with started(data) as broker:
+        assert "orders-0 is missing" in broker.output
+    (copy,) = blocks_of("repair.md", request)
+    run(copy, {"/mnt/spare/var/lib/ottla-backup": original / "backup", "/var/lib/ottla": data})
+    assert run(f"ottla storage verify {data}", {}).returncode == 0
+    with started(data) as broker:
+        send(broker.address, range(TOTAL, TOTAL + BATCH_RECORDS))
+        assert read_numbers(broker.address) == [*range(BACKED_UP), *range(TOTAL, TOTAL + BATCH_RECORDS)]
 
 
 @pytest.mark.parametrize("option", ["", "--dry-run"])
@@ -119,13 +139,13 @@ def test_the_repair_says_that_a_missing_file_must_be_put_back_before_it(data, fi
     assert "repair.md#copy-lost-records-from-a-backup" in repaired.stderr
 
 
-def test_skipped_offsets_are_copied_from_the_backup(original, data, request):
+def test_records_that_were_given_up_are_copied_from_the_backup(original, data, request):
     cut_between_batches(data / NEWEST)
+    assert "lost offsets 1500 to 1799" in run(f"ottla storage repair {data} --give-up-missing", {}).stdout
     (copy,) = blocks_of("repair.md", request)
     serve = [*OTTLA, "serve", "--read-only", original / "backup", "--listen", "127.0.0.1:0"]
     with started(data) as broker, serving(serve) as backup:
         send(broker.address, range(TOTAL, TOTAL + BATCH_RECORDS))
-        assert "ends at offset 1500, below its recovery point 1800" in broker.output
         words = {
             "1449 --count 63": "1500 --count 300",
             "127.0.0.1:19092": backup.address,

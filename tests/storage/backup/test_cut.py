@@ -102,7 +102,7 @@ def test_the_cut_waits_for_a_swap():
     partition = SimulatedPartition()
     partition.append(b"record")
     assert find_unsettled(partition.manager) is None
-    partition.manager.log(TP).is_swapping = True
+    partition.manager.log(TP).swapped = range(1)
     assert "still renaming the files of t-0" in find_unsettled(partition.manager)
 
 

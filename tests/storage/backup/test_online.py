@@ -226,10 +226,10 @@ async def test_a_hold_that_ends_after_the_last_file_fails_the_backup(world, clie
 async def test_a_backup_begins_only_when_the_files_have_settled(world, client):
     await fill(client)
     log = world.machine.logs.log(TopicPartition("t", 0))
-    log.is_swapping = True
+    log.swapped = range(1)
     with pytest.raises(BackupError, match="still renaming the files of t-0"):
         await Backup(world).run()
-    log.is_swapping = False
+    log.end_swap()
 
 
 @simulated(BUSY)

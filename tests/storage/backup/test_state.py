@@ -46,10 +46,7 @@ def test_a_backup_may_only_be_read_even_if_its_mark_is_damaged(disk, text):
 @pytest.mark.parametrize("restored", ["/a", "/b"])
 def test_a_restore_of_any_directory_counts_until_it_is_forgotten(disk, restored):
     state.write_state(disk, restored, CopyState.RESTORED)
-    state.write_kept_topics(disk, restored, ["orders", "refunds"])
     assert state.check_usable(disk, ["/a", "/b"])
-    assert state.read_kept_topics(disk, restored) == ["orders", "refunds"]
 
     state.forget_restore(disk, ["/a", "/b"])
     assert not state.check_usable(disk, ["/a", "/b"])
-    assert state.read_kept_topics(disk, restored) == []

@@ -12,7 +12,7 @@ ALL_FACTS = [TailFacts(*values) for values in product(CrashDamage, Remains, *[BO
 ALL_RUNS = [LastRun(*values) for values in product(Shutdown, *[BOOLEANS] * 4)]
 
 VERDICTS = """
-    damage  remains         is_durable  is_followed  has_hole  can_skip_offsets  result
+    damage  remains         is_durable  is_followed  has_hole  can_serve_rest    result
     *       SHORT           True        False        *         True              LOST_END
     *       SHORT           True        False        *         False             CORRUPT
     *       NOISE|COMPLETE  True        False        *         *                 CORRUPT
@@ -51,7 +51,7 @@ def test_every_combination_of_facts_has_its_verdict():
         {"is_durable": True},
         {"is_followed": True},
         {"has_hole": False},
-        {"can_skip_offsets": False},
+        {"can_serve_rest": False},
         {"remains": Remains.COMPLETE},
         {"damage": CrashDamage.NONE},
     ],

@@ -122,7 +122,7 @@ def test_a_log_that_lost_durable_records_reports_it(
     assert not caplog.records
     max(tmp_path.glob("*.log")).unlink()
     assert open_log(tmp_path, config, point=point).log_end_offset == 6
-    assert "t-0 ends at offset 4, below its recovery point 6" in caplog.text
+    assert "t-0: the records at offsets 4 to 5 are missing" in caplog.text
 
 
 @pytest.mark.parametrize("count", [0, 1])

@@ -112,7 +112,8 @@ def test_a_log_starts_at_its_first_segment_although_the_checkpoint_lags(tmp_path
 def test_one_lost_durable_offset_is_not_used_again(tmp_path, segments, field):
     shorten(segments[2], BATCH_BYTES)
     log = open_log(tmp_path, CONFIG, point=KILLED._replace(**{field: 6}))
-    assert log.append(make_batch(), 2).base_offset == 6
+    with pytest.raises(KafkaStorageError, match="has lost its newest records"):
+        log.append(make_batch(), 2)
 
 
 def test_a_lagging_file_of_leader_epochs_is_extended_and_stored(tmp_path, segments):

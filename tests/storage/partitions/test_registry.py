@@ -10,13 +10,14 @@ import pytest
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.errors import InvalidReplicaAssignment, LogDirNotFound, UnknownTopicOrPartition
-from ottla.health.health import Health
 from ottla.model import TopicId, TopicPartition
 from ottla.storage.fs.files import LocalFileSystem
 from ottla.storage.logdir.checkpoint_files import RECOVERY_POINTS, format_partition_metadata
 from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, DELETE_SUFFIX, STRAY_SUFFIX, LocalLogDirectory
+from ottla.storage.losses import review_losses
 from ottla.storage.partitions.registry import PartitionRegistry
 from ottla.storage.tools.completeness import find_missing
+from tests.storage.harness import make_host
 from tests.support.batches import writable_batch
 
 TOPIC_ID = TopicId(bytes(range(16)))
@@ -101,9 +102,9 @@ def leave_deleted_log(tmp_path, *, end, recovery_point, name="topic", suffix=DEL
 
 
 def reports_loss(places, name="topic"):
-    health = Health()
-    places.report_missing([TopicPartition(name, 0)], health)
-    return [problem.kind for problem in health.problems()] == ["data-loss"]
+    context, _ = make_host()
+    review_losses(places, context, {TopicPartition(name, 0): TOPIC_ID})
+    return [problem.kind for problem in context.health.problems()] == ["data-loss"]
 
 
 def crash(places):
@@ -117,7 +118,7 @@ def crash(places):
 def test_a_removed_log_explains_only_the_offsets_that_it_has(tmp_path, name, suffix, recovery_point, is_lost):
     leave_deleted_log(tmp_path, end=3, recovery_point=recovery_point, name=name, suffix=suffix)
     found = list(find_missing(LocalFileSystem(), str(tmp_path / "two"), None))
-    assert any("partition directory is missing" in finding.problem for finding in found) is is_lost
+    assert any("partition directory is missing" in one.finding.problem for one in found) is is_lost
     assert reports_loss(open_places(tmp_path), name) is is_lost
 
 
@@ -128,12 +129,9 @@ def test_only_an_emptied_delete_directory_explains_any_offset(tmp_path, suffix):
     assert reports_loss(open_places(tmp_path)) is (suffix == STRAY_SUFFIX)
 
 
-@pytest.mark.parametrize(
-    "make_evidence", [lambda two: (two / CLEAN_SHUTDOWN).touch(), lambda two: (two / "topic-0").mkdir()]
-)
-def test_a_clean_shutdown_or_an_emptied_directory_shows_that_the_offset_is_the_successors(tmp_path, make_evidence):
+def test_a_clean_shutdown_shows_that_the_offset_is_the_successors(tmp_path):
     leave_deleted_log(tmp_path, end=3, recovery_point=2)
-    make_evidence(tmp_path / "two")
+    (tmp_path / "two" / CLEAN_SHUTDOWN).touch()
     assert reports_loss(open_places(tmp_path))
 
 

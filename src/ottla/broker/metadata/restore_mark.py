@@ -14,11 +14,13 @@ from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.metadata.records import MetadataRecord
 from ottla.config.resource_type import ResourceType
+from ottla.system.pauses import Pause
 
 NO_BROKER: Final = "-1"
 """The mark is stored as settings of this node id, which no request can change. Kafka and older releases ignore them."""
 _SETTINGS: Final = ("ottla.restore.time.ms", "ottla.restore.producer.id", "ottla.restore.group.epoch")
 """In the order of the mark's fields."""
+_PAUSES: Final = "ottla.restore.pauses"
 
 
 class RestoreMark(NamedTuple):
@@ -51,6 +53,20 @@ def read_restore_mark(view: MetadataView) -> RestoreMark:
     if not stored:
         return _NEVER_RESTORED
     return RestoreMark(*(int(stored.get(name, 0)) for name in _SETTINGS))
+
+
+def read_pauses(view: MetadataView) -> list[Pause]:
+    """Return the time from each restored backup to its first start, oldest first."""
+    stored = view.configs(ResourceType.BROKER, NO_BROKER).get(_PAUSES, "")
+    return [Pause._make(map(int, one.split("-"))) for one in stored.split()]
+
+
+def decide_pause(view: MetadataView, backup_ms: int, now_ms: int) -> Decision[None]:
+    """Record that the data has rested since a backup. This replaces the pause of a first start that has crashed."""
+    pause = Pause(min(backup_ms, now_ms), now_ms)
+    earlier = [one for one in read_pauses(view) if one.start_ms < pause.start_ms]
+    text = " ".join(f"{one.start_ms}-{one.end_ms}" for one in [*earlier, pause])
+    return Decision(config_records(ResourceType.BROKER, NO_BROKER, {_PAUSES: text}), None)
 
 
 def decide_schema_id_gap(view: MetadataView, now_ms: int) -> Decision[None]:

@@ -18,16 +18,17 @@ from ottla.model import METADATA_TOPIC, TopicPartition
 from ottla.storage.backup.state import check_usable
 from ottla.storage.fs.files import FileSystem, LocalFileSystem
 from ottla.storage.fs.read_only import read_only_filesystem
+from ottla.storage.inventory_stamp import has_current_inventories
 from ottla.storage.journal.file import unapplied_names
 from ottla.storage.journal.layout import FILE_NAME as JOURNAL
 from ottla.storage.journal.replay import replay_journal
 from ottla.storage.logdir.directory import CLEAN_SHUTDOWN, META_PROPERTIES, DirectoryError, LocalLogDirectory
 from ottla.storage.partitions.location import read_recovery_points
-from ottla.storage.tools.completeness import find_missing
+from ottla.storage.tools.completeness import Missing, find_missing, read_trims
 from ottla.storage.tools.dump import Row
 from ottla.storage.tools.finding import Finding
 from ottla.storage.tools.inspection import describe_directory, partition_directories
-from ottla.storage.tools.ownership import keeping_owner
+from ottla.storage.tools.ownership import give_to_owner, keeping_owner
 from ottla.storage.tools.repair import partition_of, repair_partition
 from ottla.storage.tools.repair_metadata import plan_metadata_repair
 from ottla.storage.tools.verify import verify_partition
@@ -85,7 +86,7 @@ def verify(directory: Path, as_json: bool) -> None:
         findings = journals.applied + journals.remaining
         for path in paths:
             findings += verify_partition(filesystem, path, was_running=_was_running(filesystem, directory))
-        findings += _find_missing(filesystem, directory)
+        findings += [one.finding for one in _find_missing(filesystem, directory)]
     _print_findings(findings, as_json)
     say(f"{count_text(len(paths), 'partition')} read, {count_text(len(findings), 'finding')}")
     sys.exit(1 if findings else 0)
@@ -102,7 +103,7 @@ def verify(directory: Path, as_json: bool) -> None:
 @click.option(
     "--give-up-missing",
     is_flag=True,
-    help="Also fill the gaps of missing segments. They are then no longer reported, and must not be put back.",
+    help="Also give up the records of missing segments and partitions. Their files must not be put back afterwards.",
 )
 @json_option
 def repair(directory: Path, dry_run: bool, cut_metadata: bool, give_up_missing: bool, as_json: bool) -> None:
@@ -120,24 +121,34 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, give_up_missing: 
         journals = _replay_journals(filesystem, directory)
         findings = journals.applied + journals.remaining
         missing = _find_missing(filesystem, directory)
-        errors = [_describe_missing(finding, paths, give_up_missing) for finding in missing]
-        # Only on request: consumers would skip a file that is put back from a backup once its gap has been filled.
-        given_up = [finding.path for finding in missing] if give_up_missing else []
+        errors = [_describe_missing(one, paths, give_up_missing) for one in missing if not one.is_corruption]
+        created = []
+        if give_up_missing:  # only on request: once a gap is filled, its file cannot be put back from a backup
+            created = _create_missing_partitions(filesystem, directory, missing)
         errors += [f"{finding.path} was not fully applied" for finding in journals.remaining]
         log_directory = LocalLogDirectory(filesystem, str(directory))
         was_clean, durable_offsets = log_directory.read_clean_shutdown(), read_recovery_points(log_directory)
-        for path in paths:
+        start_offsets = read_trims(log_directory)
+        has_inventories = has_current_inventories(filesystem, str(directory))
+        for path in (*paths, *created):
             partition = partition_of(path)
+            lacks = [one for one in missing if one.partition == partition]
             try:
                 lost_topics = []
                 if partition.topic == METADATA_TOPIC:
                     lost_topics = _check_metadata(filesystem, directory, path, may_cut=cut_metadata)
-                durable_offset = max(durable_offsets.get(partition, 0), journals.end_offsets.get(partition, 0))
+                durable_offset = max(
+                    durable_offsets.get(partition, 0),
+                    journals.end_offsets.get(partition, 0),
+                    *(one.end_offset for one in lacks),
+                )
                 findings += repair_partition(
                     filesystem,
                     path,
                     durable_offset,
-                    lost_segments=[segment for segment in given_up if os.path.dirname(segment) == path],
+                    given_up=[one.gap_start for one in lacks if one.gap_start is not None and give_up_missing],
+                    start_offset=start_offsets.get(partition, 0),
+                    has_current_inventory=has_inventories,
                     was_clean=was_clean,
                     was_running=_was_running(filesystem, directory),
                     is_dry_run=dry_run,
@@ -146,6 +157,8 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, give_up_missing: 
                 findings += lost_topics
             except (KafkaStorageError, OSError) as error:
                 errors.append(f"{path} was not repaired: {error}")
+    if created and not dry_run:
+        give_to_owner(str(directory))
     _print_findings(findings, as_json)
     if not as_json:
         lost = sum(finding.loses_bytes for finding in findings)
@@ -155,18 +168,27 @@ def repair(directory: Path, dry_run: bool, cut_metadata: bool, give_up_missing: 
     sys.exit(1 if errors else 0)
 
 
-def _describe_missing(finding: Finding, partitions: Collection[str], gives_up_missing: bool) -> str:
+def _describe_missing(missing: Missing, partitions: Collection[str], gives_up_missing: bool) -> str:
     """Say how a backup can restore the records. A repair always fills the gap at the end of a partition."""
-    message = f"{finding.path}: {finding.problem}; only a backup can restore this"
-    is_segment = os.path.dirname(finding.path) in partitions
-    if is_segment and not gives_up_missing:
-        return f"{message}. If no backup has these records, repair with --give-up-missing"
-    if is_segment or finding.path in partitions:
+    message = f"{missing.finding.path}: {missing.finding.problem}; only a backup can restore this"
+    if missing.partition is None:
+        return message
+    if gives_up_missing or missing.finding.path in partitions:
         return (
             f"{message}. This repair gives up these offsets, so put the backup's file back only before it; "
             "afterwards, see docs/operations/repair.md#copy-lost-records-from-a-backup"
         )
-    return message
+    return f"{message}. If no backup has these records, repair with --give-up-missing"
+
+
+def _create_missing_partitions(filesystem: FileSystem, directory: Path, missing: list[Missing]) -> list[str]:
+    """Return the paths of the new directories. The broker's next start gives each its topic id."""
+    paths = [f"{directory}/{one.partition}" for one in missing if one.partition is not None]
+    created = [path for path in dict.fromkeys(paths) if not filesystem.exists(path)]
+    for path in created:
+        filesystem.make_directory(path)
+    filesystem.sync_directory(str(directory))
+    return created
 
 
 def _was_running(filesystem: FileSystem, directory: Path) -> bool:
@@ -232,7 +254,7 @@ def _check_metadata(filesystem: FileSystem, directory: Path, path: str, *, may_c
     return list(find_lost_topics(filesystem, str(directory), plan))
 
 
-def _find_missing(filesystem: FileSystem, directory: Path) -> list[Finding]:
+def _find_missing(filesystem: FileSystem, directory: Path) -> list[Missing]:
     from ottla.engines.expected_logs import read_expected_logs  # imports much of the broker
     from ottla.engines.lost_topics import find_outdated
 
@@ -242,7 +264,7 @@ def _find_missing(filesystem: FileSystem, directory: Path) -> list[Finding]:
     elif expected is None:
         say(f"{directory} has no readable cluster metadata; a broker needs it here or in another log directory")
     outdated = () if expected is None else find_outdated(filesystem, str(directory))
-    return [*outdated, *find_missing(filesystem, str(directory), expected)]
+    return [*map(Missing, outdated), *find_missing(filesystem, str(directory), expected)]
 
 
 def _display(value: object) -> object:

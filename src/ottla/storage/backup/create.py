@@ -15,6 +15,7 @@ from typing import NamedTuple
 from ottla._version import __version__
 from ottla.clock import Clock
 from ottla.model import METADATA_PARTITION, TopicId, TopicPartition, format_uuid
+from ottla.storage import inventory_stamp
 from ottla.storage.backup.copier import Copier
 from ottla.storage.backup.cut import directory_key, growing_files, is_copied_whole
 from ottla.storage.backup.damage import DamageCheck
@@ -131,6 +132,15 @@ class BackupWriter:
             locks.callback(lock.release)
         return True
 
+    def _write_stamps(self) -> None:
+        """Copy the stamps that make the inventories count, with the place that the metadata has in the backup."""
+        sources = self._sources
+        home = next((prefix for prefix, directory in sources.intact.items() if directory is sources.home), "")
+        for prefix, directory in sources.intact.items():
+            if (stamp := inventory_stamp.read_stamp(self._files, directory.path)) is not None:
+                copied = stamp._replace(metadata_directory=f"../{home}" if home else ".")
+                self._copier.write(prefix + inventory_stamp.FILE_NAME, copied.encode())
+
     # ---- a stopped broker
 
     def _copy_stopped(self, find_registered: Callable[[str], Collection[bytes]], retention: str) -> Pausing[int]:
@@ -151,6 +161,7 @@ class BackupWriter:
         for prefix, directory in sources.intact.items():
             if directory is sources.home and retention and prefix + RETENTION_FILE not in planned:
                 copier.write(prefix + RETENTION_FILE, retention.encode())
+        self._write_stamps()
         return self._clock.wall_ms()
 
     def _list_stopped(self) -> dict[str, _Measured]:
@@ -202,6 +213,7 @@ class BackupWriter:
             self._request = request
             for prefix, directory in sources.intact.items():
                 yield from self._copy_directory(directory, cut, prefix)
+            self._write_stamps()
             self._request = None
             yield from request.end()
         return cut.time_ms

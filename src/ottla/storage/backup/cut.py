@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from ottla.model import METADATA_PARTITION, METADATA_TOPIC_ID, ZERO_TOPIC_ID, TopicId, TopicPartition, format_uuid
 from ottla.storage.backup.messages import Cut, DirectoryCut, LogCut, LogFiles, SegmentSize
 from ottla.storage.fs.file_names import (
+    INVENTORY,
     JAFKA_SUFFIX,
     LOG_SUFFIX,
     OFFSET_DIGITS,
@@ -22,6 +23,7 @@ from ottla.storage.fs.file_names import (
     role_of,
 )
 from ottla.storage.fs.files import FileSystem
+from ottla.storage.log.inventory import Inventory, read_inventory
 from ottla.storage.log.segment import format_offset
 from ottla.storage.logdir.checkpoint_files import format_offsets
 from ottla.storage.logdir.directory import FUTURE_SUFFIX, LocalLogDirectory
@@ -47,7 +49,7 @@ def directory_key(directory: LocalLogDirectory) -> str:
 def find_unsettled(manager: LogManager) -> str | None:
     """Say what must finish before the cut, because it changes files although they are held."""
     for partition, log in manager.loader.opened.items():
-        if log.is_swapping or log.directory.endswith(FUTURE_SUFFIX):
+        if log.swapped is not None or log.directory.endswith(FUTURE_SUFFIX):
             return f"compaction or a move is still renaming the files of {partition}"
     offline = manager.health.offline_partitions()
     for partition, location in manager.loader.registry.by_partition.items():
@@ -67,6 +69,7 @@ class Survey:
         self._opened = set(manager.loader.opened)
         self._offline = manager.health.offline_partitions()
         self._files: dict[PartitionLocation, LogFiles] = {}
+        self._inventories: dict[PartitionLocation, Inventory | None] = {}
         self._failures: dict[PartitionLocation, str] = {}
         """A log that cannot be listed must not keep the others from being backed up."""
 
@@ -91,6 +94,8 @@ class Survey:
             log = log._replace(is_created=location.is_created, is_stray=location.ownership is Ownership.STRAY)
             if location in self._failures:
                 log = log._replace(is_offline=True)
+            elif (inventory := self._inventory_of(partition, location)) is not None:
+                cuts[location.directory].texts[f"{partition}/{INVENTORY}"] = inventory.encode()
             cuts[location.directory].logs.append(log)
         for checkpoint in collect_checkpoints(manager.directories, served, opened, lambda _: None):
             cuts[checkpoint.directory].texts[checkpoint.name] = format_offsets(checkpoint.offsets)
@@ -106,6 +111,7 @@ class Survey:
                 self._failures[location] = "it has an unfinished compaction; read the partition to finish that"
             else:
                 self._files[location] = self._measure(path, names, is_open=is_open)
+                self._inventories[location] = None if is_open else read_inventory(self._filesystem, path)
         except FileNotFoundError:  # not created yet, or deleted meanwhile
             pass
         except OSError as error:
@@ -123,6 +129,13 @@ class Survey:
         # The index first: it must not reach beyond the segments.
         positions_bytes = self._filesystem.size(f"{path}/{POSITIONS_NAME}") if POSITIONS_NAME in names else None
         return LogFiles([] if is_open else sizes(LOG_SUFFIX), sizes(JAFKA_SUFFIX), positions_bytes)
+
+    def _inventory_of(self, partition: TopicPartition, location: PartitionLocation) -> Inventory | None:
+        """An open log is described from memory, because its file lags behind, and may change during the copy."""
+        log = self._manager.loader.opened.get(partition)
+        if log is None or log.inventory is None:
+            return self._inventories.get(location)
+        return log.inventory.describe(log, log.log_end_offset) if log.log_end_offset else None
 
     def _describe(self, partition: TopicPartition, topic_id: TopicId, files: LogFiles) -> LogCut:
         log = self._manager.loader.opened.get(partition)

@@ -2,10 +2,7 @@
 
 A hash proves only that the copy equals the source. If a segment was corrupt when it was copied, every night's backup
 would pass, and the last one with the intact segment would be rotated away. So each batch's own checksum is checked too,
-and the end of each log.
-
-A whole segment that the broker had lost before the backup leaves no bad checksum, so it is not found here. Only `ottla
-storage verify` on a restored copy can notice the gap in the offsets.
+and each log is compared with its inventory and its recovery point.
 """
 
 from __future__ import annotations
@@ -69,7 +66,8 @@ class DamageCheck:
         """Return what is corrupt or missing, including what the manifest lists as `omitted`. Raises `OSError`."""
         self._findings += [Finding(self._path(name), f"is not in the backup: {why}") for name, why in omitted.items()]
         for path in self._directories:
-            self._findings += find_missing(self._filesystem, path, None, self._end_of_log)
+            missing = find_missing(self._filesystem, path, None, self._end_of_log, self._directories)
+            self._findings += [one.finding for one in missing]
         return sorted(self._findings)
 
     def _find_problem(self, log_path: str, name: str) -> str | None:

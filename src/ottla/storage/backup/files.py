@@ -10,6 +10,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from typing import Final, Protocol
 
+from ottla.storage import inventory_stamp
 from ottla.storage.backup.responder import spare_bytes
 from ottla.storage.backup.state import RETENTION_FILE, STATE_FILE, CopyState, read_state, write_state
 from ottla.storage.fs.file_names import FileRole, role_of
@@ -24,7 +25,7 @@ MANIFEST_FILE: Final = "ottla-backup.json"
 DIRECTORY_FILES: Final = (
     *(META_PROPERTIES, CLEAN_SHUTDOWN, JOURNAL, RETENTION_FILE, metadata_progress.FILE_NAME, "bootstrap.checkpoint"),
     *(checkpoint_files.RECOVERY_POINTS, checkpoint_files.LOG_START_OFFSETS),
-    *(checkpoint_files.HIGH_WATERMARKS, checkpoint_files.CLEANER_OFFSETS),
+    *(checkpoint_files.HIGH_WATERMARKS, checkpoint_files.CLEANER_OFFSETS, inventory_stamp.FILE_NAME),
 )
 """The files beside a log directory's partitions that a backup may have."""
 CHUNK_BYTES: Final = 1 << 20

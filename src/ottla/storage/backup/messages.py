@@ -15,7 +15,7 @@ LOCK_FILE: Final = ".ottla-backup-lock"
 REQUEST_FILE: Final = ".ottla-backup-request"
 ANSWER_FILE: Final = ".ottla-backup-answer"
 LAST_BACKUP_FILE: Final = ".ottla-last-backup"
-"""The command replaces it after a success. Only its time matters."""
+"""The command replaces it after a success. A restore gives it the backup's time, also as its content."""
 FAILED_BACKUP_FILE: Final = ".ottla-backup-failed"
 """The same for a failure. The job that runs the command writes it, because the command itself may have been killed."""
 PROTOCOL_VERSION: Final = 1

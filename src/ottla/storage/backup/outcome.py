@@ -21,10 +21,10 @@ def record_failure(files: BackupFiles, directories: Sequence[str]) -> str:
 
 
 def record_restored_backup(files: BackupFiles, directories: Sequence[str], time_ms: int) -> None:
-    """Count a restored backup as the last one. The alert for an overdue backup is silent while there is none."""
+    """Count a restored backup as the last one, for the alert of an overdue backup and for `read_backup_time`."""
     if (home := _find_home(files, directories)) is not None:
         path = f"{home}/{LAST_BACKUP_FILE}"
-        files.replace(path, b"\n")
+        files.replace(path, b"%d\n" % time_ms)
         files.set_modified_ms(path, time_ms)
 
 

@@ -2,7 +2,6 @@
 
 `ottla-backup-state` says what a log directory is, unless it is an ordinary one. `.ottla-retention` has the record
 of `config/retention_settings.py`, because the properties file is not in a backup.
-`.ottla-keep-expired` lists the topics whose retention the first start after a restore turns off.
 """
 
 from __future__ import annotations
@@ -13,12 +12,12 @@ from contextlib import suppress
 from enum import StrEnum
 from typing import Final
 
+from ottla.storage.backup.messages import LAST_BACKUP_FILE
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.logdir.directory import DirectoryError
 
 STATE_FILE: Final = "ottla-backup-state"
 RETENTION_FILE: Final = ".ottla-retention"
-KEEP_EXPIRED_FILE: Final = ".ottla-keep-expired"
 
 _log = logging.getLogger(__name__)
 
@@ -64,20 +63,15 @@ def check_usable(filesystem: FileSystem, directories: Iterable[str], *, is_read_
 def forget_restore(filesystem: FileSystem, directories: Sequence[str]) -> None:
     """Make them ordinary directories for good, or a later start would fence the new clients. Raises `OSError`."""
     for path in directories:
-        filesystem.remove(f"{path}/{KEEP_EXPIRED_FILE}")
         filesystem.remove(f"{path}/{STATE_FILE}")
         filesystem.sync_directory(path)
 
 
-def write_kept_topics(filesystem: FileSystem, directory: str, topics: Iterable[str]) -> None:
-    text = "".join(f"{topic}\n" for topic in topics)
-    filesystem.replace(f"{directory}/{KEEP_EXPIRED_FILE}", text.encode())
-
-
-def read_kept_topics(filesystem: FileSystem, directory: str) -> list[str]:
-    """Raises `OSError`."""
-    path = f"{directory}/{KEEP_EXPIRED_FILE}"
-    return filesystem.read(path).decode("ascii", "replace").split() if filesystem.exists(path) else []
+def read_backup_time(filesystem: FileSystem, directory: str) -> int:
+    """Return when a restored directory was backed up, or an earlier time if that is unknown. Raises `OSError`."""
+    path = f"{directory}/{LAST_BACKUP_FILE}"
+    text = filesystem.read(path).strip() if filesystem.exists(path) else b""
+    return int(text) if text.isdigit() else 0
 
 
 def read_retention(filesystem: FileSystem, directory: str) -> str:

@@ -25,7 +25,7 @@ from ottla.model import TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.cleanup.compaction import CompactionPlan
 from ottla.storage.cleanup.eligibility import Eligible, LocalSummary, assess
-from ottla.storage.cleanup.log_compaction import CleanedGroup, LogCompaction
+from ottla.storage.cleanup.log_compaction import CleanedGroup, LogCompaction, tombstone_delay_ms
 from ottla.storage.fs.delayed_delete import DeletionQueue
 from ottla.storage.fs.file_names import SWAP_SUFFIX
 from ottla.storage.log.context import LogContext
@@ -189,6 +189,7 @@ class Cleaner:
     def _is_free(self, log: PartitionLog) -> bool:
         return (
             log.failure is None
+            and log.gaps is None  # merged segments would hide the gap, and a backup's file would not fit any more
             and not log.is_compacting
             and not log.is_moving
             and not log.is_deleting
@@ -200,8 +201,11 @@ class Cleaner:
         if log is not None and self._is_free(log):
             first_dirty = self._clean_offsets.get(partition, log.log_start_offset)
             inactive, horizon_ms = map(LocalSummary, log.segments[:-1]), self._horizons.get(partition)
+            now_ms = self._context.clock.wall_ms()
+            if horizon_ms is not None:
+                horizon_ms += tombstone_delay_ms(log, now_ms)
             try:
-                if eligible := assess(log, inactive, first_dirty, horizon_ms, self._context.clock.wall_ms()):
+                if eligible := assess(log, inactive, first_dirty, horizon_ms, now_ms):
                     return log, eligible
             except (OSError, KafkaError) as error:
                 self._mark_uncleanable(partition, error)
@@ -255,8 +259,14 @@ class Cleaner:
     def _commit(self, current: _CompactionPass, group: CleanedGroup) -> None:
         if self._context.hold.defers(partial(self._on_work_done, current, None)):
             return
-        current.log.is_swapping = True
-        work = partial(commit_swap, self._context.filesystem, current.log.directory, group.segment.base_offset)
+        log, directory = current.log, current.log.directory
+        log.swapped = range(group.segment.base_offset, group.segment.next_offset)
+        update_inventory = log.prepare_removal()
+
+        def work() -> None:
+            update_inventory()
+            commit_swap(self._context.filesystem, directory, group.segment.base_offset)
+
         self._rename(current, work, partial(self._swap, current, group))
 
     def _rename(self, current: _CompactionPass, work: Callable[[], None], then: Callable[[], None]) -> None:
@@ -303,7 +313,8 @@ class Cleaner:
         self._rename(current, completion.run, partial(self._on_swapped, current, group, completion))
 
     def _on_swapped(self, current: _CompactionPass, group: CleanedGroup, completion: SwapCompletion) -> None:
-        current.group, current.log.is_swapping = None, False
+        current.group = None
+        current.log.end_swap()
         self._deletions.add(completion.deleted, self._delete_delay_ms(current.log))
         group.segment.file.release()
         if self._is_deleted(current):

@@ -20,6 +20,11 @@ class CleanedGroup(NamedTuple):
     replaced: list[int]
 
 
+def tombstone_delay_ms(log: PartitionLog, now_ms: int) -> int:
+    """Return how much later than their stored horizon tombstones expire, because they have rested in a backup."""
+    return log.extend_retention(log.config.delete_retention_ms, now_ms) - log.config.delete_retention_ms
+
+
 class LogCompaction:
     """One pass. `step` runs on a thread; everything else on the loop."""
 
@@ -35,7 +40,13 @@ class LogCompaction:
         ]
         aborted = b"".join([segment.txn_index.encode_from(0) for segment in log.segments])
         producers = encode_snapshot(log.producers)
-        work = CompactionInput(log.directory, log.config, plan, sources, aborted, producers, memory_bytes, now_ms)
+        # The pass runs with a clock that is set back, so that stored tombstones expire later. Those that it finds first
+        # get their usual horizon, because it adds the same time to their retention.
+        delay_ms = tombstone_delay_ms(log, now_ms)
+        config = log.config._replace(delete_retention_ms=log.config.delete_retention_ms + delay_ms)
+        work = CompactionInput(
+            log.directory, config, plan, sources, aborted, producers, memory_bytes, now_ms - delay_ms
+        )
         input_bytes = sum(source.size_bytes for source in sources) + len(aborted) + len(producers)
         self._task = worker.start(Compaction, work, input_bytes)
         self.io_bytes = 0

@@ -39,6 +39,7 @@ LEADER_EPOCHS: Final = "leader-epoch-checkpoint"
 QUORUM_STATE: Final = "quorum-state"
 RECOVERY_POINT: Final = "recovery-point"
 RESUME_POINTS: Final = "resume-points"
+INVENTORY: Final = "ottla-inventory"
 FLUSH_FAILED_MARKER: Final = "flush-failed"
 CORRUPT_MARKER: Final = "corrupt"
 """Makes every startup validate the whole log. Otherwise a reboot would excuse the corruption."""
@@ -92,6 +93,7 @@ _ROLES: Final = {
     CORRUPT_MARKER: FileRole.LOG_STATE,
     RECOVERY_POINT: FileRole.DISK_STATE,
     RESUME_POINTS: FileRole.DISK_STATE,
+    INVENTORY: FileRole.DISK_STATE,
     FLUSH_FAILED_MARKER: FileRole.DISK_STATE,
     MOVED_MARKER: FileRole.TEMPORARY,
     PROBE_NAME: FileRole.TEMPORARY,

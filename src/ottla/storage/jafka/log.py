@@ -27,6 +27,7 @@ from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import CorruptLog
 from ottla.storage.log.pending_flush import NewFiles
 from ottla.storage.log.write_guard import WriteGuard
+from ottla.system.pauses import extend_retention
 
 _log = logging.getLogger(__name__)
 
@@ -356,7 +357,8 @@ class JafkaLog(ABC):
             self._sync_directory()
 
     def _is_old(self, segment: JafkaSegment, now_ms: int) -> bool:
-        return 0 <= self.config.retention_ms < now_ms - self._age_of(segment)
+        retention_ms = extend_retention(self.config.retention_ms, now_ms, self._context.pauses)
+        return 0 <= retention_ms < now_ms - self._age_of(segment)
 
     def _exceeds_size(self, segment: JafkaSegment, size: int) -> bool:
         return segment is not self._segments[-1] and 0 <= self.config.retention_bytes <= size - segment.size

@@ -9,7 +9,17 @@ from typing import Final
 from ottla.model import METADATA_PARTITION, TopicId, TopicPartition
 from ottla.storage.fs.file_names import QUORUM_STATE
 from ottla.storage.fs.files import FileSystem
-from ottla.storage.journal.layout import FILE_NAME, HEADER_BYTES, Header, encode_header
+from ottla.storage.journal.layout import (
+    FILE_NAME,
+    HEADER_BYTES,
+    Header,
+    UnreadableJournal,
+    decode_entries,
+    decode_key,
+    encode_header,
+    read_frames,
+    read_header,
+)
 from ottla.storage.logdir import quorum_state
 from ottla.storage.logdir.directory import DELETE_SUFFIX, LocalLogDirectory
 from ottla.system.random_ids import random_uuid
@@ -79,6 +89,18 @@ def unapplied_names(filesystem: FileSystem, directory: str) -> list[str]:
     """Return the names of the journals that a replay has set aside. Raises `OSError`."""
     names = filesystem.list(directory)
     return sorted(name for name in names if name.startswith(FILE_NAME) and name.endswith(UNAPPLIED_SUFFIX))
+
+
+def read_unapplied_ends(filesystem: FileSystem, directory: str) -> dict[tuple[TopicPartition, TopicId], int]:
+    """Return how far each log was acknowledged, according to the journals that were set aside. Raises `OSError`."""
+    ends: dict[tuple[TopicPartition, TopicId], int] = {}
+    for name in unapplied_names(filesystem, directory):
+        with suppress(UnreadableJournal), closing(filesystem.open(f"{directory}/{name}")) as file:
+            for frame in read_frames(file, read_header(file)):
+                for key, _, _, end_offset, _ in decode_entries(frame.entries):
+                    log = decode_key(key)
+                    ends[log] = max(end_offset, ends.get(log, 0))
+    return ends
 
 
 def read_quorum_epoch(filesystem: FileSystem, directories: Sequence[LocalLogDirectory]) -> int:

@@ -57,7 +57,8 @@ class Journals:
 
         filesystem, path = self._context.filesystem, f"{directory.path}/{name}"
         if name != FILE_NAME and not is_waiting(filesystem, path):
-            _log.warning("%s may hold acknowledged records; apply it with `ottla storage repair`, or delete it", path)
+            message = f"{path} may hold acknowledged records; apply it with `ottla storage repair`, or delete it"
+            self._context.health.report(Problem(ProblemKind.DATA_LOSS, path, message), _log)
             return
         replayed = replay_journal(filesystem, directory, self._registry.all_directories, has_topic, name)
         self._end_offsets.update(replayed.end_offsets)

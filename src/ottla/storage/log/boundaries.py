@@ -12,7 +12,7 @@ from typing import Final
 
 from ottla.errors import KafkaStorageError
 from ottla.records.batch import HEADER_BYTES, RecordBatch
-from ottla.storage.fs.file_names import SNAPSHOT_SUFFIX
+from ottla.storage.fs.file_names import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, SNAPSHOT_SUFFIX
 from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.producer_state import CorruptSnapshot, ProducerStates, decode_snapshot
 from ottla.storage.log.segment import CURRENT_MAGIC, Segment, format_offset, walk_batches
@@ -25,14 +25,22 @@ def snapshot_path(directory: str, offset: int) -> str:
 
 
 def ends_early(filesystem: FileSystem, segment: Segment) -> bool:
-    """True if an inactive segment stops short of the next one. Reads only the ends of its files. Raises `OSError`."""
+    """True if an inactive segment stops short of the next one. Raises `OSError`."""
+    end_offset = indexed_end(filesystem, segment.path)
+    return end_offset is not None and end_offset < segment.next_offset  # corruption is for the scrubber to report
+
+
+def indexed_end(filesystem: FileSystem, stem: str) -> int | None:
+    """Return the offset after a segment's last batch, reading only from its last index entry on. Raises `OSError`.
+
+    `stem` is the segment's path without a suffix. The result is 0 if there is no such batch, and None if it is corrupt.
+    """
     position = 0
-    with suppress(FileNotFoundError), closing(filesystem.open(segment.offset_index.path)) as index:
+    with suppress(FileNotFoundError), closing(filesystem.open(stem + OFFSET_INDEX_SUFFIX)) as index:
         position = int.from_bytes(index.pread(_POSITION_BYTES, max(index.size() - _POSITION_BYTES, 0)), "big")
-    with suppress(KafkaStorageError), closing(filesystem.open(segment.file.path)) as file:
-        spans = walk_batches(file, position, segment.size_bytes)
-        return all(span.last_offset + 1 < segment.next_offset for span in spans)
-    return False  # corrupt, which is for the scrubber to report
+    with suppress(KafkaStorageError), closing(filesystem.open(stem + LOG_SUFFIX)) as file:
+        return max((span.last_offset + 1 for span in walk_batches(file, position, file.size())), default=0)
+    return None
 
 
 def skip_deleted_batches(

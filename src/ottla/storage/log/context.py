@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from ottla.clock import Clock
@@ -18,6 +18,7 @@ from ottla.storage.log.guard_without_broker import GuardWithoutBroker
 from ottla.storage.log.hold import Hold
 from ottla.storage.log.index_cache import IndexCache
 from ottla.system.pacer import Pacer
+from ottla.system.pauses import Pause
 
 
 class LogContext:
@@ -35,6 +36,7 @@ class LogContext:
         "on_advance",
         "open_files",
         "pacer",
+        "pauses",
         "retention_guard",
         "retries",
         "schedule_flush",
@@ -68,6 +70,7 @@ class LogContext:
         self.open_files = open_files
         self.pacer = Pacer()
         """Replaced by the event loop's when maintenance starts."""
+        self.pauses: Sequence[Pause] = ()
         self.retention_guard: Callable[[], RetentionGuard] = GuardWithoutBroker
         """Returns the guard. The first call imports the broker's guard, which may raise `OSError`."""
         self.schedule_flush = schedule_flush

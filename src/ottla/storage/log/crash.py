@@ -108,15 +108,15 @@ class TailFacts(NamedTuple):
     """True if intact data or another segment comes later."""
     has_hole: bool = True
     """False only if the format shows that every sector of the remains has reached the disk."""
-    can_skip_offsets: bool = False
-    """True if the log can continue after a gap, and no lost record can be one that the broker needs."""
+    can_serve_rest: bool = False
+    """True if the log can be read up to a gap, and no lost record can be one that the broker needs."""
 
 
 class TailVerdict(Enum):
     TORN = auto()
     """The crash explains it: truncate."""
     LOST_END = auto()
-    """The end is missing, as in an incomplete copy: truncate, skip the lost offsets and report them."""
+    """The end is missing, as in an incomplete copy: serve the rest, and take no writes."""
     CORRUPT = auto()
     """Keep the files, and do not serve the log."""
 
@@ -124,7 +124,7 @@ class TailVerdict(Enum):
 def judge_tail(facts: TailFacts) -> TailVerdict:
     """Decide whether recovery may truncate a log where its valid data ends. The first matching case applies."""
     match facts:
-        case TailFacts(is_durable=True, remains=Remains.SHORT, is_followed=False, can_skip_offsets=True):
+        case TailFacts(is_durable=True, remains=Remains.SHORT, is_followed=False, can_serve_rest=True):
             return TailVerdict.LOST_END
         case TailFacts(is_durable=True):  # no crash affects synced data
             return TailVerdict.CORRUPT

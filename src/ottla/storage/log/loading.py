@@ -8,11 +8,11 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from ottla.config.log_config import LogConfig
-from ottla.health.health import Problem, ProblemKind
-from ottla.model import TopicPartition
+from ottla.model import METADATA_TOPIC, TopicPartition
 from ottla.storage.flush.failure_marker import rewrite_unflushed
 from ottla.storage.fs.file_cache import OpenFiles
 from ottla.storage.fs.file_names import (
+    INVENTORY,
     LEADER_EPOCHS,
     LOG_SUFFIX,
     OFFSET_INDEX_SUFFIX,
@@ -25,6 +25,7 @@ from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import CorruptLog, mark_corrupt, read_marked_offset
 from ottla.storage.log.crash import LastRun
 from ottla.storage.log.index import CorruptIndex
+from ottla.storage.log.inventory import UNKNOWN_SIZE, Inventory, ListedSegment, Loss, find_losses, read_inventory
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.producer_state import ProducerStates
 from ottla.storage.log.segment import Segment, format_offset
@@ -79,6 +80,9 @@ class LoadingLog:
         self.corrupt_txn_indexes: list[Segment] = []
         self.has_lost_segment = False
         """True if a segment between two others is known to be missing."""
+        self.inventory = Inventory()
+        self.losses: list[Loss] = []
+        """The offsets that the log should have, and lacks."""
         self.has_unwritten_epochs = False
         self.truncated_bytes = 0
 
@@ -133,35 +137,56 @@ def write_if_space(write: Callable[[], None]) -> bool:
 
 
 def find_files(log: LoadingLog) -> Iterator[None]:
-    """Finish interrupted swaps, obey the flag files, and attach the segments with their transaction indexes."""
+    """Finish interrupted swaps, obey the flag files, attach the segments, and compare them with the inventory."""
     log.names = finish_swaps(log.filesystem, log.directory)
     log.last_run = log.last_run.with_flag_files(log.names.__contains__)
     yield
+    if INVENTORY in log.names:
+        log.inventory = read_inventory(log.filesystem, log.directory) or Inventory()
+        log.durable_offset = max(log.durable_offset, log.inventory.end_offset)
     bases = file_offsets(log.names, LOG_SUFFIX)
     _remove_orphaned_indexes(log, bases)
     if log.last_run.had_failed_fsync:
         rewrite_unflushed(log.filesystem, log.directory, [(base, log.path(base, LOG_SUFFIX)) for base in bases])
     yield from _attach_segments(log, bases)
+    _find_losses(log)
     if log.last_run.was_corrupt:
         log.durable_offset = max(log.durable_offset, read_marked_offset(log.filesystem, log.directory))
         log.recovery_point = 0
 
 
+def _find_losses(log: LoadingLog) -> None:
+    sizes = {segment.base_offset: segment.size_bytes for segment in log.segments}
+    log.losses = list(find_losses(log.filesystem, log.directory, log.inventory, sizes, log.log_start_offset))
+    log.has_lost_segment |= bool(log.losses)
+    if any(loss not in log.losses and loss.stop > log.log_start_offset for loss in log.inventory.losses):
+        # Lost records may be back. Indexes and producer snapshots that were built without them must be built again,
+        # or an aborted transaction among those records could pass for a committed one.
+        log.last_run = log.last_run._replace(was_corrupt=True)
+
+
 def _remove_orphaned_indexes(log: LoadingLog, bases: list[int]) -> None:
-    """Report and delete indexes without a segment, which an incomplete copy or interrupted deletion leaves."""
+    """Delete indexes without a segment, which an incomplete copy or an interrupted deletion leaves."""
     for base_offset in sorted(set(file_offsets(log.names, OFFSET_INDEX_SUFFIX)).difference(bases)):
         segment = log.new_segment(base_offset)
-        message = f"{segment.file.path} is missing; its records are lost unless it was being deleted"
         is_followed = bool(bases) and base_offset < bases[-1]
         is_inside = is_followed and bases[0] < base_offset
         was_durable = base_offset < log.durable_offset
         log.has_lost_segment |= is_inside
-        if is_inside and was_durable and not log.config.is_compacted:
-            log.context.health.report(Problem(ProblemKind.DATA_LOSS, log.partition, message), _log)
+        if is_inside and was_durable and not log.config.is_compacted and log.partition.topic != METADATA_TOPIC:
+            # Retention deletes only from the front, so this is a loss even in a log that has no inventory.
+            _expect_segment(log, base_offset, next(base for base in bases if base > base_offset))
         elif is_followed or was_durable or _has_index_entries(log, base_offset):
-            _log.warning("%s", message)
+            _log.warning("%s is missing, so its indexes are removed", segment.file.path)
         log.filesystem.sync_directory(log.directory)  # or a power cut could bring the segment back without its indexes
         log.remove_segments([segment])
+
+
+def _expect_segment(log: LoadingLog, base_offset: int, next_offset: int) -> None:
+    listed = log.inventory.segments
+    if not any(one.base_offset <= base_offset < one.next_offset for one in listed):
+        expected = ListedSegment(base_offset, next_offset, UNKNOWN_SIZE)
+        log.inventory = log.inventory._replace(segments=tuple(sorted([*listed, expected])))
 
 
 def _has_index_entries(log: LoadingLog, base_offset: int) -> bool:

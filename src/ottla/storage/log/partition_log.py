@@ -39,7 +39,10 @@ from ottla.storage.fs.files import may_exist
 from ottla.storage.fs.rename_lock import RenameLock
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.failed_close import resolve_close_error
+from ottla.storage.log.gaps import Gaps
 from ottla.storage.log.index_cache import StaleIndex
+from ottla.storage.log.inventory import Damage
+from ottla.storage.log.inventory_writer import InventoryWriter
 from ottla.storage.log.journal_link import JournalLink
 from ottla.storage.log.leader_epochs import LeaderEpochs
 from ottla.storage.log.pending_flush import PendingFlush
@@ -51,6 +54,7 @@ from ottla.storage.log.roll_limits import RollLimits
 from ottla.storage.log.segment import Segment, format_offset
 from ottla.storage.log.segment_list import SegmentList
 from ottla.storage.log.write_guard import WriteGuard
+from ottla.system.pauses import extend_retention
 
 _log = logging.getLogger(__name__)
 
@@ -89,11 +93,12 @@ class PartitionLog:
         "epochs",
         "flush_state",
         "flushed_offset",
+        "gaps",
         "high_watermark",
+        "inventory",
         "is_compacting",
         "is_deleting",
         "is_moving",
-        "is_swapping",
         "journal",
         "last_timed_flush",
         "log_end_offset",
@@ -106,6 +111,7 @@ class PartitionLog:
         "producers",
         "rename_lock",
         "resume_writer",
+        "swapped",
         "truncated_bytes",
     )
 
@@ -141,8 +147,8 @@ class PartitionLog:
         """Bytes that recovery truncated."""
         self.is_compacting = False
         """True while the cleaner rewrites segments; retention must not delete them."""
-        self.is_swapping = False
-        """True while the cleaner renames files, which then match neither the old segments nor the new ones."""
+        self.swapped: range | None = None
+        """The offsets whose files the cleaner is renaming. They then match neither the old segments nor the new one."""
         self.is_deleting = False
         """True while retention removes files; later segments must not be deleted or compacted before those."""
         self.on_roll: Callable[[Segment], None] | None = None
@@ -153,6 +159,9 @@ class PartitionLog:
         """True during a move to another log directory; the cleaner must not rewrite segments."""
         self.journal: JournalLink | None = None
         self.resume_writer: ResumeWriter | None = None
+        self.inventory: InventoryWriter | None = None
+        """None for the metadata log, which has checks of its own, and for a cluster's cache."""
+        self.gaps: Gaps | None = None
         self.pending_flush = PendingFlush()
         self._context = context
         self._syncs_appends = context.syncs(partition)
@@ -452,6 +461,7 @@ class PartitionLog:
             raise KafkaStorageError(f"{self.partition}: cannot roll a new segment: {error.strerror}") from error
         self._segments.add(new)
         self.pending_flush.add_rolled(old)
+        self.note_outdated_inventory()
         self.active = new
         if self.on_roll is not None:
             self.on_roll(old)
@@ -515,6 +525,7 @@ class PartitionLog:
             segment.set_directory(directory)
         self._set_directory(directory)
         self.pending_flush.note_directory_change()
+        self.note_outdated_inventory()
         self._context.schedule_flush(self)
 
     def _set_directory(self, directory: str) -> None:
@@ -546,12 +557,13 @@ class PartitionLog:
         return None if self.journal is None else self.journal.first_live_offset()
 
     def flush_rolled(self) -> None:
-        """Schedule a flush if segments were rolled, or many batches appended, since the last one.
+        """Schedule a flush if segments were rolled or replaced, or many batches appended, since the last one.
 
         The `os` policy does not flush on a roll. By now the kernel has written most of the data, so the flush competes
         less with appends.
         """
-        if (self.pending_flush.rolled or self._unflushed_batches >= _MAX_UNFLUSHED_BATCHES) and self.failure is None:
+        has_other_segments = bool(self.pending_flush.rolled) or self.pending_flush.has_inventory
+        if (has_other_segments or self._unflushed_batches >= _MAX_UNFLUSHED_BATCHES) and self.failure is None:
             self._context.defer_flush(self)
 
     def flush_when_due(self) -> None:
@@ -593,6 +605,9 @@ class PartitionLog:
         self.pending_flush.drain_into(work, self.directory, self.rename_lock, self.epochs)
         if self.on_synced is not None:
             work.add_last(partial(self.on_synced, self.log_end_offset))
+        elif self.inventory is not None and self.pending_flush.has_inventory:
+            self.pending_flush.has_inventory = False
+            work.add_last(partial(self.rename_lock.run, self.inventory.after_sync(self, self.log_end_offset)))
         if self.journal is not None:
             self.journal.begin_flush()
         if self.resume_writer is not None:
@@ -631,6 +646,40 @@ class PartitionLog:
     def fail(self, failure: KafkaStorageError) -> None:
         self._guard.fail(failure)
 
+    # ---- the inventory, and gaps
+
+    def note_outdated_inventory(self) -> None:
+        """Have the next flush list the segments anew."""
+        self.pending_flush.has_inventory = self.inventory is not None
+
+    def prepare_removal(self) -> Callable[[], None]:
+        """Return work that takes removed and swapped segments off the inventory. See `before_removal`."""
+        assert self.inventory is not None
+        self.note_outdated_inventory()  # the work supersedes what a running flush would list
+        return self.inventory.before_removal(self)
+
+    def end_swap(self) -> None:
+        self.swapped = None
+        self.note_outdated_inventory()
+
+    def refuse_appends(self, failure: KafkaStorageError) -> None:
+        """Make a log that was just opened read-only. The caller reports why."""
+        self._guard.failure = failure
+
+    def note_damage(self, base_offset: int, found: Sequence[Damage]) -> None:
+        """Replace what is known about the invalid bytes in a segment."""
+        segment = self._segments.at(base_offset)
+        if segment.base_offset != base_offset:  # it has been deleted or replaced
+            return
+        gaps = Gaps(self._context.health, self.partition) if self.gaps is None else self.gaps
+        damage = [one for one in gaps.damage if one.base_offset != base_offset]
+        damage += [one for one in found if one.stop > self.log_start_offset]
+        if sorted(damage) != gaps.damage:
+            segment.damaged_positions = {one.start: one.position for one in found}
+            gaps.report_damage(damage)
+            self.gaps = gaps or None
+            self.note_outdated_inventory()
+
     # ---- reading
 
     def read(self, offset: int, limit: ReadLimit) -> ReadResult:
@@ -640,9 +689,14 @@ class PartitionLog:
                 f"offset {offset} of {self.partition} is not in [{self.log_start_offset}, {self.log_end_offset}]"
             )
         try:
-            return read_segments(self._segments, offset, limit)
+            return self._read(offset, limit)
         except StaleIndex:
+            return self._read(offset, limit)
+
+    def _read(self, offset: int, limit: ReadLimit) -> ReadResult:
+        if self.gaps is None:
             return read_segments(self._segments, offset, limit)
+        return self.gaps.read(self._segments, offset, limit)
 
     def segment_at(self, offset: int) -> Segment:
         return self._segments.at(offset)
@@ -660,6 +714,10 @@ class PartitionLog:
 
     # ---- deletion and truncation
 
+    def extend_retention(self, retention_ms: int, now_ms: int) -> int:
+        """Add the time for which this log has rested in a backup."""
+        return extend_retention(retention_ms, now_ms, self._context.pauses)
+
     def delete_records(self, before_offset: int) -> int:
         """Advance the log start offset and return it. Raises `OffsetOutOfRange` above the high watermark."""
         if before_offset < 0 or before_offset > self.high_watermark:
@@ -675,6 +733,9 @@ class PartitionLog:
         if offset > self.log_start_offset:
             self.log_start_offset = offset
             self._context.notify_soon(self.partition)
+            if self.gaps is not None and self.failure is None:
+                self.gaps.forget_below(offset)
+                self.gaps = self.gaps or None
             if self.epochs.truncate_from_start(offset):
                 self._store_epochs()
 

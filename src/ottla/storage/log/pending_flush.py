@@ -1,6 +1,6 @@
 """What a log's next flush must sync besides the active segment.
 
-That is rolled segments, new files and directory entries, leader epochs and finished indexes.
+That is rolled segments, new files and directory entries, leader epochs, finished indexes and the inventory.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class NewFiles:
 class PendingFlush(NewFiles):
     """Adds what only Kafka's format has."""
 
-    __slots__ = ("_has_written_epoch", "_indexes", "has_epoch", "rolled")
+    __slots__ = ("_has_written_epoch", "_indexes", "has_epoch", "has_inventory", "rolled")
 
     def __init__(self) -> None:
         super().__init__()
@@ -53,11 +53,14 @@ class PendingFlush(NewFiles):
         """Rolled segments, oldest first."""
         self.has_epoch = False
         """True if the leader epoch checkpoint is out of date."""
+        self.has_inventory = False
+        """True if the inventory is out of date."""
         self._has_written_epoch = False
         self._indexes: list[str] = []
 
     def __bool__(self) -> bool:
-        return self.is_directory_dirty or self.has_epoch or self._has_written_epoch or bool(self._indexes)
+        has_side_files = self.has_epoch or self._has_written_epoch or self.has_inventory or bool(self._indexes)
+        return self.is_directory_dirty or has_side_files
 
     def add_rolled(self, segment: Segment) -> None:
         self.rolled.append(segment)

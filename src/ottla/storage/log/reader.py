@@ -30,6 +30,8 @@ def read_segments(segments: SegmentList, offset: int, limit: ReadLimit) -> ReadR
         if result is not None:
             result.is_behind = segment.next_offset < limit.up_to_offset
             return result
+        if offset < segment.next_offset:  # compaction has removed the rest, unless the file is cut short
+            segment.check_end()
     return _EMPTY_READ
 
 

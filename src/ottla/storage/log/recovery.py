@@ -13,7 +13,7 @@ mend both without losing an acknowledged record. To read the whole log would tak
 A log has the segments 0, 100 and 200, and its recovery point is 150. The power fails while the batch at offset 230 is
 being written. `_run_passes` then takes these steps:
 
-1. It finds the files.
+1. It finds the files, and compares them with the *inventory*, which lists the segments that the log must have.
 2. It chooses the *scope*, which is the part of the log that must be read. That is segment 100, which contains the
    recovery point, and segment 200. Segment 0 is *trusted*: its batches are not checked.
 3. It loads the derived state as of offset 100, such as the producer snapshot of that offset.
@@ -34,6 +34,8 @@ being written. `_run_passes` then takes these steps:
 * Records can also become durable in the journal, without a sync of their segment. The *durable offset* is the recovery
   point, or the end of the log's records in the journal if that is higher. Both say that the records below them must
   exist. But only the recovery point says that their indexes are right too, so only it decides the scope.
+* If records below the durable offset are missing, the log opens with a *gap* at which reads fail (`gaps.py`). If they
+  were its newest records, it also takes no writes. Nothing fills the gap, so that the files can be put back.
 * If many logs need recovery, startup first syncs the whole *volume* (file system) with one call. Step 5 then has little
   or nothing left to do. `_sync_validated` explains when.
 
@@ -54,6 +56,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator
 from contextlib import suppress
+from itertools import groupby
 from typing import NamedTuple
 
 from ottla.config.log_config import LogConfig
@@ -74,13 +77,16 @@ from ottla.storage.log import derived, tail
 from ottla.storage.log.boundaries import ends_early, find_lost_marker
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import CorruptLog, clear_marker
+from ottla.storage.log.gaps import LOSS_REMEDY, Gaps
+from ottla.storage.log.inventory import Damage
+from ottla.storage.log.inventory_writer import InventoryWriter
 from ottla.storage.log.leader_epochs import EpochEntry
 from ottla.storage.log.loading import LoadingLog, LoadPoint, find_files, write_if_space
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.producer_state import ProducerStates
 from ottla.storage.log.replay import replay_segment
 from ottla.storage.log.resume_points import ResumePoint, ResumeWriter, read_resume_point
-from ottla.storage.log.scan import NO_FOLLOWING
+from ottla.storage.log.scan import NO_FOLLOWING, SegmentScanner
 from ottla.storage.log.segment import Segment, format_offset
 
 
@@ -276,7 +282,8 @@ def _recover_segment(log: LoadingLog, segment_index: int, resume: ResumePoint | 
     replay_segment(segment, log.producers, log.epochs, next_base_offset, resume)
     if later:
         derived.drop_compacted_transactions(log, log.producers, segment_index + 1, next_base_offset)
-    has_invalid_bytes = segment.size_bytes != file_bytes
+    is_cut_short = bool(later) and any(loss.start == segment.next_offset for loss in log.losses)  # a known loss
+    has_invalid_bytes = segment.size_bytes != file_bytes and not is_cut_short
     has_gap = bool(later) and segment.next_offset < next_base_offset
 
     if not has_invalid_bytes:
@@ -447,14 +454,17 @@ def _settle_end(log: LoadingLog) -> bool:
     if log.segments and log.segments[-1].has_torn_end:
         tail.accept_torn_end(log, log.segments[-1])
     is_reset = not log.segments or log.segments[-1].next_offset < log.log_start_offset
+    if is_reset and log.log_start_offset < log.durable_offset:
+        raise log.corrupt(f"all records below offset {log.durable_offset} are missing")
     if is_reset:
         _restart_empty(log)
     active = log.segments[-1]
     if len(active.offset_index):  # corruption may have put the last batch's offset below that of an earlier batch
         active.next_offset = max(active.next_offset, active.offset_index.last_offset + 1)
-    if active.next_offset < log.durable_offset:  # durable records are missing, so skip their offsets
-        tail.skip_lost_end(log, active)
-        _sync_segments(log, [active])
+    if active.next_offset < log.durable_offset:
+        tail.note_lost_end(log, active)
+    if log.losses and log.partition.topic.startswith("__"):  # a coordinator reads its segments directly, and needs all
+        raise log.corrupt(f"the records from offset {log.losses[0].start} are missing")
     if log.last_run.was_corrupt:
         clear_marker(log.filesystem, log.directory)  # the whole log has now passed validation
     derived.truncate_epochs(log, active.next_offset)
@@ -476,14 +486,15 @@ def _restart_empty(log: LoadingLog) -> None:
 
 def _open(log: LoadingLog, scope: _Scope, next_flush_from: int | None, *, is_reset: bool) -> PartitionLog:
     """Build the log, and tell it what recovery has left to its first flush."""
+    first_offset = min([log.segments[0].base_offset, *(loss.start for loss in log.losses)])
     opened = PartitionLog(
         log.context,
         log.partition,
         log.directory,
         log.config,
         segments=log.segments,
-        log_start_offset=max(log.log_start_offset, log.segments[0].base_offset),
-        log_end_offset=log.segments[-1].next_offset,
+        log_start_offset=max(log.log_start_offset, first_offset),
+        log_end_offset=max(log.segments[-1].next_offset, log.durable_offset),
         epochs=log.epochs,
         producers=log.producers,
     )
@@ -497,7 +508,38 @@ def _open(log: LoadingLog, scope: _Scope, next_flush_from: int | None, *, is_res
         opened.pending_flush.add_created(files=(), directories=_directory_and_parent(log))
     if _uses_resume_points(log):
         opened.resume_writer = _new_resume_writer(log, scope.resume, is_synced=next_flush_from is None)
+    if log.partition.topic != METADATA_TOPIC:
+        _restore_gaps(log, opened)
+        _attach_inventory(log, opened)
     return opened
+
+
+def _restore_gaps(log: LoadingLog, opened: PartitionLog) -> None:
+    """Have the log refuse the offsets that are lost, and those that the scrubber had found damaged."""
+    if log.losses:
+        has_lost_end = opened.active.next_offset < opened.log_end_offset
+        opened.gaps = Gaps(log.context.health, log.partition)
+        opened.gaps.report_losses(log.losses, log.directory, refuses_writes=has_lost_end)
+        if has_lost_end:
+            opened.refuse_appends(KafkaStorageError(f"{log.partition} has lost its newest records: {LOSS_REMEDY}"))
+    for base_offset, damage in groupby(log.inventory.damage, key=lambda one: one.base_offset):
+        segment = opened.segment_at(base_offset)
+        opened.note_damage(base_offset, [one for one in damage if _is_still_damaged(segment, one)])
+
+
+def _is_still_damaged(segment: Segment, damage: Damage) -> bool:
+    scanner = SegmentScanner(segment.file.get(), segment.base_offset, NO_FOLLOWING)
+    return damage.position < segment.size_bytes and scanner.intact_at(damage.position, damage.start) is None
+
+
+def _attach_inventory(log: LoadingLog, opened: PartitionLog) -> None:
+    """A log with a single segment needs no inventory, because its recovery point says what it must hold."""
+    writer = opened.inventory = InventoryWriter(log.filesystem, log.inventory)
+    current = writer.describe(opened, opened.flushed_offset)
+    if current.losses != log.inventory.losses:  # now, because the journal and orphaned indexes tell of a loss only once
+        writer.after_sync(opened, opened.flushed_offset)()
+    elif (current.segments, current.damage) != (log.inventory.segments, log.inventory.damage):
+        opened.note_outdated_inventory()
 
 
 def _new_resume_writer(log: LoadingLog, resume: ResumePoint | None, *, is_synced: bool) -> ResumeWriter:

@@ -159,6 +159,7 @@ class Segment:
         "_tail_positions",
         "base_offset",
         "created_ms",
+        "damaged_positions",
         "file",
         "has_torn_end",
         "is_full",
@@ -205,6 +206,8 @@ class Segment:
         """True if the file ends in an incomplete batch, which is kept until the next append."""
         self.scans: dict[tuple[int, int], ScanProgress] = {}
         """The progress of long searches by time, by their timestamp and first offset."""
+        self.damaged_positions: dict[int, int] | None = None
+        """Where each known damage begins, by its first offset. The headers there cannot tell that."""
         self._has_indexes = True
         self._index_interval_bytes = config.index_interval_bytes
         self._bytes_since_index_entry = 0
@@ -510,6 +513,15 @@ class Segment:
                 return span
         return None
 
+    def check_end(self) -> None:
+        """Raise `KafkaStorageError` if the file ends in the middle of a batch."""
+        self.load_indexes()
+        end = self.offset_index.lookup(self.offset_index.last_offset).position
+        for span in self.batches_from(end):
+            end = span.position + span.size_bytes
+        if end < self.size_bytes:
+            raise KafkaStorageError(f"{self.file.path}, byte {end}: incomplete batch")
+
     def _locate_indexed(self, offset: int, limit: ReadLimit | None) -> BatchSpan | None:
         """Locate a batch that has its own index entry, as large batches do, with one read."""
         position, following = self.offset_index.range_at_or_above(offset, self.size_bytes)
@@ -545,6 +557,8 @@ class Segment:
         """Return the position of the batch that contains `offset`, or the file size past the last batch."""
         if offset >= self.next_offset:
             return self.size_bytes
+        if self.damaged_positions is not None and offset in self.damaged_positions:
+            return self.damaged_positions[offset]
         span = self.locate(offset)
         return self.size_bytes if span is None else span.position
 

@@ -14,6 +14,7 @@ from ottla.storage.log.boundaries import find_lost_marker
 from ottla.storage.log.corruption import save_removed
 from ottla.storage.log.crash import CrashDamage, Remains, TailFacts, TailVerdict, judge_tail
 from ottla.storage.log.derived import remove_stray_snapshots, truncate_epochs
+from ottla.storage.log.inventory import Loss
 from ottla.storage.log.loading import LoadingLog
 from ottla.storage.log.scan import NO_FOLLOWING, Defect, Intact, Invalid, SegmentScanner
 from ottla.storage.log.segment import Segment
@@ -55,25 +56,24 @@ def check_gap(log: LoadingLog, segment: Segment, later: list[Segment]) -> None:
 
 
 def accept_torn_end(log: LoadingLog, active: Segment) -> None:
-    """Handle an incomplete last batch after a clean shutdown. The next append truncates it."""
+    """Handle an incomplete last batch after a clean shutdown. Any next append truncates it."""
     invalid = _prepare_truncation(log, active, [])
     _log.error(
-        "%s, byte %d: incomplete batch despite a clean shutdown; truncating %d bytes",
+        "%s, byte %d: incomplete batch despite a clean shutdown; ignoring %d bytes",
         active.file.path,
         invalid.position,
         invalid.end - invalid.position,
     )
 
 
-def skip_lost_end(log: LoadingLog, active: Segment) -> None:
-    """Extend a log that ends below its durable offset, so that no offset is reused."""
-    problem = f"{log.partition} ends at offset {active.next_offset}, below its recovery point {log.durable_offset}"
-    verdict = judge_tail(_facts(log, active, Remains.SHORT, is_followed=False))
-    if verdict is TailVerdict.CORRUPT or not active.can_hold(log.durable_offset - 1):
-        raise log.corrupt(problem)
-    _extend(active, log.durable_offset, log.epochs.latest_epoch)
-    message = f"{problem}: the records in between are lost, and their offsets are skipped"
-    log.context.health.report(Problem(ProblemKind.DATA_LOSS, log.partition, message), _log)
+def note_lost_end(log: LoadingLog, active: Segment) -> None:
+    """Handle a log that ends below its durable offset. It stays as it is, so that the missing files can be put back."""
+    if judge_tail(_facts(log, active, Remains.SHORT, is_followed=False)) is TailVerdict.CORRUPT:
+        raise log.corrupt(
+            f"{log.partition} ends at offset {active.next_offset}, below its recovery point {log.durable_offset}"
+        )
+    earlier = [loss for loss in log.losses if loss.stop <= active.base_offset]
+    log.losses = [*earlier, Loss(active.next_offset, log.durable_offset)]
 
 
 def _facts(
@@ -88,7 +88,7 @@ def _facts(
         is_durable=segment.next_offset < log.durable_offset,
         is_followed=is_followed,
         has_hole=has_hole,
-        can_skip_offsets=not may_be_needed,
+        can_serve_rest=not may_be_needed,
     )
 
 

@@ -350,7 +350,7 @@ class LocalLogDirectory:
             return not self._is_system_directory(name)
         if re.fullmatch(_PARTITION_DIRECTORY, name) and not self._filesystem.exists(path):
             raise DirectoryError(
-                f"{path} is a broken symbolic link; mount its target, or remove it to restart the partition empty"
+                f"{path} is a broken symbolic link; mount its target, or remove it and see docs/operations/repair.md"
             )
         return False
 

@@ -71,6 +71,7 @@ class PartitionLocation:
         "has_old_segments",
         "is_clean",
         "is_id_stored",
+        "is_missing",
         "log_start_offset",
         "ownership",
         "recovery_point",
@@ -91,6 +92,8 @@ class PartitionLocation:
         """False while the log needs recovery."""
         self.corruption: KafkaStorageError | None = None
         """Why the log stays offline until it is repaired."""
+        self.is_missing = False
+        """True if the directory is lost. It is not created again, so that an operator can put it back."""
         self.has_old_segments: bool | None = None
         """True if the log had more than one segment at startup; None until the cleaner has looked."""
         self.recovery_point = 0

@@ -224,6 +224,8 @@ class LogMoves:
         log = self._logs.log(partition)
         if log.failure is not None:
             raise log.failure.with_traceback(None)
+        if log.gaps is not None and log.gaps.losses:  # a crash during the move could lose the inventory
+            raise KafkaStorageError(f"{partition} cannot move while records are missing from it; repair it first")
         return Move(log, self._logs.topic_id_of(partition), self._logs.directory_of(partition), destination)
 
     def _resume(self, found: FoundFuture) -> None:

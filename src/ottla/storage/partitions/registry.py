@@ -15,7 +15,6 @@ from contextlib import suppress
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
 from ottla.errors import InvalidReplicaAssignment, KafkaStorageError, LogDirNotFound, UnknownTopicOrPartition
-from ottla.health.health import Health, Problem, ProblemKind
 from ottla.model import ZERO_TOPIC_ID, TopicId, TopicPartition
 from ottla.storage.fs.file_names import PARTITION_METADATA, is_log_file
 from ottla.storage.fs.files import FileSystem
@@ -25,7 +24,6 @@ from ottla.storage.logdir.directory import (
     STRAY_SUFFIX,
     DirectoryError,
     LocalLogDirectory,
-    list_partitions,
     open_directories,
 )
 from ottla.storage.partitions.future_log import FoundFuture, find_log_end, recover_futures
@@ -38,7 +36,6 @@ from ottla.storage.partitions.location import (
     read_discarded,
     read_recovery_points,
 )
-from ottla.storage.partitions.stale_offsets import RemovedLogs
 from ottla.system.random_ids import random_uuid
 
 _log = logging.getLogger(__name__)
@@ -176,30 +173,11 @@ class PartitionRegistry:
         self._add(partition, scanner.find(partition))
         _log.warning("restored %s: its deletion was not committed before the broker stopped", partition)
 
-    def report_missing(self, expected: Iterable[TopicPartition], health: Health) -> None:
-        """Report the partitions in the metadata whose files are gone. As in Kafka, they restart empty."""
-        missing = [partition for partition in expected if not self._has_files(partition)]
-        if not missing:
-            return
-        ends: dict[TopicPartition, int] = {}
-        for directory in self.directories:
-            points, removed = read_recovery_points(directory), RemovedLogs(self._filesystem, directory)
-            for partition in filter(points.get, missing):
-                if not removed.may_own(partition, points[partition]):
-                    ends[partition] = max(points[partition], ends.get(partition, 0))
-        for partition, end in ends.items():
-            message = (
-                f"the log of {partition} is missing and restarts empty; it had records up to offset {end}. "
-                "To keep them, stop the broker and restore the partition directory"
-            )
-            health.report(Problem(ProblemKind.DATA_LOSS, partition, message), _log)
-        if others := [partition for partition in missing if partition not in ends]:
-            _log.warning(
-                "the logs of %d partitions are missing and start empty (%s): "
-                "either their creation was interrupted or this copy of the data is incomplete",
-                len(others),
-                list_partitions(others),
-            )
+    def add_missing(self, partition: TopicPartition, topic_id: TopicId, directory: LocalLogDirectory) -> None:
+        """Register a partition whose directory is lost."""
+        location = PartitionLocation(directory, topic_id, self._default_config)
+        location.is_missing = True
+        self._add(partition, location)
 
     def identify_strays(self, expected: Iterable[TopicPartition]) -> None:
         """Mark the logs that have no topic, and give a random id to those that have none after a crash.
@@ -214,13 +192,6 @@ class PartitionRegistry:
             if location.topic_id == ZERO_TOPIC_ID and not location.directory.was_clean:
                 with suppress(OSError):  # the id in memory protects this run, whose shutdown then is not clean
                     self._identify(partition, TopicId(random_uuid()))
-
-    def _has_files(self, partition: TopicPartition) -> bool:
-        location = self._by_partition.get(partition)
-        return location is not None and (
-            location.topic_id != ZERO_TOPIC_ID
-            or any(map(is_log_file, self._filesystem.list(location.directory.partition_path(partition))))
-        )
 
     # ---- partitions
 
@@ -273,7 +244,7 @@ class PartitionRegistry:
                 self._unsynced_removals.remove(directory)
 
     def _try_drop_offsets(self, directory: LocalLogDirectory, partition: TopicPartition) -> None:
-        """Keep `report_missing` from taking a deleted topic's rows for those of a later one."""
+        """Keep `losses.py` from taking a deleted topic's rows for those of a later one."""
         with suppress(OSError):  # the next periodic checkpoint does the same, and reports its errors
             directory.drop_stale_offsets(partition, self._has_log)
 

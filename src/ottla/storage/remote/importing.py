@@ -50,6 +50,8 @@ def open_source_log(
     logs.configure(partition, config)
     if not config.is_jafka:
         log = logs.log(partition)
+        if log.gaps is not None:  # in a cluster, nothing would keep consumers from passing them
+            raise KafkaStorageError(f"{partition} has missing or damaged records; see docs/operations/repair.md")
         segments = _segments(log, filesystem)
         return SourceLog(log.log_start_offset, log.log_end_offset, log.size_bytes, take_checkpoint(log), segments)
     jafka = logs.for_format(config)

@@ -1,26 +1,35 @@
 """Finds what an incomplete copy of a log directory lacks: partition directories, segments and the ends of logs.
 
-The remaining files can be perfectly valid, so they are compared with the checkpoints and the cluster metadata.
-
-A segment that is missing together with its index leaves only a gap in the offsets. That gap is reported only if there
-are segments on both sides of it, and if the topic is not compacted, since compaction leaves gaps too. Only the metadata
-says which topics are compacted, so such a loss also goes unnoticed in a log directory that lacks the metadata log.
+The remaining files can be perfectly valid, so they are compared with the inventories, the checkpoints and the cluster
+metadata. In a log without a current inventory, missing offsets prove nothing, because compaction, a mirror and an
+import leave gaps too. Only an index without its segment, or a recovery point beyond the end, then shows a loss.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping
-from itertools import pairwise
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
 from typing import NamedTuple
 
+from ottla.errors import KafkaStorageError
 from ottla.model import TopicId, TopicPartition
-from ottla.storage.fs.file_names import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, file_offsets
+from ottla.storage.fs.file_names import OFFSET_INDEX_SUFFIX, file_offsets
 from ottla.storage.fs.files import FileSystem
-from ottla.storage.log.segment import format_offset
-from ottla.storage.logdir.checkpoint_files import RECOVERY_POINTS, CorruptCheckpoint
+from ottla.storage.inventory_stamp import has_current_inventories
+from ottla.storage.journal.file import read_unapplied_ends
+from ottla.storage.log.inventory import (
+    Inventory,
+    find_losses,
+    measure_segments,
+    path_of_loss,
+    read_inventory,
+    segment_path,
+)
+from ottla.storage.log.segment import walk_batches
+from ottla.storage.logdir.checkpoint_files import RECOVERY_POINTS, CorruptCheckpoint, read_topic_id
 from ottla.storage.logdir.directory import META_PROPERTIES, LocalLogDirectory
 from ottla.storage.partitions.location import read_recovery_points
-from ottla.storage.partitions.stale_offsets import RemovedLogs, end_of_log, end_of_segment
+from ottla.storage.partitions.stale_offsets import RemovedLogs, end_of_log
 from ottla.storage.tools.finding import Finding
 
 
@@ -28,11 +37,23 @@ class ExpectedLogs(NamedTuple):
     """The broker's partitions according to the cluster metadata."""
 
     partitions: Collection[TopicPartition]
-    compacted_topics: Collection[str]
     is_only_directory: bool
     """True if the broker has no other log directory that could hold them."""
     topic_ids: Collection[TopicId] = ()
     directory_ids: Collection[bytes] = ()
+
+
+class Missing(NamedTuple):
+    """Something that a log directory lacks."""
+
+    finding: Finding
+    partition: TopicPartition | None = None
+    gap_start: int | None = None
+    """The first lost offset, unless the records up to the partition's end are lost."""
+    end_offset: int = 0
+    """The offset that the partition should reach, if it does not."""
+    is_corruption: bool = False
+    """True if the gap begins with half a batch. Any repair then fills it, as it does for other invalid bytes."""
 
 
 def find_missing(
@@ -40,27 +61,48 @@ def find_missing(
     path: str,
     expected: ExpectedLogs | None,
     known_end: Callable[[str], int | None] | None = None,
-) -> Iterator[Finding]:
+    all_paths: Sequence[str] = (),
+) -> Iterator[Missing]:
     """Yield the data that a log directory lacks. `expected` is None without metadata. Raises `OSError`.
 
     A caller that has just read the logs passes `known_end`, which replaces `end_of_log` and saves a second reading.
+    `all_paths` is as for `has_current_inventories`.
     """
     directory = LocalLogDirectory(filesystem, path)
     directory.read_clean_shutdown()
     if not filesystem.exists(f"{path}/{META_PROPERTIES}") and filesystem.exists(f"{path}/{RECOVERY_POINTS}"):
-        yield Finding(f"{path}/{META_PROPERTIES}", "is missing")
-    recovery_points = read_recovery_points(directory)
+        yield Missing(Finding(f"{path}/{META_PROPERTIES}", "is missing"))
+    recovery_points, journaled = read_recovery_points(directory), read_unapplied_ends(filesystem, path)
     present = set(directory.partitions())
     for partition in sorted(_required(filesystem, directory, recovery_points, expected) - present):
-        end = recovery_points.get(partition)
-        detail = f"; it had records up to offset {end}" if end else ""
-        yield Finding(directory.partition_path(partition), f"the partition directory is missing{detail}")
-    contiguous = _never_compacted(directory, expected)
+        acknowledged = [offset for (one, _), offset in journaled.items() if one == partition]
+        expected_end = max([recovery_points.get(partition, 0), *acknowledged])
+        detail = f"; it had records up to offset {expected_end}" if expected_end else ""
+        finding = Finding(directory.partition_path(partition), f"the partition directory is missing{detail}")
+        yield Missing(finding, partition, end_offset=expected_end)
+
+    has_inventories, start_offsets = has_current_inventories(filesystem, path, all_paths), read_trims(directory)
     for partition in sorted(present):
-        log_path = directory.partition_path(partition)
-        yield from _missing_segments(filesystem, log_path, directory.was_clean, partition in contiguous)
+        log_path, start_offset = directory.partition_path(partition), start_offsets.get(partition, 0)
+        inventory = (read_inventory(filesystem, log_path) if has_inventories else None) or Inventory()
+        gaps = _find_gaps(filesystem, log_path, inventory, start_offset, was_clean=directory.was_clean)
+        for gap_start, segment in sorted(gaps.items()):
+            finding = Finding(segment, f"records from offset {gap_start} are missing")
+            yield Missing(finding, partition, gap_start, is_corruption=_ends_within_a_batch(filesystem, segment))
         end = end_of_log(filesystem, log_path) if known_end is None else known_end(log_path)
-        yield from _missing_end(log_path, end, recovery_points.get(partition, 0))
+        expected_end = max(recovery_points.get(partition, 0), inventory.end_offset)
+        if journaled:
+            expected_end = max(expected_end, journaled.get((partition, read_topic_id(filesystem, log_path)), 0))
+        if end is not None and max(end, start_offset) < expected_end:
+            problem = f"records are missing: the log ends at offset {end} (expected at least {expected_end})"
+            yield Missing(Finding(log_path, problem), partition, end_offset=expected_end)
+
+
+def read_trims(directory: LocalLogDirectory) -> Mapping[TopicPartition, int]:
+    """Return the stored log start offsets, or none if their checkpoint is corrupt. Startup reports that."""
+    with suppress(CorruptCheckpoint):
+        return directory.read_log_start_offsets()
+    return {}
 
 
 def _required(
@@ -80,31 +122,21 @@ def _required(
     }
 
 
-def _never_compacted(directory: LocalLogDirectory, expected: ExpectedLogs | None) -> set[TopicPartition]:
-    if expected is None:
-        return set()
-    try:
-        cleaned = directory.read_clean_offsets()
-    except CorruptCheckpoint:
-        return set()
-    return {one for one in expected.partitions if one not in cleaned and one.topic not in expected.compacted_topics}
+def _ends_within_a_batch(filesystem: FileSystem, segment: str) -> bool:
+    with suppress(FileNotFoundError, KafkaStorageError), closing(filesystem.open(segment)) as file:
+        return sum(span.size_bytes for span in walk_batches(file, 0, file.size())) < file.size()
+    return False
 
 
-def _missing_segments(filesystem: FileSystem, path: str, was_clean: bool, is_contiguous: bool) -> Iterator[Finding]:
-    names = filesystem.list(path)
-    bases = file_offsets(names, LOG_SUFFIX)
-    missing: set[int] = set()
+def _find_gaps(
+    filesystem: FileSystem, path: str, inventory: Inventory, start_offset: int, *, was_clean: bool
+) -> dict[int, str]:
+    """Return the path of each segment that is missing or cut short, by its first lost offset."""
+    sizes = measure_segments(filesystem, path)
+    losses = find_losses(filesystem, path, inventory, sizes, start_offset)
+    gaps = {loss.start: path_of_loss(path, inventory, loss) for loss in losses}
     if was_clean:  # a crash during retention also leaves indexes without a segment
-        missing = set(file_offsets(names, OFFSET_INDEX_SUFFIX)).difference(bases)
-    if is_contiguous:
-        for base_offset, following in pairwise(bases):
-            end = end_of_segment(filesystem, path, base_offset)  # `verify_partition` reports a corrupt one
-            if end is not None and end < following:
-                missing.add(end)
-    for offset in sorted(missing):
-        yield Finding(f"{path}/{format_offset(offset)}{LOG_SUFFIX}", f"records from offset {offset} are missing")
-
-
-def _missing_end(path: str, end: int | None, recovery_point: int) -> Iterator[Finding]:
-    if end is not None and end < recovery_point:
-        yield Finding(path, f"records are missing: the log ends at offset {end} (expected at least {recovery_point})")
+        for base_offset in file_offsets(filesystem.list(path), OFFSET_INDEX_SUFFIX):
+            if base_offset not in sizes and segment_path(path, base_offset) not in gaps.values():
+                gaps[base_offset] = segment_path(path, base_offset)
+    return gaps

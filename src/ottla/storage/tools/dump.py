@@ -16,6 +16,7 @@ from ottla.records.control import ControlType, control_type_of, marker_of
 from ottla.records.legacy import LegacyBatch
 from ottla.records.record import Record
 from ottla.storage.fs.file_names import (
+    INVENTORY,
     LOG_SUFFIX,
     METADATA_SNAPSHOT_SUFFIX,
     OFFSET_INDEX_SUFFIX,
@@ -49,7 +50,7 @@ def dump_file(filesystem: FileSystem, path: str, read_record: RecordReader | Non
         yield from dump_producers(filesystem, path)
     elif name.endswith((OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX)):
         yield from dump_index(filesystem, path)
-    elif name.endswith(("-checkpoint", ".metadata", ".properties", "quorum-state", "cleanshutdown")):
+    elif name.endswith(("-checkpoint", ".metadata", ".properties", "quorum-state", "cleanshutdown", INVENTORY)):
         for line in filesystem.read(path).decode("utf-8", "replace").splitlines():
             yield {"line": line}
     else:

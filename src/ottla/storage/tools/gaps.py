@@ -62,15 +62,15 @@ class Gap:
 
 
 def find_gaps(
-    filesystem: FileSystem, directory: str, durable_offset: int, lost_segments: Collection[str], *, was_clean: bool
+    filesystem: FileSystem, directory: str, durable_offset: int, given_up: Collection[int], *, was_clean: bool
 ) -> list[Gap]:
     """Read a whole log, which should reach `durable_offset`. Raises `OSError`.
 
-    `lost_segments` has the paths of the segments that are known to be missing, rather than compacted away.
+    `given_up` has the first offset of each range that is known to be lost, rather than compacted away.
     """
     bases = file_offsets(filesystem.list(directory), LOG_SUFFIX)
     stems = [f"{directory}/{format_offset(base_offset)}" for base_offset in bases]
-    finder = _GapFinder(filesystem, durable_offset, lost_segments, was_clean=was_clean)
+    finder = _GapFinder(filesystem, durable_offset, given_up, was_clean=was_clean)
     for stem, base_offset, following in zip(stems, bases, [*bases[1:], NO_FOLLOWING], strict=False):
         index = TransactionIndex(filesystem, stem + TXN_INDEX_SUFFIX, base_offset)
         aborts: list[AbortedTxn] = []
@@ -84,11 +84,11 @@ def find_gaps(
 
 class _GapFinder:
     def __init__(
-        self, filesystem: FileSystem, durable_offset: int, lost_segments: Collection[str], *, was_clean: bool
+        self, filesystem: FileSystem, durable_offset: int, given_up: Collection[int], *, was_clean: bool
     ) -> None:
         self._filesystem = filesystem
         self._durable_offset = durable_offset
-        self._lost_segments = lost_segments
+        self._given_up = given_up
         self._was_clean = was_clean
         self._gaps: list[Gap] = []
         self._open: dict[int, UnfinishedTransaction] = {}
@@ -122,7 +122,7 @@ class _GapFinder:
     def _check_boundary(self, gap: Gap) -> None:
         """Count the offsets between two segments as lost, unless compaction may have removed them."""
         directory = gap.path.rpartition("/")[0]
-        is_known_loss = f"{directory}/{format_offset(gap.offsets.start)}{LOG_SUFFIX}" in self._lost_segments
+        is_known_loss = any(offset in gap.offsets for offset in self._given_up)
         begun = {producer_id: txn.batches[0].base_offset for producer_id, txn in self._open.items()}
         ended = ended_before(self._filesystem, directory, gap.end_offset, begun)
         if is_known_loss or ended:  # compaction keeps a marker as long as any batch of its transaction

@@ -3,8 +3,8 @@
 Corrupt batches are replaced first. Normal recovery of the whole log then rebuilds the derived files. The partition is
 marked corrupt meanwhile, so that after an interrupted repair a broker validates it again.
 
-A corrupt partition of `__consumer_offsets` can also be given up without a repair, by moving its directory out of the
-log directory. The groups in that partition then lose their offsets.
+Offsets that are given up get an empty batch, also at the start of the log. So a consumer that waits there goes on with
+the next record, instead of being told that its offset is out of range.
 """
 
 from __future__ import annotations
@@ -32,6 +32,16 @@ from ottla.storage.jafka.topic_log import JafkaTopicLog
 from ottla.storage.log.context import LogContext
 from ottla.storage.log.corruption import clear_marker, read_marked_offset, write_marker
 from ottla.storage.log.crash import LastRun, Shutdown
+from ottla.storage.log.index import MAX_RELATIVE_OFFSET
+from ottla.storage.log.inventory import (
+    Inventory,
+    find_losses,
+    measure_segments,
+    read_inventory,
+    remove_inventory,
+    segment_path,
+    write_inventory,
+)
 from ottla.storage.log.loading import LoadPoint
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.recovery import load_log
@@ -70,7 +80,9 @@ def repair_partition(
     path: str,
     durable_offset: int = 0,
     *,
-    lost_segments: Collection[str] = (),
+    given_up: Collection[int] = (),
+    start_offset: int = 0,
+    has_current_inventory: bool = True,
     was_clean: bool = False,
     was_running: bool = False,
     is_dry_run: bool = False,
@@ -78,8 +90,8 @@ def repair_partition(
 ) -> list[Finding]:
     """Repair a partition whose records below `durable_offset` were acknowledged. An intact one is not modified.
 
-    `lost_segments` has the paths of the partition's segments that `find_missing` has reported. The repair gives up
-    their offsets, and removes their indexes, so that the loss is not reported again.
+    `given_up` has the first offset of each gap that `find_missing` has reported, and that the repair should fill. Any
+    other gap stays in the inventory. `start_offset` is the partition's trim.
 
     Returns what was wrong and what is lost. A metadata log that has lost records is modified only with
     `cuts_metadata`. A dry run needs an overlay file system. Raises `KafkaStorageError`, `OSError`.
@@ -92,18 +104,49 @@ def repair_partition(
     if partition.topic == METADATA_TOPIC:
         return _repair_metadata(filesystem, path, found, may_cut=cuts_metadata) if found and not is_dry_run else found
     durable_offset = max(durable_offset, read_marked_offset(filesystem, path))
-    gaps = find_gaps(filesystem, path, durable_offset, lost_segments, was_clean=was_clean)
+    inventory = (read_inventory(filesystem, path) if has_current_inventory else None) or Inventory()
+    durable_offset = max(durable_offset, inventory.end_offset)
+    _add_empty_start(filesystem, path, given_up, start_offset, durable_offset)
+    gaps = find_gaps(filesystem, path, durable_offset, given_up, was_clean=was_clean)
     edits = plan_edits(gaps)
     others = [finding for finding in found if not finding.path.endswith(LOG_SUFFIX)]
-    if is_dry_run or not (edits or others or lost_segments):
+    if is_dry_run or not (edits or others or given_up):
         return [*(edit.finding() for edit in edits), *others]
     filesystem.remove(f"{path}/{RESUME_POINTS}")
     write_marker(filesystem, path, durable_offset)
+    _keep_other_losses(filesystem, path, inventory, given_up, start_offset)
     lost = [*apply_edits(filesystem, edits), *repair_jafka_segments(filesystem, path)]
     if gaps:  # not earlier, because they are evidence of lost markers
         _remove_snapshots(filesystem, path)
-    _rebuild(filesystem, partition, path, found)
+    _rebuild(filesystem, partition, path, found, start_offset)
     return lost + [finding for finding in others if not finding.loses_bytes]
+
+
+def _add_empty_start(
+    filesystem: FileSystem, path: str, given_up: Collection[int], start_offset: int, durable_offset: int
+) -> None:
+    """If the log's oldest segment is lost, create an empty one, to which the repair can append the empty batch."""
+    bases = file_offsets(filesystem.list(path), LOG_SUFFIX)
+    if bases:
+        first_lost, first_kept = min(given_up, default=bases[0]), bases[0]
+    else:
+        first_lost, first_kept = start_offset, durable_offset
+    if first_lost < first_kept:
+        base_offset = max(first_lost, first_kept - MAX_RELATIVE_OFFSET)
+        filesystem.open(segment_path(path, base_offset), create=True).close()
+
+
+def _keep_other_losses(
+    filesystem: FileSystem, path: str, inventory: Inventory, given_up: Collection[int], start_offset: int
+) -> None:
+    """Before segments are rewritten, list only those that will still lack records. `_rebuild` adds the rest."""
+    losses = find_losses(filesystem, path, inventory, measure_segments(filesystem, path), start_offset)
+    starts = [loss.start for loss in losses if loss.start not in given_up]
+    kept = [one for one in inventory.segments if any(one.base_offset <= start < one.next_offset for start in starts)]
+    if kept:
+        write_inventory(filesystem, path, Inventory(segments=tuple(kept)))
+    else:
+        remove_inventory(filesystem, path)
 
 
 def _repair_metadata(filesystem: FileSystem, path: str, found: list[Finding], *, may_cut: bool) -> list[Finding]:
@@ -135,7 +178,9 @@ def _remove_snapshots(filesystem: FileSystem, path: str) -> None:
             filesystem.remove(f"{path}/{format_offset(offset)}{SNAPSHOT_SUFFIX}")
 
 
-def _rebuild(filesystem: FileSystem, partition: TopicPartition, path: str, found: list[Finding]) -> None:
+def _rebuild(
+    filesystem: FileSystem, partition: TopicPartition, path: str, found: list[Finding], start_offset: int = 0
+) -> None:
     for finding in found:
         if finding.path.endswith(SNAPSHOT_SUFFIX):
             filesystem.remove(finding.path)
@@ -152,7 +197,8 @@ def _rebuild(filesystem: FileSystem, partition: TopicPartition, path: str, found
     if file_offsets(names, JAFKA_SUFFIX) and not file_offsets(names, LOG_SUFFIX):
         log = JafkaTopicLog(context, partition, path, LogConfig(), JafkaLogSettings(), Shutdown.UNKNOWN)
     else:
-        log = load_log(context, partition, path, LogConfig(), LoadPoint(LastRun(Shutdown.UNKNOWN)), _NEVER_MS)
+        point = LoadPoint(LastRun(Shutdown.UNKNOWN), log_start_offset=start_offset)
+        log = load_log(context, partition, path, LogConfig(), point, _NEVER_MS)
     work = log.begin_flush()
     work.run()
     log.end_flush(work, None)

@@ -47,6 +47,7 @@ from ottla.errors import (
 )
 from ottla.protocol.internal.framing import CoordinatorRecord
 from ottla.protocol.internal.group_records import GroupMetadataKey, GroupMetadataValue
+from ottla.system.pauses import Pause
 
 _log = logging.getLogger(__name__)
 
@@ -62,6 +63,8 @@ class GroupServices:
     settings: CurrentConfig
     new_uuid: Callable[[], str]
     """Returns a random UUID in hyphenated form."""
+    pauses: Sequence[Pause] = ()
+    """The times for which the offsets have rested in a backup."""
 
     def integer(self, setting: str) -> int:
         """Return the current value of a broker setting."""

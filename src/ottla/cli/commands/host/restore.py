@@ -35,7 +35,7 @@ FETCHED: Final = "/var/lib/ottla-fetched"
 
 
 def restore_host(machine: Machine, repository: Repository, snapshot_id: str | None, *, keeps_settings: bool) -> None:
-    """Restore everything, and leave the broker stopped: its first start deletes the records that have expired."""
+    """Restore everything, and leave the broker stopped, so that the operator can stop its clients first."""
     if machine.is_broker_running():
         raise Refused("the broker is running; to replace its data, stop it and move that data away")
     wait_for_backup(machine)
