@@ -269,3 +269,16 @@ def test_a_forgotten_dead_letter_topic_is_created_without_expiry(broker: Broker,
         consumer.process(print, on_error=DeadLetters(letters.name), until_end=True)
     with sync.Admin(broker.address) as admin:
         assert admin.describe_configs([letters])[letters]["retention.ms"].value == "-1"
+
+
+def test_a_new_queue_runs_the_waiting_jobs_except_for_aborted_ones(broker: Broker, topic: str) -> None:
+    with sync.Producer(broker.address, settings=ProducerSettings(transactional_id=topic)) as producer:
+        for value, end in ((b"aborted", producer.abort_transaction), (b"committed", producer.commit_transaction)):
+            producer.begin_transaction()
+            producer.send(topic, value)
+            end()
+    handled: list[bytes] = []
+    with sync.ShareConsumer(broker.address, group=topic) as consumer:
+        consumer.subscribe(topic)
+        consumer.process(lambda job: handled.append(job.value), until_end=True)
+    assert handled == [b"committed"]
