@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, auto
@@ -159,7 +160,7 @@ def _remedy(volume: Volume, *, has_data_elsewhere: bool) -> str:
 def _permission_remedy(log_dir: str) -> str:
     """A volume of the image is open to every user, so there the owner of the data is the one who matters."""
     path = _nearest_existing(os.path.join(log_dir, META_PROPERTIES))
-    if os.statvfs(path).f_flag & os.ST_RDONLY:
+    if sys.platform != "win32" and os.statvfs(path).f_flag & os.ST_RDONLY:
         return "mount the volume without `ro`"
     owner = os.stat(path)
     return f'run the container as the owner of {path}, with user: "{owner.st_uid}:{owner.st_gid}"'
