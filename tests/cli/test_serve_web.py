@@ -7,7 +7,8 @@ from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
 import pytest
 
-from ottla.cli.common.https import check_exposure
+from ottla.cli.common import https
+from ottla.cli.main import main
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import adopt_web_settings, read_config
 from ottla.cli.serve.port import load_port_tls
@@ -16,6 +17,7 @@ from ottla.security.development import create_setup
 from ottla.web.listening import listen
 from tests.security.support import BROKER, key_store
 from tests.support.polling import wait_until
+from tests.support.ports import find_free_port
 from tests.support.registry import basic, wait_for_api
 from tests.support.web import FREE, serve_with_http, standalone_console
 
@@ -92,10 +94,19 @@ def test_the_ipv6_wildcard_answers_over_ipv4():
         socket.create_connection(("127.0.0.1", listener.getsockname()[1])).close()
 
 
+@pytest.mark.parametrize("service", ["console", "registry"])
+def test_a_service_that_runs_alone_takes_no_password_of_a_tls_login_in_clear_text(capsys, service):
+    login = ("-Xsecurity.protocol=SASL_SSL", "-Xsasl.mechanism=PLAIN", "-Xsasl.username=a", "-Xsasl.password=b")
+    with pytest.raises(SystemExit) as ended:
+        main([service, "--login", "--listen", "0.0.0.0:0", "-b", f"127.0.0.1:{find_free_port()}", *login])
+    assert (ended.value.code, "pass --tls-cert, or --no-tls" in capsys.readouterr().err) == (2, True)
+
+
 @pytest.mark.parametrize("has_tls", [False, True])
-def test_a_service_that_runs_alone_warns_of_logins_without_tls(capsys, has_tls):
+def test_a_service_that_runs_alone_warns_of_other_logins_without_tls(capsys, monkeypatch, has_tls):
+    monkeypatch.setattr(https, "client_properties", lambda: {"security.protocol": "SASL_PLAINTEXT"})
     listener = SimpleNamespace(getsockname=lambda: ("0.0.0.0", 1))
-    check_exposure("console", ":1", listener, has_logins=True, has_tls=has_tls, allows_anonymous=False)
+    https.check_exposure("console", ":1", listener, has_logins=True, has_tls=has_tls, allows_anonymous=False)
     assert ("clear text" in capsys.readouterr().err) != has_tls
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import click
 
 from ottla.cli.common.client_config import client_properties, has_client_certificate
-from ottla.cli.common.https import check_exposure, tls_cert_option, tls_context, tls_key_option
+from ottla.cli.common.https import check_exposure, no_tls_option, tls_cert_option, tls_context, tls_key_option
 from ottla.cli.common.options import bootstrap_option, examples
 from ottla.cli.common.output import DONE, Refused, run, warn
 from ottla.client.config.property_rules import CLIENT_CERTIFICATES, LOGINS, REGISTRY_PREFIX
@@ -48,6 +48,7 @@ from ottla.web.logins import MECHANISMS
 @click.option("--registry-login", is_flag=True, help="Send each visitor's SASL credentials to the registry too.")
 @tls_cert_option
 @tls_key_option
+@no_tls_option
 @bootstrap_option
 def console(
     address: str,
@@ -59,6 +60,7 @@ def console(
     registry_login: bool,
     tls_cert: Path | None,
     tls_key: Path | None,
+    no_tls: bool,
     bootstrap: str,
 ) -> None:
     """Serve the web console for a cluster until interrupted.
@@ -84,7 +86,7 @@ def console(
                 address,
                 listener,
                 has_logins=bool(settings.mechanisms),
-                has_tls=context is not None,
+                has_tls=context is not None or no_tls,
                 allows_anonymous=allow_anonymous,
             )
             await _serve(settings, listener, context)

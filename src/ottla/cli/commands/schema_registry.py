@@ -13,7 +13,7 @@ from pathlib import Path
 import click
 
 from ottla.cli.common.client_config import client_properties, has_client_certificate
-from ottla.cli.common.https import check_exposure, tls_cert_option, tls_context, tls_key_option
+from ottla.cli.common.https import check_exposure, no_tls_option, tls_cert_option, tls_context, tls_key_option
 from ottla.cli.common.log_format import StandardErrorLog
 from ottla.cli.common.options import bootstrap_option, examples
 from ottla.cli.common.output import DONE, Refused, run
@@ -35,6 +35,7 @@ from ottla.web.logins import MECHANISMS, LoginListener
 @click.option("--allow-host", "hosts", multiple=True, metavar="NAME", help="A DNS name of the registry.")
 @tls_cert_option
 @tls_key_option
+@no_tls_option
 @bootstrap_option
 def registry(
     address: str,
@@ -43,6 +44,7 @@ def registry(
     hosts: tuple[str, ...],
     tls_cert: Path | None,
     tls_key: Path | None,
+    no_tls: bool,
     bootstrap: str,
 ) -> None:
     """Serve a Confluent-compatible schema registry for a cluster until interrupted.
@@ -75,7 +77,7 @@ def registry(
                 address,
                 listener,
                 has_logins=bool(logins),
-                has_tls=context is not None,
+                has_tls=context is not None or no_tls,
                 allows_anonymous=allow_anonymous,
             )
             try:

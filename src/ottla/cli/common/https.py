@@ -9,6 +9,7 @@ from typing import Final
 
 import click
 
+from ottla.cli.common.client_config import client_properties
 from ottla.cli.common.output import warn
 from ottla.web.listening import clear_text_warning, is_loopback
 
@@ -19,6 +20,9 @@ tls_cert_option: Final = click.option(
 )
 tls_key_option: Final = click.option(
     "--tls-key", type=_FILE, help="The certificate's private key, if it is in a file of its own."
+)
+no_tls_option: Final = click.option(
+    "--no-tls", is_flag=True, help="Take passwords from other hosts over plain HTTP, because a proxy adds TLS."
 )
 
 
@@ -37,12 +41,24 @@ def tls_context(certificate: Path | None, key: Path | None) -> ssl.SSLContext | 
 
 
 def check_exposure(
-    service: str, address: str, listener: socket.socket, *, has_logins: bool, has_tls: bool, allows_anonymous: bool
+    service: str,
+    address: str,
+    listener: socket.socket,
+    *,
+    has_logins: bool,
+    has_tls: bool,
+    allows_anonymous: bool,
 ) -> None:
-    """Refuse to serve other hosts without a login, and warn if they would log in without TLS."""
+    """Refuse to serve other hosts without a login, or to take in clear text what the cluster takes over TLS.
+
+    `has_tls` is also true if the user has said that a proxy adds it.
+    """
     if is_loopback(listener):
         return
     if not (has_logins or allows_anonymous):
         raise click.UsageError(f"{address} is not a loopback address; pass --login or --allow-anonymous")
     if has_logins and not has_tls:
-        warn(clear_text_warning(service, address, "pass --tls-cert, unless a proxy adds TLS"))
+        problem = clear_text_warning(service, address, "pass --tls-cert, or --no-tls if a proxy adds TLS")
+        if (client_properties().get("security.protocol") or "").upper() == "SASL_SSL":
+            raise click.UsageError(problem)
+        warn(problem)
