@@ -52,10 +52,11 @@ def test_a_replay_runs_the_letter_last_in_which_a_releases_replays_died(after_cr
 
 @pytest.fixture
 def load(stored, ottla_broker, capsys, monkeypatch):
-    def load(table):
+    def load(table, *words):
         parquet.write_table(table, path := stored / "loaded.parquet")
         ottla_broker.create_topic("copy", 1, configs={"retention.ms": -1})
-        result = Ottla(capsys, monkeypatch)("produce", "copy", str(path), "-i", "parquet", "-qb", ottla_broker.address)
+        options = ("-i", "parquet", "-qb", ottla_broker.address, *words)
+        result = Ottla(capsys, monkeypatch)("produce", "copy", str(path), *options)
         return result, [(one.key, one.value) for one in ottla_broker.records("copy")]
 
     return load
@@ -71,4 +72,4 @@ def test_the_hashes_of_an_export_show_an_edit(stored, load):
     table = parquet.read_table(stored / "people.parquet")
     for name in ("_key", "name"):
         table = table.set_column(table.schema.get_field_index(name), name, pa.array(["x", "bob", "eve"]))
-    assert load(table)[1] == [(b"x", b'{"name":"x","n":null}'), *EXPORTED[1:]]
+    assert load(table, "--no-strict")[1] == [(b"x", b'{"name":"x","n":null}'), *EXPORTED[1:]]

@@ -57,6 +57,7 @@ def test_the_advice_about_lines_above_the_header_loads_every_row_once(load, monk
         ("A-1,tea\nA-2,cake\n", "", "--columns"),
         ("ann,paid\nbob,paid\neve,paid\n", "", "--columns"),
         ("time,depth\ns,m\n1,2\n3,4\n", "", "--skip-lines 2 --columns"),
+        ("item,price\n,EUR\ntea,2\ncake,4\n", "", "--skip-lines 2 --columns"),
         ("item,price\ntea,3\n", "--columns a,b", "--skip-lines 1"),
     ],
 )

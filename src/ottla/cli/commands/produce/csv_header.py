@@ -77,7 +77,10 @@ def check_header(source: str, header: Line, rows: Sequence[Line]) -> None:
                 advice += f"; if it holds units, add --skip-lines {row.number} --columns NAME,..."
             doubt(f"{source}, line {row.number} looks like a header, but would become a record; {advice}")
             return
-    if _is_data(header, rows):
+    if len(rows) > 2 and _has_only_units(rows[0], rows[1:]):
+        remedy = f"add --skip-lines {rows[0].number} --columns NAME,..."
+        doubt(f"{source}, line {rows[0].number} looks like a row of units, but would become a record; {remedy}")
+    elif _is_data(header, rows):
         doubt(
             f"{source}, line {header.number} looks like data, but is taken as the header; if the file has none, name "
             "the columns with --columns"
@@ -112,6 +115,13 @@ def _is_plainly_header(row: Line, below: Sequence[Line]) -> bool:
     if any(name.casefold() in _USUAL_NAMES for name in names):
         return True
     return len(below) > 1 and len(names) == len(row.filled)
+
+
+def _has_only_units(row: Line, below: Sequence[Line]) -> bool:
+    """Return whether a row such as `,,EUR` starts with an empty cell, and has nothing but words above values."""
+    words = set(filter(None, row.filled))
+    are_words = not any(kind_of(word) or word.casefold() in _MISSING for word in words)
+    return not row.filled[0] and are_words and words <= set(_names_of_values(row, below))
 
 
 def _names_of_values(row: Line, below: Sequence[Line]) -> list[str]:
