@@ -86,13 +86,29 @@ def test_a_link_to_a_folder_leads_to_its_source_files(page):
 def test_the_search_finds_guides_for_everyday_words_and_the_reference_for_names(page):
     first_results = {
         "transactions": "client/transactions/",
-        "backup": "operations/",
+        "backup": "operations/backup/",
+        "keep messages forever": "data/topics/",  # no page has all of these words
         "How do I rewind my groups?": "data/topics/",
         "retention.ms": "reference/settings/.*#retentionms",
         "GroupSettings": "reference/python/ottla.client/.*#groupsettings",
     }
     page.goto("")
-    page.locator(".md-search__button").click()
+    page.get_by_role("button", name="Search").click()
     for query, location in first_results.items():
-        page.get_by_role("combobox").fill(query)
-        expect(page.get_by_role("option").first).to_have_attribute("href", re.compile(f"/html/{location}"))
+        page.get_by_role("searchbox").fill(query)
+        first = page.get_by_role("dialog").get_by_role("link").first
+        expect(first).to_have_attribute("href", re.compile(f"/html/{location}"), timeout=60_000)
+
+
+def test_the_search_works_by_keyboard_on_any_page_and_on_a_phone(page):
+    page.set_viewport_size(PHONE)
+    page.goto("reference/python/ottla.client/")
+    page.keyboard.press("/")
+    page.keyboard.type("xyzzy")
+    expect(page.get_by_role("status")).to_have_text("Nothing was found.", timeout=60_000)
+    page.get_by_role("searchbox").fill("dead letters")
+    expect(page.get_by_role("dialog").get_by_role("link").first).to_be_in_viewport(ratio=1)
+    page.keyboard.press("ArrowDown")
+    page.keyboard.press("Enter")
+
+    expect(page).to_have_url(re.compile("/html/client/dead-letters/"))

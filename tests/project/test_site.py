@@ -5,7 +5,7 @@ from pathlib import PurePosixPath
 import pytest
 
 from tests.support.pages import ROOT
-from tools.site import SiteError, mermaid
+from tools.site import SiteError, scripts
 from tools.site.dialect import translate
 from tools.site.navigation import menu
 from tools.site.pages import Pages
@@ -95,7 +95,7 @@ def test_githubs_markdown_is_translated(github, zensical):
     assert translate(github, str.upper) == zensical
 
 
-def test_a_mermaid_package_with_another_hash_is_refused(tmp_path):
-    (tmp_path / f"mermaid-{mermaid.VERSION}.tgz").write_bytes(b"cut short")
+def test_a_package_with_another_hash_is_refused(tmp_path):
+    (tmp_path / scripts.PACKAGES[0].archive).write_bytes(b"cut short")
     with pytest.raises(SiteError, match="has the hash"):
-        mermaid.copy_to(tmp_path / "site", cache=tmp_path)
+        scripts.copy_to(tmp_path / "site", cache=tmp_path)

@@ -9,7 +9,7 @@ import tomllib
 from pathlib import Path
 from typing import Final
 
-from tools.site import SiteError, mermaid, navigation, search
+from tools.site import SiteError, navigation, scripts, search
 from tools.site.pages import Pages
 
 HERE: Final = Path(__file__).parent
@@ -24,16 +24,16 @@ def build(root: Path) -> Path:
     Pages(root).copy_to(work / "pages")
     settings = tomllib.loads((HERE / "zensical.toml").read_text(encoding="utf-8"))["project"]
     settings["nav"] = navigation.menu(root)
-    settings["plugins"] = {"search": {"separator": search.SEPARATOR}}
+    settings["plugins"] = {"search": {}}  # it splits the pages into sections
     shutil.copytree(HERE / "theme", work / "theme")
-    mermaid.copy_to(work / "pages/assets/mermaid", cache=ROOT / ".cache/site")
+    scripts.copy_to(work / "pages/assets", cache=ROOT / ".cache/site")
 
     # Python cannot write TOML. Zensical also reads YAML, of which JSON is a subset.
     (work / "zensical.yml").write_text(json.dumps(settings), encoding="utf-8")
     command = [sys.executable, "-m", "zensical", "build", "--strict", "--config-file", "zensical.yml"]
     if subprocess.run(command, cwd=work, check=False).returncode:
         raise SiteError("Zensical failed. It names the copies of the pages; correct the originals")
-    search.put_guides_first(work / "html/search.json")
+    search.write_sections(work / "html")
     return work / "html"
 
 

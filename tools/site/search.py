@@ -1,49 +1,52 @@
-"""Makes Zensical's search answer everyday words with a guide.
+"""Prepares the sections that the site's search ranks. `theme/search/ranking.js` ranks them in the reader's browser."""
 
-The search finds the sections that have every word of the query, or a word that starts with it. Matches in a heading
-come first, then matches whose words are close together, and then those that are nearest to the start of the heading.
-It has no setting for the weight of a page, so "lag" would find a dozen methods of the Python API before any guide.
-"""
-
+import html
 import json
+import re
+from collections import defaultdict
 from pathlib import Path
 from typing import Final
 
-FILLERS: Final = "a an the i my me we our you your it is are do does can how what why to of for in on with and or"
-ENDINGS: Final = "ings|ing|ies|ied|ed|es|e|y|(?<!s)s"
-INVISIBLE_LETTER: Final = "\N{ZERO WIDTH SPACE}"
-INVISIBLE_SPACE: Final = "\N{WORD JOINER}"
-WORDS_PER_RANK: Final = 8
-"""Few headings are longer."""
+GUIDE: Final = 1.0
+REFERENCE: Final = 0.5
+LEAST_WANTED: Final = 0.25
+_LINK: Final = re.compile(r'<a href="([^"]+)">(.*?)</a>', re.DOTALL)
 
-SEPARATOR: Final = "|".join(
-    [
-        rf'[\s\-_,;:!?=\[\]()\\"`/{INVISIBLE_SPACE}]+',
-        r"\.(?!\d)",
-        r"(?<=[Bb]ack|[Ss]et)(?=up)",  # "backup" also finds "back up"
-        rf"\b(?:{'|'.join(FILLERS.split() + FILLERS.title().split())})\b",
-        rf"(?<=[a-z]{{4}}|[A-Z][a-z]{{3}})(?:{ENDINGS})\b",
+
+def write_sections(site: Path) -> None:
+    """Replace Zensical's `search.json`, which has each section as HTML, with `search/sections.json`."""
+    link_texts = _read_link_texts(site / "index.html")
+    sections = [
+        {
+            "location": item["location"],
+            "page": _plain(item["path"][-1]),
+            "title": _plain(item["title"]),
+            "links": " ".join(link_texts[item["location"]]),
+            "text": _plain(item["text"]),
+            "weight": _weight(item["location"]),
+        }
+        for item in json.loads((site / "search.json").read_text(encoding="utf-8"))["items"]
+        if item["location"].partition("#")[0]  # the index only leads to the other pages
     ]
-)
-"""What the search skips, in pages and in queries. So "How do I delete topics?" finds "Deleting a topic"."""
+    (site / "search/sections.json").write_text(json.dumps(sections, ensure_ascii=False), encoding="utf-8")
+    (site / "search.json").unlink()
 
 
-def put_guides_first(index_file: Path) -> None:
-    """Start the headings of the less wanted results with invisible words, which move a match away from the start.
-
-    An exact name, such as `retention.ms`, still finds its entry in the reference, because no guide has it in a heading.
-    """
-    index = json.loads(index_file.read_text(encoding="utf-8"))
-    for section in index["items"]:
-        padding = (INVISIBLE_LETTER + INVISIBLE_SPACE) * WORDS_PER_RANK * _rank(section["location"])
-        section["title"] = padding + section["title"]
-    index_file.write_text(json.dumps(index, ensure_ascii=False), encoding="utf-8")
+def _read_link_texts(index: Path) -> defaultdict[str, list[str]]:
+    """Return the words with which the index links to each location. They often differ from those of its heading."""
+    texts = defaultdict(list)
+    for location, text in _LINK.findall(index.read_text(encoding="utf-8")):
+        texts[location].append(_plain(text))
+    return texts
 
 
-def _rank(location: str) -> int:
-    """Return 0 for the most wanted results, which are whole guides."""
+def _plain(markup: str) -> str:
+    text = re.sub(r"<[^>]*>", " ", re.sub(r"</?code>", "", markup))
+    return " ".join(html.unescape(text).split())
+
+
+def _weight(location: str) -> float:
+    """Guides come first. An exact name, such as `retention.ms`, still finds the reference, whose heading it is."""
     if location.startswith(("design/", "development/", "releasing/", "repository/", "reference/python/")):
-        return 3
-    if location.startswith(("reference/", "glossary/", "extras/", "#")):
-        return 2
-    return 1 if "#" in location else 0
+        return LEAST_WANTED
+    return REFERENCE if location.startswith(("reference/", "glossary/", "extras/")) else GUIDE
