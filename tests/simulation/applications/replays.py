@@ -6,9 +6,9 @@ from collections import Counter
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 
-from ottla.client import Consumer, DeadLetters, FetchSettings, NewRecord, Producer, ProducerSettings
+from ottla.client import Consumer, DeadLetters, FetchSettings, NewRecord, Producer, ProducerSettings, ReplayResult
 from ottla.client.errors import ClientClosed
-from ottla.errors import KafkaError
+from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.protocol.messages.end_txn import EndTxnRequest
 from tests.simulation.applications.batches import choose_handler
 from tests.simulation.applications.process import Application, Bug, WorkerApplication
@@ -217,6 +217,9 @@ class Replayer(WorkerApplication):
         try:
             policy = DeadLetters(DEAD, bad=BadRecord)
             result = await self.consumer.replay(self._handler, policy, producer=producer, **self.options)
+        except GroupIdNotFound:  # only its letters tell of the archive's group, which has no members
+            self._check_count(ReplayResult(0, 0), began)
+            return
         except KafkaError as error:
             if not error.retriable or isinstance(error, ClientClosed):
                 raise
