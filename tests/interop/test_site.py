@@ -105,7 +105,7 @@ def test_the_search_works_by_keyboard_on_any_page_and_on_a_phone(page):
     page.goto("reference/python/ottla.client/")
     page.keyboard.press("/")
     page.keyboard.type("xyzzy")
-    expect(page.get_by_role("status")).to_have_text("Nothing was found.", timeout=60_000)
+    expect(page.get_by_role("dialog").get_by_role("status")).to_have_text("Nothing was found.", timeout=60_000)
     page.get_by_role("searchbox").fill("dead letters")
     expect(page.get_by_role("dialog").get_by_role("link").first).to_be_in_viewport(ratio=1)
     page.keyboard.press("ArrowDown")
