@@ -13,9 +13,15 @@ from ottla.system.addresses import is_loopback_address
 
 
 def uses_https(port: str, properties: Mapping[str, str], listeners: Sequence[Listener]) -> bool:
-    """An explicit `ottla.PORT.tls` wins, since a proxy may add TLS."""
-    if explicit := properties.get(f"ottla.{port}.tls", "").strip():
-        return explicit.lower() == "true"
+    """For settings that have not been parsed yet."""
+    is_asked_for = properties.get(f"ottla.{port}.tls", "").strip().lower() == "true"
+    return is_asked_for or defaults_to_https(port, properties, listeners)
+
+
+def defaults_to_https(port: str, properties: Mapping[str, str], listeners: Sequence[Listener]) -> bool:
+    """Whether the port serves HTTPS unasked. An explicit `ottla.PORT.tls` wins, since a proxy may add TLS."""
+    if f"ottla.{port}.tls" in properties:
+        return False
     return find_tls_login(listeners) is not None and serves_other_hosts(port, properties)
 
 

@@ -23,7 +23,7 @@ from ottla.config.environment import (
     environment_warnings,
     needless_variables,
 )
-from ottla.config.https import serves_other_hosts, uses_https
+from ottla.config.https import defaults_to_https, find_tls_login, serves_other_hosts
 from ottla.config.jafka_properties import from_jafka, is_jafka
 from ottla.config.listen_flag import listen_properties
 from ottla.config.near_misses import check_near_misses
@@ -156,11 +156,13 @@ def adopt_web_settings(options: argparse.Namespace, config: BrokerConfig) -> Non
     http, registry = config.text("ottla.http.address"), config.text("ottla.registry.address")
     options.http = _choose_address("ottla.http.address", http, options.http)
     options.registry = _choose_address("ottla.registry.address", registry, options.registry)
-    options.http_tls = uses_https("http", config.raw, config.listeners)
+    options.http_tls = config.boolean("ottla.http.tls") or defaults_to_https("http", config.raw, config.listeners)
     options.console = config.text("ottla.console.mode")
     options.console_allow_anonymous = config.boolean("ottla.console.allow.anonymous")
     options.console_allow_host = [*config.items("ottla.console.allow.hosts"), *options.console_allow_host]
-    options.registry_tls = uses_https("registry", config.raw, config.listeners)
+    options.registry_tls = config.boolean("ottla.registry.tls") or defaults_to_https(
+        "registry", config.raw, config.listeners
+    )
     options.registry_allow_anonymous = config.boolean("ottla.registry.allow.anonymous")
     options.registry_allow_host = [*config.items("ottla.registry.allow.hosts"), *options.registry_allow_host]
     options.registry_client_config = config.text("ottla.registry.client.config") or None
@@ -185,11 +187,11 @@ def _choose_address(setting: str, address: str | None, flag_value: str | None) -
 
 def _clear_text_warnings(config: BrokerConfig) -> Iterator[str]:
     """Warn if other hosts log in without TLS, unless the operator has turned TLS off on purpose."""
-    if not any(listener.uses_sasl for listener in config.listeners):
+    if find_tls_login(config.listeners) or not any(listener.uses_sasl for listener in config.listeners):
         return
     for port, service in (("http", "console"), ("registry", "registry")):
         is_undecided = config.explicit(f"ottla.{port}.tls") is None
-        if is_undecided and serves_other_hosts(port, config.raw) and not uses_https(port, config.raw, config.listeners):
+        if is_undecided and serves_other_hosts(port, config.raw):
             from ottla.web.listening import clear_text_warning
 
             remedy = f"set ottla.{port}.tls=true, or to false if a proxy adds TLS"
