@@ -43,7 +43,7 @@ QUICK_FAULTS = (
     "expire_credentials",
     "break_cache",
 )
-ALL_FAULTS = (*QUICK_FAULTS, "silence_connections", "empty_object", "restore_drill")
+ALL_FAULTS = (*QUICK_FAULTS, "silence_connections", "empty_object", "cut_wal_row", "restore_drill")
 DATABASE_FAULTS = ("kill", "restart_database", "promote_standby")
 """The quick selection for a cluster whose objects are in the database."""
 ALL_DATABASE_FAULTS = tuple(
@@ -184,6 +184,21 @@ class Chaos:
         content = asyncio.run(swap(b""))
         self.cluster.nodes[int(node_id) - 1].restart()
         asyncio.run(swap(content))
+
+    def cut_wal_row(self):
+        """The row's partitions are offline after their broker's restart, and return with the row's last byte."""
+        cut = """with newest as (
+                     select lease, wal.seq, node_id, directory from ottla.wal join ottla.lease on id = lease
+                     where not fenced order by wal.seq desc limit 1),
+                 cut as (
+                     update ottla.wal set directory = substr(newest.directory, 1, length(newest.directory) - 1)
+                     from newest where (wal.lease, wal.seq) = (newest.lease, newest.seq) returning newest.*)
+                 select node_id, lease, seq, encode(substr(directory, length(directory)), 'hex') from cut"""
+        node_id, lease, seq, last = wait_until(lambda: self._primary.sql(cut, self._services[DATABASE])).split("|")
+        self.cluster.nodes[int(node_id) - 1].restart()
+        self._wait_for(lambda health: f"WAL row {seq} of lease {lease}" in str(health.problems), "the row's name")
+        mend = f"update ottla.wal set directory = directory || decode('{last}', 'hex')"
+        self._primary.sql(f"{mend} where lease = '{lease}' and seq = {seq}", self._services[DATABASE])
 
     def restore_drill(self):
         self._wait_for(lambda health: any(one.state == "live" for one in health.brokers), "a running production")

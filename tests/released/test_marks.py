@@ -18,7 +18,7 @@ def stored(request, tmp_path):
 
 
 def test_the_registry_skips_ids_after_a_releases_restore(stored):
-    with serve_with_registry(stored / "data") as broker:
+    with serve_with_registry(stored / "data", *(f"-o{setting}" for setting in SETTINGS)) as broker:
         assert broker.api.register("parcels-value", avro("Parcel", WEIGHT)) > 1_000_000
 
 

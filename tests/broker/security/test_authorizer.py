@@ -9,6 +9,7 @@ from ottla.acls import ANONYMOUS, CLUSTER_NAME, Acl, Operation, Pattern, Permiss
 from ottla.broker.metadata.acls import AccessRules, acl_record
 from ottla.broker.metadata.records import RemoveAccessControlEntryRecord
 from ottla.broker.security.authorizer import MAX_CACHED, MAX_CACHED_NAME_LENGTH, Authorizer, require_anonymous
+from ottla.config.broker_config import STANDARD_AUTHORIZER
 from ottla.errors import TopicAuthorizationFailed
 from tests.broker.metadata.harness import config
 from tests.support import naive_acls as naive
@@ -20,7 +21,7 @@ def authorizer_of(*acls, **settings):
     rules = AccessRules()
     for number, acl in enumerate(acls):
         rules.replay(acl_record(number.to_bytes(16, "big"), acl))
-    return Authorizer(rules, config(**settings))
+    return Authorizer(rules, config(authorizer_class_name=STANDARD_AUTHORIZER, **settings))
 
 
 def questions_about(acl, random):
@@ -39,7 +40,8 @@ def questions_about(acl, random):
 @pytest.mark.parametrize("seed", range(3))
 def test_decisions_are_those_of_a_plain_list(seed, by_default):
     random, rules, by_id = Random(seed), AccessRules(), {}
-    authorizer = Authorizer(rules, config(allow_everyone_if_no_acl_found=str(by_default).lower()))
+    settings = config(authorizer_class_name=STANDARD_AUTHORIZER, allow_everyone_if_no_acl_found=str(by_default).lower())
+    authorizer = Authorizer(rules, settings)
 
     def check(questions):
         acls = list(by_id.values())
