@@ -86,7 +86,7 @@ def stall_warnings(monkeypatch):
 @pytest.fixture
 def tiny_caps(monkeypatch):
     """Let brokers in this process accept a size cap of a few bytes."""
-    monkeypatch.setattr("ottla.config.size_cap.PLAUSIBLE_LIMIT_BYTES", 0)
+    monkeypatch.setattr("ottla.config.validators.PLAUSIBLE_LIMIT_BYTES", 0)
 
 
 @pytest.fixture

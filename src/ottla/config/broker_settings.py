@@ -27,8 +27,18 @@ from ottla.config.setting import (
     Synonym,
     table,
 )
-from ottla.config.size_cap import CapRange
-from ottla.config.validators import Items, ListOf, OneOfIgnoringCase, RangeOr, Text, at_least, between, list_of, one_of
+from ottla.config.validators import (
+    CapRange,
+    Items,
+    ListOf,
+    OneOfIgnoringCase,
+    RangeOr,
+    Text,
+    at_least,
+    between,
+    list_of,
+    one_of,
+)
 from ottla.config.values import FLOAT64_MAX, INT32_MAX, INT64_MAX
 
 ANY_ITEMS: Final = ListOf(may_be_empty=True)

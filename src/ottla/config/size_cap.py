@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from ottla.config.values import ConfigError, Value
-
 if TYPE_CHECKING:  # the client imports the names of the settings, and must not load the broker's tables for that
     from ottla.config.broker_config import BrokerConfig
     from ottla.config.log_config import LogConfig
@@ -14,23 +12,9 @@ if TYPE_CHECKING:  # the client imports the names of the settings, and must not 
 SINGLE_CAP: Final = "ottla.log.max.total.bytes"
 CLUSTER_CAP: Final = "ottla.cluster.max.total.bytes"
 POLICY_SETTING: Final = "ottla.size.cap.policy"
-PLAUSIBLE_LIMIT_BYTES = 2**20  # not `Final`: the simulation lowers it
-"""A lower limit on stored bytes is smaller than one large record, so it was meant as "off" or in another unit."""
 MIN_SEGMENT_BYTES: Final = 256 * 1024
 """A tiny cap must not make every batch a segment."""
 _SEGMENTS_PER_CAP: Final = 20
-
-
-class CapRange:
-    """The `Validator` of a cap."""
-
-    def check(self, name: str, value: Value) -> Value:
-        if isinstance(value, int) and (value == -1 or value >= PLAUSIBLE_LIMIT_BYTES):
-            return value
-        raise ConfigError(f"{name}: {value} is less than 1 MiB; give the cap in bytes, or -1 for no cap")
-
-    def __str__(self) -> str:
-        return f"-1 or [{PLAUSIBLE_LIMIT_BYTES},...]"
 
 
 class CapSettings(NamedTuple):

@@ -11,6 +11,9 @@ from typing import Protocol
 
 from ottla.config.values import ConfigError, Value
 
+PLAUSIBLE_LIMIT_BYTES = 2**20  # not `Final`: the simulation lowers it
+"""A lower limit on stored bytes is smaller than one large record, so it was meant as "off" or in another unit."""
+
 
 class Validator(Protocol):
     """A rule for one setting's values."""
@@ -58,6 +61,18 @@ class Range:
 
     def __str__(self) -> str:
         return f"[{self.lowest},...]" if self.highest is None else f"[{self.lowest},...,{self.highest}]"
+
+
+class CapRange:
+    """The bytes of a size cap, or -1 for none."""
+
+    def check(self, name: str, value: Value) -> Value:
+        if isinstance(value, int) and (value == -1 or value >= PLAUSIBLE_LIMIT_BYTES):
+            return value
+        raise ConfigError(f"{name}: {value} is less than 1 MiB; give the cap in bytes, or -1 for no cap")
+
+    def __str__(self) -> str:
+        return f"-1 or [{PLAUSIBLE_LIMIT_BYTES},...]"
 
 
 class RangeOr:

@@ -17,9 +17,9 @@ from ottla.client.admin.controller import only
 from ottla.client.admin.topic_settings import required_groups, source_in, topic_settings
 from ottla.client.network.metadata import TopicInfo
 from ottla.config.required_groups import describe_misspelling, looks_misspelled, parse_groups, stored_form
-from ottla.config.size_cap import PLAUSIBLE_LIMIT_BYTES
 from ottla.config.topic_settings import MIRROR, REQUIRED_GROUPS
 from ottla.config.unexpanded import is_unexpanded
+from ottla.config.validators import PLAUSIBLE_LIMIT_BYTES
 from ottla.errors import InvalidTopicException, InvalidTxnState, KafkaError, PolicyViolation
 from ottla.inputs.doubts import Refusal, doubt, one_value_each
 from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC, TRANSACTION_TOPIC
