@@ -134,6 +134,11 @@ def test_a_misspelled_client_property_is_refused_even_with_force(ottla, ottla_br
     assert ottla(f"profiles set local {name}=1 --force").code == 1
 
 
+def test_a_replacement_for_kafkas_script_accepts_misspelled_and_repeated_properties(ottla, monkeypatch):
+    monkeypatch.setenv("OTTLA_IN_KAFKA_SCRIPT", "1")
+    assert ottla("produce orders -X linger.sm=1 -X acks=1 -X acks=all", "d\n").code == 0
+
+
 @pytest.mark.parametrize("name", ["max.poll.records", "queue.buffering.max.messages", "admin.bootstrap.servers"])
 def test_a_property_of_another_client_stops_nothing(ottla, name):
     assert ottla(f"topics list -X {name}=1").code == 0

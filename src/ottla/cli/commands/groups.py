@@ -29,7 +29,7 @@ from ottla.cli.common.safety import force_option
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.groups import SHARE, STATES, STREAMS, TYPES, GroupDescription, MemberDescription, PartitionLag
 from ottla.client.admin.impact import impact_of_deleting
-from ottla.client.admin.lag import GroupLag, count_uncommitted, total_lag
+from ottla.client.admin.lag import count_uncommitted, total_lag
 from ottla.client.admin.lag_causes import Cause, CauseKind, find_causes
 from ottla.client.admin.topic_settings import required_in, topic_settings
 from ottla.client.admin.unread import (
@@ -38,8 +38,7 @@ from ottla.client.admin.unread import (
     certainly_missed,
     may_be_markers,
     measure_all_groups,
-    measure_progress,
-    measure_topics_of,
+    measure_in_detail,
 )
 from ottla.clock import SystemClock
 from ottla.config.topic_settings import REQUIRED_GROUPS
@@ -204,17 +203,15 @@ def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
         async with _admin(bootstrap) as admin:
             found = await admin.groups.describe(names)
             known = [group for group in found.values() if isinstance(group, GroupDescription)]
-            rows = {group.group_id: await measure_topics_of(admin, group.group_id, group) for group in known}
-            lags = [GroupLag(group.group_id, group.group_type, group.state, rows[group.group_id]) for group in known]
-            progress = await measure_progress(admin, lags)
+            measured = await measure_in_detail(admin, known)
             health = await find_blockages(admin, is_needed=any(group.group_type == SHARE for group in known))
             if absent := [name for name, group in found.items() if isinstance(group, GroupIdNotFound)]:
                 await _report_required(admin, absent)
             described = []
             for group in known:
-                name = group.group_id
-                causes = await find_causes(admin, group, rows[name], health, SystemClock().wall_ms())
-                described.append(_Described(group, rows[name], progress[name], causes))
+                rows, progress = measured[group.group_id]
+                causes = await find_causes(admin, group, rows, health, SystemClock().wall_ms())
+                described.append(_Described(group, rows, progress, causes))
         if as_json:
             print_json([_described_json(one) for one in described])
         else:
@@ -223,7 +220,7 @@ def describe(names: tuple[str, ...], as_json: bool, bootstrap: str) -> None:
         for one in described:
             _report_missed(one.group.group_id, one.progress.missed)
             _report_causes(one.group.group_id, one.causes)
-        unknown = [(name, error) for name in rows if (error := _unavailable_among(rows[name]))]
+        unknown = [(one.group.group_id, error) for one in described if (error := _unavailable_among(one.rows))]
         return failed_rows([*found.items(), *unknown])
 
     run(work())

@@ -35,7 +35,9 @@ _COMMON_FLAGS: Final = {
 }
 
 
-def load_properties(profile: str | None, files: Sequence[str], overrides: Mapping[str, str]) -> ClientProperties:
+def load_properties(
+    profile: str | None, files: Sequence[str], overrides: Mapping[str, str], *, refuses_misspellings: bool
+) -> ClientProperties:
     """Read and validate the running command's properties. Raises `click.UsageError` or `ConfigError`."""
     try:
         sources = [
@@ -51,7 +53,10 @@ def load_properties(profile: str | None, files: Sequence[str], overrides: Mappin
     click.get_current_context().meta[_SOURCES] = sources
     sources.insert(0, _temporary_login(client_properties()))
     properties = client_properties()
-    check_ignored(properties)
+    if refuses_misspellings:
+        check_ignored(properties)
+    else:
+        warn_ignored(properties)
     return properties
 
 

@@ -26,6 +26,8 @@ DEFAULT_BOOTSTRAP: Final = "localhost:9092"
 DEFAULT_REGISTRY: Final = "localhost:8081"
 """It has no scheme, so that the password of a TLS login is not sent in clear text."""
 CLIENT_ID: Final = "ottla-cli"
+KAFKA_SCRIPT_VARIABLE: Final = "OTTLA_IN_KAFKA_SCRIPT"
+"""Set by the image's replacement for a script of Kafka's that runs a command."""
 MAX_PARTITIONS: Final = 2**31 - 1
 MAX_REPLICAS: Final = 2**15 - 1
 MAX_TIMESTAMP_MS: Final = times.MAX_TIMESTAMP_MS
@@ -101,7 +103,10 @@ def _with_client_options(command: F, *file_flags: str) -> F:
         from ottla.config.values import ConfigError
 
         try:
-            properties = load_properties(profile, client_files, parse_settings(client_overrides))
+            # Kafka's scripts take a repeated property's last value, and only warn of a misspelled one.
+            is_like_kafka = bool(os.environ.get(KAFKA_SCRIPT_VARIABLE))
+            overrides = (dict if is_like_kafka else one_value_each)(map(parse_setting, client_overrides))
+            properties = load_properties(profile, client_files, overrides, refuses_misspellings=not is_like_kafka)
             arguments["bootstrap"] = properties.bootstrap
             with client_logging(is_verbose=verbose):
                 return command(**arguments)

@@ -91,9 +91,30 @@ async def measure_topics_of(admin: Admin, group_id: str, group: GroupDescription
     A group's topics are those in which it has an offset or an assignment, and those that require it. `group` is None
     if it does not exist yet.
     """
-    required = (await _find_required_partitions(admin, None)).get(group_id, [])
-    assigned = [] if group is None else group.assigned
-    return await measure_whole_topics(admin.cluster, group_id, {one.topic for one in (*required, *assigned)})
+    return await _measure_topics_of(admin, group_id, group, await _find_required_partitions(admin, None))
+
+
+async def measure_in_detail(
+    admin: Admin, groups: Sequence[GroupDescription]
+) -> dict[str, tuple[Sequence[PartitionLag], GroupProgress]]:
+    """Return the results of `measure_topics_of` and `measure_progress` for each group, looking up the topics once."""
+    required_partitions = await _find_required_partitions(admin, None) if groups else {}
+    lags = []
+    for group in groups:
+        rows = await _measure_topics_of(admin, group.group_id, group, required_partitions)
+        lags.append(GroupLag(group.group_id, group.group_type, group.state, rows))
+    progress = await _measure_progress(admin, lags, required_partitions)
+    return {lag.group_id: (lag.partitions, progress[lag.group_id]) for lag in lags}
+
+
+async def _measure_topics_of(
+    admin: Admin,
+    group_id: str,
+    group: GroupDescription | None,
+    required_partitions: Mapping[str, Sequence[TopicPartition]],
+) -> list[PartitionLag]:
+    partitions = [*required_partitions.get(group_id, ()), *([] if group is None else group.assigned)]
+    return await measure_whole_topics(admin.cluster, group_id, {partition.topic for partition in partitions})
 
 
 async def measure_progress(

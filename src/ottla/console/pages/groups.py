@@ -11,10 +11,10 @@ from starlette.responses import Response
 from ottla.client.admin.controller import only
 from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.impact import impact_of_deleting, impact_of_forgetting
-from ottla.client.admin.lag import GroupLag, PartitionLag
+from ottla.client.admin.lag import PartitionLag
 from ottla.client.admin.lag_causes import CauseKind, find_causes
 from ottla.client.admin.offset_reset import ResetPlan, ResetRefused, apply_reset, plan_reset
-from ottla.client.admin.unread import NOT_STARTED, UNKNOWN_TYPE, may_be_markers, measure_progress, measure_topics_of
+from ottla.client.admin.unread import NOT_STARTED, UNKNOWN_TYPE, may_be_markers, measure_in_detail, measure_topics_of
 from ottla.client.requests.positions import RESET, parse_position
 from ottla.console.forms import Form, FormField, run_form
 from ottla.console.problems import Rejected, explain
@@ -75,9 +75,7 @@ async def offsets(visit: Visit) -> Response:
     for member in group.members:
         for partition in member.assignment or ():
             owners[partition].append(member.client_id or member.member_id)
-    rows = await measure_topics_of(visit.admin, group.group_id, group)
-    measured = await measure_progress(visit.admin, [GroupLag(group.group_id, group.group_type, group.state, rows)])
-    progress = measured[group.group_id]
+    rows, progress = (await measure_in_detail(visit.admin, [group]))[group.group_id]
     causes = await find_causes(visit.admin, group, rows, visit.health, visit.now_ms)
     rows = sorted(({row.partition: row for row in rows} | progress.awaited).values())
     table = paginate(visit, rows, "partition", "lag")
