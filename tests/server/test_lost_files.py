@@ -1,5 +1,6 @@
 """Lost files, as the broker and the commands `storage` and `backup` see them."""
 
+import json
 import shutil
 import subprocess
 import sys
@@ -190,3 +191,40 @@ def test_the_previous_release_repairs_and_restores_data_that_has_inventories(dat
     subprocess.run([*previous_release, "storage", "repair", "d", "--give-up-missing"], check=False)
     with started("c,d") as broker:
         assert offsets_of(broker.address, SECOND) == [0, 1, 4]
+
+
+def test_the_gaps_of_an_erasure_and_of_its_mirror_are_no_loss(tmp_path):
+    configs = {"cleanup.policy": "compact", "internal.segment.bytes": "150"}
+    with started(tmp_path / "source", *EAGER) as source, started(tmp_path / "target") as target:
+        with sync.Admin(source.address) as admin, sync.Producer(source.address) as producer:
+            admin.create_topic("t", configs=configs)
+            for key in (b"ann", b"bob", b"bob", b"bob", b"cat", b"dan"):
+                producer.send("t", b"v", key=key)
+        assert ottla("topics", "erase", "t", "--key", "bob", "-b", source.address).exit_code == 0
+        copied = ottla("mirror", "run", "--source", source.address, "--until", "end", "-b", target.address)
+        assert copied.exit_code == 0
+        assert (source.stop(), target.stop()) == (0, 0)
+    for directory in (tmp_path / "source", tmp_path / "target"):
+        assert ottla("storage", "verify", directory).exit_code == 0
+        with started(directory) as broker:
+            assert offsets_of(broker.address, FIRST)[:3] == [0, 4, 5]
+
+
+def test_a_queue_gets_the_jobs_before_a_gap_and_the_others_once_they_are_back(data):
+    def take(count):
+        taken = ottla("consume", "t", "--share-group", "g", "--json", "--count", count, "-b", broker.address)
+        return sorted(json.loads(line)["offset"] for line in taken.stdout.splitlines())
+
+    segments = [data / f"{log}/{2:020}.log" for log in ("a/t-0", "b/t-1")]
+    saved = {path: path.read_bytes() for path in segments}
+    for path in segments:
+        path.unlink()
+    with started("a,b") as broker:
+        reset = ottla("groups", "reset", "g", "--share", "--topic", "t", "--to", "start", "-b", broker.address)
+        assert reset.exit_code == 0
+        assert take(4) == [0, 0, 1, 1]
+        assert broker.stop() == 0
+    for path, content in saved.items():
+        path.write_bytes(content)
+    with started("a,b") as broker:
+        assert take(6) == [2, 2, 3, 3, 4, 4]

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from ottla.broker.partition import Partition, PartitionRead, take_bytes
 from ottla.engine import AbortedTransaction, Offload, Pending, Ticket
+from ottla.errors import CorruptMessage
 from ottla.health.waits import AwaitedWork
 from ottla.model import IsolationLevel
 from ottla.records.batch import RecordBatch
@@ -60,7 +61,12 @@ class LogReader:
         left_bytes, offset = min(max_bytes, MAX_CHUNK_BYTES), start
         while offset < stop and left_bytes > 0:
             size = min(left_bytes, int((stop - offset - 1) * self._bytes_per_offset) + self._batch_bytes)
-            read = self._partition.read(offset, size, isolation, at_least_one_batch=True)
+            try:
+                read = self._partition.read(offset, size, isolation, at_least_one_batch=True)
+            except CorruptMessage:
+                if not batches:
+                    raise
+                break  # the records before a gap in the log can be delivered
             pending = read.pending or self._warm(read)
             if pending is not None and not batches:
                 raise Pending(pending)
