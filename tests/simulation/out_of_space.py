@@ -8,7 +8,7 @@ Under the default policy of the cap, so must all other records.
 import asyncio
 from unittest.mock import patch
 
-from ottla.errors import KafkaStorageError
+from ottla.errors import InvalidTimestamp, KafkaStorageError
 from tests.simulation.clients.client import Client
 from tests.simulation.loop import MINUTE
 from tests.simulation.model import WEEK_MS, require
@@ -22,6 +22,7 @@ ANY_OFFSET = 1 << 62
 
 
 class BusyProducer(Client):
+    RESETTING_ERRORS = (InvalidTimestamp,)  # the clock can step back while a request is under way
     PAUSE_SECONDS = 2
 
     def __init__(self, world, partition):
