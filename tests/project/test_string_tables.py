@@ -7,7 +7,6 @@ from pkgutil import resolve_name
 
 import pytest
 
-from ottla.broker.admin.loggers import ALIASES
 from ottla.cli.registry import COMMANDS
 from ottla.config.broker_settings import BROKER_SETTINGS
 from ottla.config.topic_settings import TOPIC_SETTINGS
@@ -33,7 +32,7 @@ def unresolved(names):
 
 @pytest.mark.slow
 def test_dotted_names_in_the_source_and_in_lists_of_unwanted_imports():
-    names, loggers = set(), set(ALIASES)
+    names, loggers = set(), set()
     tests = [path for path in (ROOT / "tests").rglob("*.py") if "sys.modules" in path.read_text()]
     for path in [*PACKAGE.rglob("*.py"), *(ROOT / "benchmarks").rglob("*.py"), *tests]:
         text = path.read_text()

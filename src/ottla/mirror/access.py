@@ -19,7 +19,8 @@ from ottla.acls import WILDCARD, Acl, AclFilter, Pattern, Resource
 from ottla.client.admin.users import QuotaEntity
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled, UnsupportedVersion
 from ottla.inputs.doubts import only_warning
-from ottla.mirror.model import ACLS, QUOTAS, Selection, some
+from ottla.inputs.wording import some
+from ottla.mirror.model import ACLS, QUOTAS, Selection
 from ottla.mirror.side import Side
 
 PERMISSIONS: Final = {

@@ -16,7 +16,8 @@ from typing import Final
 from ottla.client.requests.chunks import chunks
 from ottla.client.requests.results import all_or_raise
 from ottla.errors import KafkaError
-from ottla.mirror.model import T, by_reason, some
+from ottla.inputs.wording import some
+from ottla.mirror.model import T, by_reason
 from ottla.mirror.resume import (
     DIVERGED,
     PARTITIONS_PER_CHECK,

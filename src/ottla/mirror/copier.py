@@ -23,13 +23,14 @@ from ottla.errors import (
     PolicyViolation,
     TopicAuthorizationFailed,
 )
+from ottla.inputs.wording import some
 from ottla.mirror.access import AccessCopier
 from ottla.mirror.comparison import UP_TO_DATE, describe, judge_conflicts
 from ottla.mirror.creation import create_mirror
 from ottla.mirror.first_pass import end_open_transactions
 from ottla.mirror.groups import GroupCopier
 from ottla.mirror.holes import find_losses
-from ottla.mirror.model import Messages, MirrorError, Selection, SourceUnreachable, some, wall_ms
+from ottla.mirror.model import Messages, MirrorError, Selection, SourceUnreachable, wall_ms
 from ottla.mirror.producer_ids import TargetInUse, highest_id, separate_producer_ids
 from ottla.mirror.pump import PartitionCopy, Pump
 from ottla.mirror.resume import (

@@ -18,7 +18,8 @@ from ottla.errors import (
     UnknownMemberId,
     UnsupportedVersion,
 )
-from ottla.mirror.model import GROUPS, Messages, Selection, some
+from ottla.inputs.wording import some
+from ottla.mirror.model import GROUPS, Messages, Selection
 from ottla.mirror.queues import UNKNOWN, QueueCopier, describe_failure
 from ottla.mirror.side import NO_RETRIES, Side
 from ottla.model import NO_LEADER_EPOCH, TopicId, TopicPartition

@@ -16,7 +16,7 @@ QUOTAS: Final = "quotas"
 
 REPEAT_SECONDS: Final = 300
 """How long a warning is not repeated."""
-NAMES_SHOWN: Final = 5
+
 
 T = TypeVar("T")
 
@@ -83,13 +83,6 @@ class Messages:
                 del self._warned_at[next(iter(self._warned_at))]
             self._warned_at[text] = now
             self._warn(text)
-
-
-def some(names: Iterable[object]) -> str:
-    """Return the first few names, and how many others there are."""
-    texts = [str(name) for name in names]
-    others = len(texts) - NAMES_SHOWN
-    return ", ".join(texts[:NAMES_SHOWN]) + (f" and {others:,} more" if others > 0 else "")
 
 
 def by_reason(reasons: Mapping[T, str]) -> dict[str, list[T]]:

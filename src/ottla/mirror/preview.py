@@ -8,12 +8,13 @@ from typing import NamedTuple
 from ottla.client.requests.chunks import chunks
 from ottla.config.replication import SHARE_STATE_FACTOR
 from ottla.errors import ClusterAuthorizationFailed, KafkaError, SecurityDisabled, UnsupportedVersion
+from ottla.inputs.wording import some
 from ottla.mirror.access import PERMISSIONS, read_acls, read_quotas
 from ottla.mirror.comparison import UP_TO_DATE, compare
 from ottla.mirror.groups import HIDDEN_GROUPS, is_share_group
 from ottla.mirror.hazards import future_timestamps, refused_groups, refused_topics, unreadable_records
 from ottla.mirror.holes import find_losses
-from ottla.mirror.model import ACLS, GROUPS, QUOTAS, Selection, by_reason, some
+from ottla.mirror.model import ACLS, GROUPS, QUOTAS, Selection, by_reason
 from ottla.mirror.producer_ids import check_producers, highest_id
 from ottla.mirror.resume import CopyPosition
 from ottla.mirror.settings import left_out

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from ottla.client.requests.chunks import chunks
 from ottla.client.requests.results import all_or_raise
-from ottla.mirror.model import Messages, MirrorError, some
+from ottla.inputs.wording import some
+from ottla.mirror.model import Messages, MirrorError
 from ottla.mirror.side import PARTITIONS_PER_REQUEST, Side
 from ottla.mirror.survey import read_mirrors
 from ottla.model import FIRST_RESERVED_PRODUCER_ID, PRODUCER_ID_RANGE_BITS, TopicPartition

@@ -62,11 +62,12 @@ from ottla.client.requests.chunks import chunks
 from ottla.client.requests.results import all_or_raise
 from ottla.config.mirror_mark import COPYING, PROMOTING, MirrorMark
 from ottla.errors import InvalidTxnState, InvalidUpdateVersion, KafkaError, RequestTimedOut
+from ottla.inputs.wording import some
 from ottla.mirror.access import AccessCopier
 from ottla.mirror.comparison import MirrorComparison, compare, compare_promoting, describe
 from ottla.mirror.groups import GroupCopier
 from ottla.mirror.holes import find_losses
-from ottla.mirror.model import Messages, MirrorError, Selection, some
+from ottla.mirror.model import Messages, MirrorError, Selection
 from ottla.mirror.resume import CopyPosition, Stop, Verdict
 from ottla.mirror.settings import copy_settings, failures_of
 from ottla.mirror.side import PARTITIONS_PER_REQUEST, Side

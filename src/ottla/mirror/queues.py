@@ -25,8 +25,9 @@ from ottla.errors import (
     TopicAuthorizationFailed,
     UnsupportedVersion,
 )
+from ottla.inputs.wording import some
 from ottla.mirror.hazards import refused_groups
-from ottla.mirror.model import Messages, some
+from ottla.mirror.model import Messages
 from ottla.mirror.side import Side
 from ottla.mirror.survey import value_of
 from ottla.model import TopicPartition

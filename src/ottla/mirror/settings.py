@@ -11,7 +11,8 @@ from ottla.client.requests.chunks import chunks
 from ottla.config import erasure_mark
 from ottla.config.topic_settings import EAGER_COMPACTION, KAFKA_TOPIC_SETTINGS, MIRROR, REQUIRED_GROUPS
 from ottla.errors import KafkaError
-from ottla.mirror.model import Messages, some
+from ottla.inputs.wording import some
+from ottla.mirror.model import Messages
 from ottla.mirror.side import TOPICS_PER_REQUEST, Side
 
 _OF_THE_SOURCE: Final = (

@@ -11,11 +11,12 @@ from typing import Final, NamedTuple
 
 from ottla.config.mirror_mark import COPYING, PROMOTING
 from ottla.errors import GroupAuthorizationFailed, KafkaError
+from ottla.inputs.wording import some
 from ottla.mirror.access import AccessCopier
 from ottla.mirror.comparison import RETRY_SECONDS, MirrorComparison, compare
 from ottla.mirror.groups import GroupCopier
 from ottla.mirror.holes import find_losses
-from ottla.mirror.model import Messages, MirrorError, Selection, some
+from ottla.mirror.model import Messages, MirrorError, Selection
 from ottla.mirror.resume import CopyPosition, Stop
 from ottla.mirror.settings import describe_outdated_settings
 from ottla.mirror.side import NO_RETRIES, Side

@@ -12,7 +12,8 @@ from ottla.config.mirror_mark import COPYING, MirrorMark
 from ottla.config.topic_settings import FORMAT, JAFKA_FORMAT, MIRROR
 from ottla.config.values import INT64_MAX, ConfigError
 from ottla.errors import KafkaError, NetworkException, UnknownTopicOrPartition
-from ottla.mirror.model import MirrorError, Selection, SourceUnreachable, some
+from ottla.inputs.wording import some
+from ottla.mirror.model import MirrorError, Selection, SourceUnreachable
 from ottla.mirror.side import Side
 from ottla.model import TopicId, TopicPartition, format_uuid
 from ottla.protocol.mirror import ChangedTopic

@@ -29,10 +29,11 @@ from ottla.cli.common.output import (
 from ottla.cli.common.progress import Progress, progress_bar
 from ottla.config.mirror_mark import COPYING
 from ottla.errors import KafkaError
+from ottla.inputs.wording import some
 from ottla.mirror.comparison import describe
 from ottla.mirror.copier import Copier, Summary
 from ottla.mirror.losses import possible_losses, why_lost
-from ottla.mirror.model import Messages, MirrorError, Selection, SourceUnreachable, some
+from ottla.mirror.model import Messages, MirrorError, Selection, SourceUnreachable
 from ottla.mirror.preview import Preview, preview
 from ottla.mirror.promotion import QUIET_SECONDS, Incomplete, Promoted, Promotion
 from ottla.mirror.side import Side

@@ -294,7 +294,7 @@ class _Replay:
         causes = "; ".join([*dict.fromkeys(self._problems), *map(_describe_missing, self._waiting)][:_MAX_LISTED])
         self._result.problem = (
             f"cannot be fully replayed, so records may be missing ({causes}); recovery keeps it as {kept}: {remedy}. "
-            "Delete it to accept the loss"
+            "To accept the loss, run `ottla storage repair --give-up-missing` and delete it"
         )
 
     def _store_waiting(self, kept: str) -> bool:

@@ -29,7 +29,8 @@ from ottla.config.erasure_mark import ROLL_MS
 from ottla.config.values import INT64_MAX
 from ottla.errors import InvalidTimestamp, KafkaError
 from ottla.inputs.times import ExactTime
-from ottla.mirror.model import some, wall_ms
+from ottla.inputs.wording import some
+from ottla.mirror.model import wall_ms
 from ottla.mirror.side import Side
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, IsolationLevel, TopicPartition
 
