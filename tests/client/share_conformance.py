@@ -118,7 +118,7 @@ class ShareConsumerConformance:
         assert ottla(*consume, "-n", "2")[:2] == (0, "a\nb\n")
         (group,) = json.loads(ottla("groups", "describe", "cli", "--json").out)
         assert (group["type"], group["state"], group["lag"]) == ("share", "Empty", 1)
-        assert ottla("groups", "reset", "cli", "--to", "1").code == 0
+        assert ottla("groups", "reset", "cli", "--to", "1", "--no-strict").code == 0
         with jobs.consumer() as consumer:
             assert take(consumer, 1)[0].value == b"b"
             (member,) = json.loads(ottla("groups", "members", "cli", "--json").out)["members"]
