@@ -232,7 +232,7 @@ class TopicSender:
             say(_ABORTED)
             return error
         except asyncio.CancelledError:
-            check = f"ottla transactions describe {self._settings.transactional_id}"
+            check = f"ottla transactions describe {shlex.quote(self._settings.transactional_id or '')}"
             warn(f"the transaction may or may not be committed; see: {check}" if is_committing else _ABORTED)
             raise
         return None
