@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final, Self
 
 from ottla.model import TopicPartition
-from ottla.records.record import Record
+from ottla.records.record import Headers, Record
 
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
+_quoted: Final = json.encoder.encode_basestring
+_NO_KEY: Final = '"key":null'
 
 
 class Explained(bytes):
@@ -30,20 +32,29 @@ class Explained(bytes):
         return made
 
 
-def json_line(partition: TopicPartition, record: Record) -> str:
-    """Return a record as JSON, without a newline. Its key and value may be `Explained`."""
-    fields: dict[str, object] = {
-        "topic": partition.topic,
-        "partition": partition.partition,
-        "offset": record.offset,
-        "timestamp_ms": record.timestamp,
-        **json_field("key", record.key),
-        **json_field("value", record.value),
-        "headers": [{"name": name, **json_field("value", value)} for name, value in record.headers],
-    }
-    if isinstance(record.key, Explained) or isinstance(record.value, Explained):
-        return "{" + ",".join([f'"{name}":{_as_json(field)}' for name, field in fields.items()]) + "}"
-    return _ENCODER.encode(fields)
+def json_lines(partition: TopicPartition, records: Iterable[Record]) -> list[str]:
+    """Return each record as JSON, without a newline. Keys and values may be `Explained`."""
+    start = f'{{"topic":{_quoted(partition.topic)},"partition":{partition.partition},"offset":'
+    return [
+        f'{start}{record.offset},"timestamp_ms":{record.timestamp},'
+        f"{_NO_KEY if record.key is None else _members('key', record.key)},{_members('value', record.value)},"
+        f'"headers":[{_headers(record.headers) if record.headers else ""}]}}'
+        for record in records
+    ]
+
+
+def _headers(headers: Headers) -> str:
+    return ",".join([f'{{"name":{_quoted(name)},{_members("value", value)}}}' for name, value in headers])
+
+
+def _members(name: str, data: bytes | None) -> str:
+    """Print the fields for a key or value."""
+    if type(data) is bytes:
+        try:
+            return f'"{name}":{_quoted(data.decode())}'
+        except UnicodeDecodeError:
+            pass
+    return ",".join([f'"{key}":{_as_json(field)}' for key, field in json_field(name, data).items()])
 
 
 def _as_json(value: object) -> str:

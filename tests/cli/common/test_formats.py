@@ -7,7 +7,7 @@ import json
 import pytest
 
 from ottla.cli.commands.produce.json_input import JsonParser
-from ottla.cli.common.formats import format_writer, record_json, value_writer
+from ottla.cli.common.formats import format_writer, value_writer, write_json
 from ottla.model import TopicPartition
 from ottla.records.record import Record
 
@@ -41,7 +41,7 @@ def test_keys_headers_and_hex() -> None:
 
 @pytest.mark.parametrize("data", [None, b"", b"text", "ünï".encode(), b"\xff\xfe"])
 def test_json_goes_there_and_back(data: bytes | None) -> None:
-    fields = json.loads(record_json(T3, Record(7, 5, data, data, (("h", data),))))
+    fields = json.loads(write_json(T3, [Record(7, 5, data, data, (("h", data),))])[0])
 
     assert (fields["topic"], fields["partition"], fields["offset"], fields["timestamp_ms"]) == ("t", 3, 7, 5)
     parsed = JsonParser(None, (), None, keep_partition=False).parse(json.dumps(fields).encode(), "line 1")
@@ -52,4 +52,4 @@ def test_a_terminal_gets_no_control_characters():
     record = Record(0, 0, b"\x1b[2J", "a\x9b\nb".encode(), (("h\n", b"\x07"),))
     write = value_writer(null=b"", is_hex=False, with_key=True, with_headers=True, is_terminal=True)
     assert write(T3, [record]) == [b"h\\n=\\x07\t\\x1b[2J\ta\\x9b\nb\n"]
-    assert record_json(T3, record).decode().isprintable()
+    assert write_json(T3, [record], b"")[0].decode().isprintable()

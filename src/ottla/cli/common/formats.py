@@ -15,9 +15,9 @@ from collections.abc import Callable, Sequence
 from string import hexdigits
 from typing import Final
 
-from ottla.cli.common.escaping import escape, escape_bytes, escape_json
+from ottla.cli.common.escaping import escape, escape_bytes, escape_json, needs_json_escapes
 from ottla.cli.common.options import format_time
-from ottla.inputs.json_lines import Explained, json_line
+from ottla.inputs.json_lines import Explained, json_lines
 from ottla.model import TopicPartition
 from ottla.records.record import Headers, Record
 
@@ -68,13 +68,11 @@ def format_writer(template: str, *, null: bytes, is_hex: bool, is_terminal: bool
 
 
 def write_json(partition: TopicPartition, records: Sequence[Record], delimiter: bytes = b"\n") -> list[bytes]:
-    """Format records as JSON objects."""
-    return [record_json(partition, record) + delimiter for record in records]
-
-
-def record_json(partition: TopicPartition, record: Record) -> bytes:
-    """Return one record as JSON that is safe for a terminal."""
-    return escape_json(json_line(partition, record)).encode("utf-8", "backslashreplace")
+    """Format records as JSON objects that are safe for a terminal."""
+    lines = json_lines(partition, records)
+    if needs_json_escapes("".join(lines)):
+        lines = list(map(escape_json, lines))
+    return [line.encode("utf-8", "backslashreplace") + delimiter for line in lines]
 
 
 def format_headers(headers: Headers, *, is_terminal: bool) -> bytes:

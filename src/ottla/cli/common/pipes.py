@@ -11,6 +11,7 @@ import io
 import os
 import select
 import stat
+import sys
 from collections.abc import Callable
 from typing import BinaryIO, Final, TypeVar
 
@@ -25,12 +26,14 @@ _THREAD_SECONDS: Final = 0.1
 
 
 def blocking_descriptor(stream: BinaryIO) -> int | None:
-    """Return the descriptor of a pipe, socket or device; None for a regular file or an in-memory stream."""
+    """Return the descriptor of a pipe, socket or device; None for a regular file, /dev/null or a stream in memory."""
     try:
         descriptor = stream.fileno()
     except io.UnsupportedOperation:
         return None
-    return None if stat.S_ISREG(os.fstat(descriptor).st_mode) else descriptor
+    status = os.fstat(descriptor)
+    is_null = sys.platform != "win32" and os.path.samestat(status, os.stat(os.devnull))
+    return None if stat.S_ISREG(status.st_mode) or is_null else descriptor
 
 
 async def wait_ready(descriptor: int, *, for_writing: bool) -> bool:

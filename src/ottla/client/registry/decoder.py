@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
-import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
@@ -12,6 +10,7 @@ from ottla.client.arguments.validation import checked_arguments, hot_path
 from ottla.client.registry.cache import Cache
 from ottla.client.registry.client import ReadySchema, RegistryClient, cached_schema, context_prefix, load_schema
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
+from ottla.client.registry.explaining import Explainer, KnownSchemas, NotAtOnce, explain_first, printed
 from ottla.clock import Clock, SystemClock
 from ottla.config.values import INT32_MAX
 from ottla.inputs.json_lines import Explained, json_field
@@ -20,8 +19,6 @@ from ottla.schemas.model import InvalidSchema, InvalidValue, ParsedSchema, Schem
 from ottla.schemas.wire import unframe
 
 NO_SCHEMA_ID: Final = "it has no schema id"
-
-_STRING_OR_LAYOUT: Final = re.compile(r'"(?>[^"\\]++|\\.)*+"|[,:]|\s+')
 
 
 class Decoded(NamedTuple):
@@ -68,21 +65,9 @@ def named_schema(
 def json_text(
     decoded: Decoded, data: bytes, headers: Iterable[tuple[str, bytes | None]], *, is_key: bool, space: str = ""
 ) -> bytes:
-    """Print the value of `data` as one line of JSON, with `space` after commas and colons.
-
-    Stored JSON is only laid out again, because its numbers may have more digits than a float.
-    """
-
-    def rewrite(found: re.Match[str]) -> str:
-        if found[0][0] != '"':
-            return "" if found[0].isspace() else found[0] + space
-        return json.dumps(json.loads(found[0]), ensure_ascii=False) if "\\" in found[0] else found[0]
-
-    if decoded.schema_type is SchemaType.JSON and (named := named_schema(data, headers, is_key)):
-        text = _STRING_OR_LAYOUT.sub(rewrite, str(named[1], "utf-8-sig"))
-    else:
-        text = json.dumps(decoded.value, ensure_ascii=False, separators=("," + space, ":" + space))
-    return text.encode("utf-8", "backslashreplace")
+    """Print the value of `data` as one line of JSON. `space` follows commas and colons, and is empty or one space."""
+    named = named_schema(data, headers, is_key) if decoded.schema_type is SchemaType.JSON else None
+    return printed(decoded.value, None if named is None else named[1], space)
 
 
 @checked_arguments
@@ -151,10 +136,13 @@ class RecordDecoder:
             return Undecoded(found.reason, schema_id)
         schema, parsed = found
         try:
-            value = parsed.decode(parsed.without_length(payload) if self._prefixed_bytes else payload, as_json=True)
+            value = self._value_of(parsed, payload)
         except InvalidValue as error:
             return Undecoded(f"it does not match schema {schema_id}: {error}", schema_id)
         return _Reading(Decoded(value, schema_id, schema.type), parsed, payload)
+
+    def _value_of(self, parsed: ParsedSchema, payload: bytes) -> Any:
+        return parsed.decode(parsed.without_length(payload) if self._prefixed_bytes else payload, as_json=True)
 
     async def _load(self, schema_id: int | str) -> ReadySchema | _LookupFailure:
         for failure in (self._failures.get(schema_id), self._outage):
@@ -177,7 +165,7 @@ class RecordDecoder:
 
 
 async def explain(decoder: RecordDecoder, record: Record, warn: Callable[[str], None] = lambda _: None) -> Record:
-    """Make a record's key and value `Explained`, for `json_line`. `warn` gets what stays raw or is left out."""
+    """Make a record's key and value `Explained`, for `json_lines`. `warn` gets what stays raw or is left out."""
     key = await _explain(decoder, "key", record.key, record.headers, warn)
     value = await _explain(decoder, "value", record.value, record.headers, warn)
     return Record(record.offset, record.timestamp, key, value, record.headers)
@@ -195,13 +183,29 @@ async def _explain(
         warn(f"the {name} is shown raw: {found.reason}")
         return Explained(data, len(data), {**json_field(name, data), f"{name}_error": found.reason})
     decoded, parsed, payload = found
-    schema = {"id": decoded.schema_id, "type": decoded.schema_type.value}
-    if parsed.has_unknown_fields(payload):
-        warn(f"the {name} has fields that schema {decoded.schema_id} lacks, which are left out; omit --decode")
-        schema["incomplete"] = True
-    if message := parsed.message_of(payload):
-        schema["message"] = message
-    if decoder._context and isinstance(decoded.schema_id, int):
-        schema["context"] = decoder._context.strip(":")
-    text = json_text(decoded, data, headers, is_key=name == "key")
-    return Explained(text, len(data), {name: text, f"{name}_schema": schema})
+    explainer = Explainer(name, decoded.schema_id, decoded.schema_type, parsed, decoder._context)
+    return explainer.explained(decoded.value, len(data), payload, warn)
+
+
+def explain_at_once(decoder: RecordDecoder, records: Sequence[Record]) -> list[Record]:
+    """Explain the first records, up to one for which `explain` would ask the registry or warn."""
+    return explain_first(records, _known_schemas(decoder, "key"), _known_schemas(decoder, "value"))
+
+
+def _known_schemas(decoder: RecordDecoder, name: str) -> KnownSchemas:
+    explainers: dict[int | str, Explainer] = {}
+
+    def find(data: bytes, headers: Headers) -> tuple[Explainer, bytes] | None:
+        if (named := named_schema(data, headers, name == "key")) is None:
+            if name == "key":
+                return None
+            raise NotAtOnce
+        schema_id, payload = named
+        if schema_id not in explainers:
+            if (found := cached_schema(decoder._registry, schema_id, decoder._context)) is None:
+                raise NotAtOnce
+            schema, parsed = found
+            explainers[schema_id] = Explainer(name, schema_id, schema.type, parsed, decoder._context)
+        return explainers[schema_id], payload
+
+    return KnownSchemas(find, decoder._value_of)

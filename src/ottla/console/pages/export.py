@@ -24,7 +24,7 @@ from ottla.console.pages import selection
 from ottla.console.problems import EXPECTED, Rejected, explain
 from ottla.console.queries.browsing import Search, examine_all
 from ottla.console.visit import Visit
-from ottla.inputs.json_lines import json_line
+from ottla.inputs.json_lines import json_lines
 from ottla.inputs.times import format_time
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Record
@@ -52,7 +52,7 @@ class _JsonLines:
 
     async def line(self, partition: TopicPartition, record: Record, fields: Fields) -> str:
         shown = record if self._decoder is None else await explain_record(self._decoder, record)
-        return json_line(partition, shown) + "\n"
+        return json_lines(partition, [shown])[0] + "\n"
 
     def failure(self, text: str) -> str:
         """`ottla produce` refuses this line."""

@@ -27,7 +27,7 @@ from ottla.console.queries.writing import stored_schema
 from ottla.console.tables import PAGE_ROWS
 from ottla.console.visit import Visit, url
 from ottla.errors import CorruptMessage, InvalidRecord, TopicAuthorizationFailed, UnknownTopicOrPartition
-from ottla.inputs.json_lines import json_line
+from ottla.inputs.json_lines import json_lines
 from ottla.inputs.times import InvalidTime
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.record import Headers, Record
@@ -225,7 +225,7 @@ def _line_to_copy(partition: TopicPartition, record: Record) -> str | None:
     """Return the record as `ottla consume --json` prints it, unless that would make the page large."""
     parts = [record.key, record.value, *(value for _, value in record.headers)]
     size_bytes = sum(len(part or b"") for part in parts) + sum(len(name) + 1 for name, _ in record.headers)
-    return json_line(partition, record) if size_bytes <= MAX_COPIED_BYTES else None
+    return json_lines(partition, [record])[0] if size_bytes <= MAX_COPIED_BYTES else None
 
 
 async def _message_of(visit: Visit, name: str, part: Part, headers: Headers) -> str | None:

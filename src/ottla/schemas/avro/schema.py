@@ -8,7 +8,7 @@ from typing import Any, Self
 from avro.schema import NamedSchema, RecordSchema, Schema
 
 from ottla.schemas.avro.columns import encode_columns
-from ottla.schemas.avro.decoder import decode
+from ottla.schemas.avro.decoder import AvroDecoder
 from ottla.schemas.avro.encoder import AvroEncoder
 from ottla.schemas.avro.parser import Parser
 from ottla.schemas.avro.printer import print_type
@@ -27,6 +27,9 @@ class AvroSchema(ParsedSchema):
         self._referenced = referenced
         self._is_bare = root.type == "bytes"  # Confluent's format has no length before such a value
         self._python, self._json = AvroEncoder(ValueForm.PYTHON), AvroEncoder(ValueForm.JSON)
+        self._to_python = AvroDecoder(root, self._python, as_json=False)
+        self._to_named = AvroDecoder(root, self._python, as_json=False, names_records=True)
+        self._to_json = AvroDecoder(root, self._json, as_json=True)
 
     def printed(self, *, normalize: bool = False) -> str:
         return print_type(self.root, self._referenced, normalize=normalize)
@@ -37,12 +40,12 @@ class AvroSchema(ParsedSchema):
     def decode(self, payload: bytes, *, as_json: bool = False) -> Any:
         if self._is_bare:
             payload = long_bytes(len(payload)) + payload
-        return decode(self.root, payload, self._json if as_json else self._python, as_json=as_json)
+        return (self._to_json if as_json else self._to_python).decode(payload)
 
     def decode_named(self, payload: bytes) -> Any:
         if self._is_bare:
             return self.decode(payload)
-        return decode(self.root, payload, self._python, as_json=False, names_records=True)
+        return self._to_named.decode(payload)
 
     def encode(self, value: Any, *, from_json: bool = False, message: str | None = None) -> bytes:
         payload = (self._json if from_json else self._python).encode(self.root, value)

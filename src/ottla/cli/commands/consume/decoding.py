@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from ottla.cli.common.output import warn
 from ottla.client.registry.client import RegistryClient, context_prefix
-from ottla.client.registry.decoder import NO_SCHEMA_ID, RecordDecoder, explain
+from ottla.client.registry.decoder import NO_SCHEMA_ID, RecordDecoder, explain, explain_at_once
 from ottla.client.registry.errors import RegistryError
 from ottla.inputs.json_lines import Explained, json_field
 from ottla.model import TopicPartition
@@ -58,6 +58,10 @@ class SchemaDecoder:
     def has_outage(self) -> bool:
         """Whether the registry has been unreachable or has refused the login."""
         return self._registry is not None and self._registry.decoder.outage is not None
+
+    def decode_at_once(self, records: Sequence[Record]) -> list[Record]:
+        """Decode the first records, as far as their schemas are known and they have no problem."""
+        return [] if self._registry is None or self._local else explain_at_once(self._registry.decoder, records)
 
     async def decode(self, partition: TopicPartition, record: Record) -> tuple[Record, list[str]]:
         """Return the record with a key and value that may be `Explained`, and the problems for `warn`."""

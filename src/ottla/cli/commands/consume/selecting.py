@@ -88,6 +88,12 @@ class RecordSelector:
         selected: list[Record] = []
         examined = 0
         while examined < len(records) and len(selected) != limit:
+            room = RECORDS_PER_YIELD if limit is None else min(RECORDS_PER_YIELD, limit - len(selected))
+            if decoded := self._select_at_once(records[examined : examined + room]):
+                selected += decoded
+                examined += len(decoded)
+                await asyncio.sleep(0)
+                continue
             record = records[examined]
             shown, problems = (record, []) if self._decoder is None else await self._decoder.decode(partition, record)
             unexamined = None
@@ -111,6 +117,10 @@ class RecordSelector:
             if examined % RECORDS_PER_YIELD == 0:
                 await asyncio.sleep(0)  # for heartbeats and signals
         return SelectedRecords(selected, examined)
+
+    def _select_at_once(self, records: Sequence[Record]) -> list[Record]:
+        """Return the first records decoded, as far as nothing has to be decided about them."""
+        return [] if self._decoder is None or self._filter is not None else self._decoder.decode_at_once(records)
 
     async def _matches(self, unwrapper: Decoder, shown: Record) -> bool:
         if self._filter is None:
