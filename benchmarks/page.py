@@ -24,6 +24,7 @@ COMMANDS: Final = {
     "stages": "stages",
     "queues": "queues",
     "tables": "tables --records 100000",
+    "commands": "commands",
     "groups": "groups --seconds 15",
     "transactions": "transactions --seconds 0.5",
     "share": "share",
