@@ -20,15 +20,21 @@ SAMPLE_ROWS: Final = 50
 _MAX_TITLE_ROWS: Final = 15
 _KINDS: Final = {
     "year": re.compile(r"(19|20)\d\d"),
-    "number": re.compile(r"[-+−]?[€$£]?\d[\d.,' ]*(e[-+]?\d+)? ?[€$£%]?", re.IGNORECASE),
+    "number": re.compile(r"[-+−(]?[€$£]?\d[\d.,' ]*([eE][-+]?\d+)?(\s?[€$£%]|\s[A-Z]{3})?\)?"),
     "time": re.compile(r"\d{1,4}([-/:])\d\d?(\1\d{1,4})?([T ][\d:.]+ ?(Z|[-+][\d:]+|[AP]M)?)?"),
     "boolean": re.compile(r"true|false", re.IGNORECASE),
     "address": re.compile(r"[^@\s]+@[^@\s.]+\.[^@\s]+|https?://\S+"),
     "uuid": re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE),
 }
-_DOTTED_DATE: Final = re.compile(r"\d\d?\.\d\d?\.\d{2,4}")
-_MISSING: Final = frozenset({"na", "n/a", "nan", "null", "none", "nil", "unknown", "missing", "-", "?", r"\n"})
-_USUAL_NAMES: Final = frozenset({"id", "date", "day", "time", "amount", "price", "quantity", "datum", "betrag"})
+_OTHER_DATE: Final = re.compile(r"\d\d?\.\d\d?\.\d{2,4}|\d\d?[- ][A-Za-z]{3}[- ]\d{2,4}")
+MISSING: Final = frozenset({"na", "n/a", "nan", "null", "none", "nil", "unknown", "missing", "-", "?", r"\n"})
+_VALUE_NAMES: Final = frozenset({"id", "date", "day", "time", "amount", "price", "quantity", "datum", "betrag"})
+"""Usual names of columns of numbers or dates."""
+_USUAL_NAME: Final = re.compile(
+    "|".join(sorted(_VALUE_NAMES))
+    + "|name|item|product|description|payee|customer|city|email|key|field|value|type|status|count|cost|debit|credit",
+    re.IGNORECASE,
+)
 _IN_TITLES: Final = re.compile(r"\b\d\d+\b|\b[A-Z]{2}\d\d|:$")
 """A year, a date, a sum, the start of an IBAN, or the colon of a label."""
 
@@ -54,7 +60,7 @@ class Line(NamedTuple):
 
 def kind_of(cell: str) -> str | None:
     """Return what a cell is, if it is something else than words, such as "number"."""
-    if _DOTTED_DATE.fullmatch(cell):
+    if _OTHER_DATE.fullmatch(cell):
         return "time"
     return next((kind for kind, pattern in _KINDS.items() if pattern.fullmatch(cell)), None)
 
@@ -96,31 +102,41 @@ def check_first_row(source: str, row: Line, below: Sequence[Line]) -> None:
 
 def _may_be_names(row: Line) -> bool:
     names = row.filled
-    are_words = all(name and name.casefold() not in _MISSING and kind_of(name) is None for name in names)
+    are_words = all(name and name.casefold() not in MISSING and kind_of(name) is None for name in names)
     return are_words and 1 < len(names) == len(set(names))
 
 
 def _follows_title(row: Line, above: Sequence[Line], below: Sequence[Line]) -> bool:
-    if not _names_of_values(row, below):
-        return False
     first = above[0]
     is_set_apart = row.number > above[-1].number + 1 and not any("\n" in cell for cell in above[-1].cells)
     is_ragged = not all(one.fits(first) for one in above)
-    return is_set_apart or is_ragged or any(map(_IN_TITLES.search, first.filled)) or _is_plainly_header(row, below)
+    has_title = is_set_apart or is_ragged or any(map(_IN_TITLES.search, first.filled))
+    names, first_names = _count_usual_names(row), _count_usual_names(first)
+    if not _names_of_values(row, below):
+        return has_title and names > 1 and not first_names
+    if names < first_names:  # such as `sort,date` below `key,value`
+        return has_title or _names_only_values(row, below)
+    return has_title or names > first_names or _is_plainly_header(row, below)
+
+
+def _count_usual_names(row: Line) -> int:
+    return sum(_USUAL_NAME.fullmatch(cell) is not None for cell in row.filled)
 
 
 def _is_plainly_header(row: Line, below: Sequence[Line]) -> bool:
     """One word above numbers is not enough, since the price of the first item may be `free`."""
-    names = _names_of_values(row, below)
-    if any(name.casefold() in _USUAL_NAMES for name in names):
-        return True
-    return len(below) > 1 and len(names) == len(row.filled)
+    has_value_name = any(name.casefold() in _VALUE_NAMES for name in _names_of_values(row, below))
+    return has_value_name or _names_only_values(row, below)
+
+
+def _names_only_values(row: Line, below: Sequence[Line]) -> bool:
+    return len(below) > 1 and len(_names_of_values(row, below)) == len(row.filled)
 
 
 def _has_only_units(row: Line, below: Sequence[Line]) -> bool:
     """Return whether a row such as `,,EUR` starts with an empty cell, and has nothing but words above values."""
     words = set(filter(None, row.filled))
-    are_words = not any(kind_of(word) or word.casefold() in _MISSING for word in words)
+    are_words = not any(kind_of(word) or word.casefold() in MISSING for word in words)
     return not row.filled[0] and are_words and words <= set(_names_of_values(row, below))
 
 
@@ -134,6 +150,8 @@ def _is_data(header: Line, rows: Sequence[Line]) -> bool:
     """Return whether a name is like the cells below it. A year above amounts is not, nor is a date above counts."""
     for index, name in enumerate(header.filled):
         kind, cells = kind_of(name), _column(rows, index)
+        if kind == "year" and index == 0:  # it has no label to its left, so it is an id like any other
+            kind = "number"
         if kind is not None:
             similar = (kind, "year") if kind == "number" else (kind,)
             matches = sum(kind_of(cell) in similar for cell in cells)
@@ -153,4 +171,4 @@ def _pattern(cell: str) -> str:
 def _column(rows: Sequence[Line], index: int) -> list[str]:
     """Return the cells of a column that have a value."""
     cells = (row.cells[index].strip() for row in rows if index < len(row.cells))
-    return [cell for cell in cells if cell and cell.casefold() not in _MISSING]
+    return [cell for cell in cells if cell and cell.casefold() not in MISSING]

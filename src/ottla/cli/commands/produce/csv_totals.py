@@ -2,7 +2,7 @@
 
 No single sign is proof: a company may be called Total, and 3 may follow 1 and 2 by chance. So a row counts as totals
 only if it has two of three signs: a label such as `Total`, a number that is the sum of its column, and a shape that the
-other rows do not have.
+other rows do not have. A row with an id or a date of its own, such as `3,Total Recall`, needs more than such a word.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import Final
 
-from ottla.cli.commands.produce.csv_header import kind_of
+from ottla.cli.commands.produce.csv_header import MISSING, kind_of
 from ottla.schemas.numerals import DECIMAL_MARKS, plain_numeral
 
 _LABEL: Final = re.compile(
@@ -21,7 +21,12 @@ _LABEL: Final = re.compile(
     r"|yhteensä|összesen|итого|всего)\b|合计|总计|合計|총계|합계",
     re.IGNORECASE,
 )
-_AROUND_AMOUNTS: Final = " \t\xa0€$£¥"
+_WHOLE_LABEL: Final = re.compile(
+    rf"((grand|closing|ending|final) )?({_LABEL.pattern}|overall|balance|(end|schluss)?saldo|kontostand):?",
+    re.IGNORECASE,
+)
+_CURRENCY_CODE: Final = re.compile(r"\s[A-Z]{3}$")
+_AROUND_AMOUNTS: Final = " \t\xa0€$£¥%"
 _ROUNDING: Final = 0.0051
 
 
@@ -54,12 +59,17 @@ class Totals:
         cells = [cell.strip() for cell in row]
         gaps = [index for index, cell in enumerate(cells) if not cell and self._is_filled[index]]
         texts = [index for index, cell in enumerate(cells) if cell and kind_of(cell) not in ("number", "year")]
-        labels = [index for index in texts if _LABEL.search(cells[index])]
-        adds_up = any(map(_is_sum, cells, self._sums))
+        whole_labels = [index for index in texts if _WHOLE_LABEL.fullmatch(cells[index])]
+        summed = {index for index, sums in enumerate(self._sums) if _is_sum(cells[index], sums)}
+        if (self._previous[0], cells[0]) == ("2", "3"):  # the ids 1 and 2 add up to the next one
+            summed.discard(0)
+        starts_like_a_record = kind_of(cells[0]) is not None and 0 not in summed
+        labels = whole_labels or [index for index in texts if _LABEL.search(cells[index]) and not starts_like_a_record]
+        adds_up = bool(summed)
         if not labels:
             return adds_up and self._count > 1 and 0 in gaps and not texts
         replaces_value = any(kind_of(self._previous[index]) for index in labels)
-        has_only_label = texts == labels and _LABEL.fullmatch(cells[labels[0]].removesuffix(":")) is not None
+        has_only_label = texts == whole_labels and not starts_like_a_record
         return adds_up or replaces_value or (has_only_label and bool(gaps))
 
 
@@ -69,13 +79,23 @@ def _is_sum(cell: str, sums: dict[str, float]) -> bool:
 
 
 def _sums(cells: Sequence[str], marks: Collection[str]) -> dict[str, float]:
-    """Return the sum for each decimal mark with which all cells are numbers. Empty cells count as zero."""
+    """Return the sum for each decimal mark with which all cells are numbers. Cells without a value count as zero."""
     if "," not in marks or "." not in "".join(cells):
         with suppress(ValueError):
             return dict.fromkeys(marks, sum(map(float, filter(None, cells))))
     sums = {}
     for mark in marks:
-        amounts = filter(None, (cell.strip(_AROUND_AMOUNTS) for cell in cells))
+        amounts = filter(None, map(_amount, cells))
         with suppress(ValueError):
             sums[mark] = sum(float(plain_numeral(amount, mark) or "") for amount in amounts)
     return sums
+
+
+def _amount(cell: str) -> str:
+    """Return the numeral in a cell such as `5 EUR`, or `($5)`, which is how accountants write -5."""
+    text = cell.strip()
+    if text.casefold() in MISSING:
+        return ""
+    if text.startswith("(") and text.endswith(")"):
+        return "-" + text[1:-1].strip(_AROUND_AMOUNTS)
+    return _CURRENCY_CODE.sub("", text).strip(_AROUND_AMOUNTS)
