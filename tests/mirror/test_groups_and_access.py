@@ -223,6 +223,41 @@ def test_acls_that_were_copied_without_a_record_count_as_copied(guarded):
     assert target.acls.describe() == [ANN]
 
 
+def test_the_target_keeps_its_acls_although_the_first_copy_had_none_to_add(guarded):
+    pair, source, target = guarded
+    source.acls.create([BOB])
+    target.acls.create([BOB])
+    pair.copy()
+    pair.copy()
+    source.acls.delete([AclFilter()])
+    pair.copy()
+    assert target.acls.describe() == [BOB]
+
+
+def test_acls_without_a_record_count_as_copied_although_the_quotas_have_one(guarded):
+    pair, source, target = guarded
+    source.acls.create([ANN, BOB])
+    source.users.alter_quotas({QuotaEntity("ann"): {"producer_byte_rate": 1000}})
+    pair.copy("--skip", "acls")
+    target.acls.create([ANN, BOB])  # as the copier of 0.14.0 did
+    pair.copy()
+    source.acls.delete([AclFilter(principal="User:bob")])
+    pair.copy()
+    assert target.acls.describe() == [ANN]
+
+
+def test_the_acls_of_a_promoted_cluster_are_its_own_when_it_mirrors_another_source(guarded):
+    pair, source, target = guarded
+    source.acls.create([ANN])
+    pair.copy()
+    pair.promote()
+    with EmbeddedBroker(AS_SUPER_USER) as other, sync.Admin(other.address) as admin:
+        other.create_topic("logs", 1)
+        admin.acls.create([BOB])
+        Pair(other, pair.target, pair.ottla).copy()
+    assert set(target.acls.describe()) == {ANN, BOB}
+
+
 def test_the_acls_of_a_topic_that_is_left_out_stay_as_they_are(guarded):
     pair, source, target = guarded
     source.acls.create([ANN, LOGS])

@@ -6,6 +6,9 @@ is stored, that includes an ACL which was revoked while no copier ran.
 
 An entry is recorded before it is made, and forgotten after it is removed. So a copier that is killed in between never
 leaves an entry that the next copier would take for the target's own.
+
+Release 0.14.0 kept no record, so on its mirrors an entry that both sides have counts as copied. That happens only once:
+the record also says whether it covers the ACLs, and whether it covers the quotas.
 """
 
 from __future__ import annotations
@@ -56,11 +59,6 @@ async def read_quotas(side: Side, selection: Selection) -> Quotas:
         return {}
 
 
-def _number(*fields: str | int | None) -> int:
-    """Return the number by which the target's record names an entry. This is a stored format."""
-    return int.from_bytes(blake2b(json.dumps(fields).encode(), digest_size=8).digest(), signed=True)
-
-
 class AccessCopier:
     """Copies the ACLs and quotas or, if it `is_dry`, only describes how the target differs."""
 
@@ -73,8 +71,6 @@ class AccessCopier:
         """The target's record. This process remembers it too, because a broker of 0.14.0 stores none."""
         self._differences: list[str] = []
         self._has_read_record = False
-        self._adopts = False
-        """Whether an entry that both sides have counts as copied in this pass."""
         self.is_first_copy = False
         """True if the target had no mirror when this process began, so that all its entries were its own."""
         self.extra_acls: set[Acl] = set()
@@ -101,18 +97,38 @@ class AccessCopier:
             return [f"{failed} (--skip {option} leaves them out): {error}"]
         return []
 
-    async def _has_work(self, wanted: Sized) -> bool:
+    def _number(self, *fields: str | int | None) -> int:
+        """Return the number by which the target's record names an entry. This is a stored format.
+
+        It includes the source, because a promoted cluster keeps its record and may later mirror another one.
+        """
+        name = json.dumps([self._source.cluster_id, *fields])
+        return int.from_bytes(blake2b(name.encode(), digest_size=8).digest(), signed=True)
+
+    def _acl_number(self, acl: Acl) -> int:
+        return self._number(*acl)
+
+    def _quota_number(self, key: tuple[QuotaEntity, str]) -> int:
+        entity, name = key
+        return self._number(name, *entity)
+
+    def _is_recorded(self, kind: str) -> bool:
+        """Return whether the record covers the ACLs or the quotas."""
+        return self._number(kind) in self._copied
+
+    async def _has_work(self, kind: str, wanted: Sized) -> bool:
         """Call this after reading the source, which may have been lost and replaced before it responded."""
         if not self._has_read_record:
             self._copied |= await self._target.copied_access()
-            # Mirrors without a record are the work of a release that kept none.
-            self._adopts, self._has_read_record = not self._copied and not self.is_first_copy, True
-        return bool(len(wanted) or self._copied) and await self._target.count_mirrors() > 0
+            self._has_read_record = True
+        return (len(wanted) > 0 or self._is_recorded(kind)) and await self._target.count_mirrors() > 0
 
-    async def _record(self, numbers: Iterable[int]) -> None:
-        new = set(numbers) - self._copied
-        await self._target.note_copied_access(added=sorted(new))
-        self._copied |= new
+    async def _record(self, kind: str, *, wanted: Iterable[int], to_make: Iterable[int]) -> None:
+        adopts = not self.is_first_copy and not self._is_recorded(kind)
+        numbers = [*(wanted if adopts else to_make), self._number(kind)]  # last, in case only a part is stored
+        new = [number for number in numbers if number not in self._copied]
+        await self._target.note_copied_access(added=new)
+        self._copied.update(new)
 
     async def _forget(self, numbers: Iterable[int]) -> None:
         old = set(numbers) & self._copied
@@ -121,7 +137,7 @@ class AccessCopier:
 
     async def _copy_acls(self) -> None:
         wanted = await read_acls(self._source, self._selection)
-        if wanted is None or not await self._has_work(wanted):
+        if wanted is None or not await self._has_work(ACLS, wanted):
             return
         acls = self._target.admin.acls
         try:
@@ -131,39 +147,39 @@ class AccessCopier:
                 raise
             return
         missing = wanted - current
-        revoked = {acl for acl in current - wanted if _number(*acl) in self._copied}
+        revoked = {acl for acl in current - wanted if self._acl_number(acl) in self._copied}
         if self._is_dry:
             self._note_differences("ACLs", [acl.principal for acl in missing | revoked])
             return
-        await self._record(_number(*acl) for acl in (wanted if self._adopts else missing))
+        await self._record(ACLS, wanted=map(self._acl_number, wanted), to_make=map(self._acl_number, missing))
         with only_warning():  # the source's ACLs are data, and a standby needs them all
             results = [*(await acls.create(sorted(missing), return_errors=True)).values()]
         deleted = await acls.delete([AclFilter(*acl) for acl in sorted(revoked)], return_errors=True)
         for result in (*results, *deleted.values()):
             if isinstance(result, KafkaError):
                 raise result
-        await self._forget(_number(*acl) for acl in revoked)
+        await self._forget(map(self._acl_number, revoked))
         self.extra_acls = current - wanted - revoked if wanted else set()
 
     async def _copy_quotas(self) -> None:
         if QUOTAS in self._selection.skipped:
             return
         wanted = _by_entity_and_name(await read_quotas(self._source, self._selection))
-        if not await self._has_work(wanted):
+        if not await self._has_work(QUOTAS, wanted):
             return
         current = _by_entity_and_name(await self._target.admin.users.quotas())
         changed = [key for key, value in wanted.items() if current.get(key) != value]
-        removed = [key for key in current.keys() - wanted.keys() if _quota_number(key) in self._copied]
+        removed = [key for key in current.keys() - wanted.keys() if self._quota_number(key) in self._copied]
         if self._is_dry:
             self._note_differences("quotas", [name for _, name in (*changed, *removed)])
             return
-        await self._record(map(_quota_number, wanted if self._adopts else changed))
+        await self._record(QUOTAS, wanted=map(self._quota_number, wanted), to_make=map(self._quota_number, changed))
         changes: dict[QuotaEntity, dict[str, float | None]] = {}
         for entity, name in (*changed, *removed):
             changes.setdefault(entity, {})[name] = wanted.get((entity, name))
         if changes:
             await self._target.admin.users.alter_quotas(changes)
-        await self._forget(map(_quota_number, removed))
+        await self._forget(map(self._quota_number, removed))
 
     def _note_differences(self, what: str, names: list[str]) -> None:
         if names:
@@ -173,8 +189,3 @@ class AccessCopier:
 
 def _by_entity_and_name(quotas: Quotas) -> dict[tuple[QuotaEntity, str], float]:
     return {(entity, name): value for entity, values in quotas.items() for name, value in values.items()}
-
-
-def _quota_number(key: tuple[QuotaEntity, str]) -> int:
-    entity, name = key
-    return _number(name, *entity)
