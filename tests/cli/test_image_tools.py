@@ -49,6 +49,14 @@ def test_the_console_producer_waits_for_the_broker_and_sends_each_line(image, ot
     assert [(record.key, record.value) for record in ottla_broker.wait_for_records(words.split()[0], 2)] == records
 
 
+def test_the_console_producer_sends_the_lines_of_a_file_before_an_invalid_one(image, ottla_broker):
+    (image.directory / "lines").write_text("a\t1\nno key\nb\t2\n")
+    options = f"--bootstrap-server {ottla_broker.address} --topic t --property parse.key=true"
+    code, printed = image.run(f"kafka-console-producer {options} < lines", REAL)
+    assert (code, "line 2: no key separator" in printed) == (1, True)
+    assert [record.key for record in ottla_broker.records("t")] == [b"a"]
+
+
 def test_the_console_producer_passes_on_client_properties(image):
     line = "kafka-console-producer --topic t --bootstrap-server k:1 --producer.config f --producer-property acks=1"
     assert image.run(line)[1].endswith(" --command-config f -X acks=1 --bootstrap k:1 -- t\n")
