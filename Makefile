@@ -158,7 +158,7 @@ test-arm64: $(DEPENDENCIES) ## use a broker on ARM64 in QEMU, and kill it; needs
 	@tools/environment arm64 .venv-arm64
 	@$(BIN)/python -m pytest -q --timeout 1800 -m soak tests/install/test_arm64.py
 
-$(HOST_ROOT): tools/host-root requirements/cluster.lock contrib/requirements-build.lock $(patsubst %,docs/operations/%.md,production deployment lost-host)
+$(HOST_ROOT): tools/host-root tests/released/history.py requirements/cluster.lock contrib/requirements-build.lock $(patsubst %,docs/operations/%.md,production deployment lost-host)
 	@tools/host-root $(@D)
 
 $(KUBERNETES):
