@@ -35,7 +35,7 @@ from tests.support.ports import find_free_port
 TOPIC: Final = "compacted"
 BATCH_BYTES: Final = 16 * 1024
 SEGMENT_BYTES: Final = 100 << 20
-SETTINGS: Final = ("log.cleaner.backoff.ms=100", "log.cleaner.min.cleanable.ratio=0.01")
+SETTINGS: Final = ("log.cleaner.enable=true", "log.cleaner.backoff.ms=100", "log.cleaner.min.cleanable.ratio=0.01")
 TIMEOUT_S: Final = 600.0
 SYSTEM_NAMES: Final = ("kafka", "ottla")
 

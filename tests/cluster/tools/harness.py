@@ -16,7 +16,7 @@ from tests.support.wire import batches_of, broker_at
 SETTINGS = {
     "listeners": "PLAINTEXT://127.0.0.1:0",
     "log.initial.task.delay.ms": "3600000",
-    "log.cleaner.enable": "false",
+    "log.cleaner.backoff.ms": "3600000",
 }
 
 
