@@ -63,7 +63,9 @@ def test_repair_applies_a_journal_that_startup_has_set_aside(crashed, tmp_path):
     copy = shutil.copytree(directory, tmp_path / "copy")
     (copy / "ottla-journal").rename(copy / "ottla-journal.0.unapplied")
     with started(copy) as broker:
-        assert read_values(broker.address) == values[:-JOURNALED]
+        read = read_values(broker.address)
+    assert read[:-JOURNALED] == values[:-JOURNALED]
+    assert b"Invalid message" in read[-JOURNALED]  # the consumer stops at the records that are missing
     result = storage("verify", copy)
     assert result.returncode == 1 and "a repair restores them" in result.stdout
     assert storage("repair", copy).returncode == 0 and not list(copy.glob("ottla-journal*"))
