@@ -17,6 +17,7 @@ import pytest
 
 from ottla.cli.main import main
 from ottla.cli.registry import COMMANDS
+from ottla.client import sync
 from ottla.config.documentation import SECTIONS, has_effect
 from ottla.dialects.kafka.router import Router
 from ottla.errors import ERRORS
@@ -258,6 +259,9 @@ def test_the_examples_of_all_commands_work(
             continue
         if path in ("console", "registry"):  # these keep running; see test_commands.py in their own tests
             continue
+        if path == "topics erase":  # its example names a key of the topic that `topics create` has made
+            with sync.Producer(reader.address) as producer:
+                producer.send_and_wait("customers", None, key="customer-7")
         for line in example_lines(context):
             if "--share-group" in line:  # follows a queue until interrupted; docs/client/queues.md runs one
                 continue

@@ -127,7 +127,7 @@ def test_the_last_commit_makes_up_for_a_revocations_failed_one_unless_offsets_we
 def test_a_group_reads_exactly_between_two_times(ottla: Ottla, address: str) -> None:
     start_ms = 1_700_000_000_000
     lines = "".join(json.dumps({"value": str(n), "timestamp_ms": start_ms + n}) + "\n" for n in range(6))
-    ottla("topics", "create", "ticks")
+    ottla("topics", "create", "ticks", "-c", "retention.ms=-1")
     ottla("produce", "ticks", "--input", "json", stdin=lines.encode())
 
     read = ottla("consume", "ticks", "-g", "timed", "--from", f"@{start_ms + 1}", "--until", f"@{start_ms + 4}")

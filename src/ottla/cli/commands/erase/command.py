@@ -25,7 +25,7 @@ TIMEOUT_SECONDS: Final = 600
 @click.command(
     epilog=examples(
         "ottla topics erase customers --key customer-7",
-        "ottla topics erase customers --key ann --key-hex 00000000010e --timeout 3600",
+        "ottla topics erase customers --key ann --key-hex 00000000010e --if-exists --timeout 3600",
     )
 )
 @click.argument("name")
