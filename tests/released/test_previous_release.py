@@ -11,6 +11,7 @@ import pytest
 from tests.released.history import LATEST, MissingHistory, extract
 from tests.released.names import NAMES, command_flags, parameters
 from tests.support.pages import ROOT, Reader, blocks
+from tools.reference.__main__ import PAGES as GENERATED
 
 pytestmark = pytest.mark.slow
 
@@ -87,19 +88,16 @@ def code_of(page):
     return [(block.language, block.text) for block in blocks(page) if block.mark != "elsewhere"]
 
 
-@pytest.mark.parametrize("step", UPGRADE_STEPS, ids=lambda step: step.announcement)
-def test_the_changelog_announces_each_edit_of_the_previous_manual(step):
-    assert step.announcement in CHANGES
-
-
 @pytest.mark.timeout(900)
 def test_the_previous_manual_works_after_the_upgrade_steps(tmp_path, subtests):
+    assert [step for step in UPGRADE_STEPS if step.announcement not in CHANGES] == []
     try:
         extract(LATEST, tmp_path, "README.md", "docs")
     except MissingHistory as error:
         pytest.skip(str(error))
     current = [code_of(page) for page in (ROOT / "README.md", *ROOT.glob("docs/**/*.md"))]  # tests/project runs these
-    for page in sorted(tmp_path.rglob("*.md")):
+    generated = {tmp_path / "docs/reference" / name for name in GENERATED}  # they show signatures, not programs
+    for page in sorted(set(tmp_path.rglob("*.md")) - generated):
         text = page.read_text(encoding="utf-8")
         for step in UPGRADE_STEPS:
             text = re.sub(step.pattern, step.replacement, text)
