@@ -6,6 +6,8 @@ from base64 import b64encode
 
 import pytest
 
+from ottla.broker.metadata.alter_scram_users import CredentialDeletion
+from ottla.broker.runtime.time_slices import run_to_completion
 from ottla.client import Admin, ClusterSettings, Producer
 from ottla.client.config.properties import ClientProperties
 from ottla.client.errors import ConnectionLost
@@ -278,9 +280,38 @@ async def test_a_user_who_deletes_its_own_password_gets_the_response_first(broke
     assert await broker.peer.is_ended()
 
 
-@on_broker(SASL)
-async def test_a_login_fails_if_its_user_is_deleted_halfway(broker):
-    client = scram.ScramClient("SCRAM-SHA-256", "alice", PASSWORD)
+@pytest.mark.parametrize("mechanism", scram.HASHES)
+@asynchronous
+async def test_a_user_who_deletes_itself_keeps_no_password(mechanism):
+    async with running_broker(SASL) as running:
+        async with Admin(running.address, cluster=ClientProperties(login(mechanism)).cluster_settings()) as admin:
+            await admin.users.delete("alice")
+        assert not running.broker.image.scram_users.of("alice")
+
+
+@on_broker(SASL | {"delegation.token.secret.key": "k"})
+async def test_a_delegation_token_and_its_connections_end_with_the_last_password_of_its_owner(broker):
+    served = broker.running.server.broker
+    async with Admin(broker.address, cluster=ClientProperties(login()).cluster_settings()) as admin:
+        token, of_bob = await admin.tokens.create(), await admin.tokens.create(owner="bob")
+    await scram_login(broker.peer, token.token_id, token.hmac, is_token=True)
+    run_to_completion(served.administration.alter_scram_users([CredentialDeletion("alice", 1)]))
+    assert (await broker.peer.request(METADATA, 9)).brokers
+    assert len(served.image.delegation_tokens) == 2
+    delete_user(served, "alice")
+    assert list(served.image.delegation_tokens) == [of_bob.token_id]
+    assert await broker.peer.is_ended()
+
+
+@pytest.mark.parametrize("is_token", [False, True])
+@on_broker(SASL | {"delegation.token.secret.key": "k"})
+async def test_a_login_fails_if_its_user_is_deleted_halfway(broker, is_token):
+    name, password = "alice", PASSWORD
+    if is_token:
+        async with Admin(broker.address, cluster=ClientProperties(login()).cluster_settings()) as admin:
+            token = await admin.tokens.create()
+        name, password = token.token_id, token.hmac
+    client = scram.ScramClient("SCRAM-SHA-256", name, password, is_delegation_token=is_token)
     await broker.peer.request(SaslHandshakeRequest(mechanism="SCRAM-SHA-256"), 1)
     challenge = await broker.peer.request(SaslAuthenticateRequest(auth_bytes=client.first_message()), 2)
     delete_user(broker.running.server.broker, "alice")

@@ -6,7 +6,7 @@ appear once in a request, and succeeds or fails independently.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -15,6 +15,7 @@ from ottla.broker.metadata.features import METADATA_VERSION, SCRAM_METADATA_VERS
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.metadata.records import (
     MetadataRecord,
+    RemoveDelegationTokenRecord,
     RemoveUserScramCredentialRecord,
     UserScramCredentialRecord,
 )
@@ -70,7 +71,18 @@ def decide_alter_scram_users(view: MetadataView, alterations: Sequence[Credentia
                 results[name] = error
             else:
                 results[name] = None
-    return Decision(list(records.values()), results)
+    return Decision([*records.values(), *_revoke_tokens(view, records.values())], results)
+
+
+def _revoke_tokens(view: MetadataView, changes: Iterable[MetadataRecord]) -> list[MetadataRecord]:
+    """A user who loses its last credential is deleted. Unlike in Kafka, its tokens do not keep it in for days."""
+    deleted = {
+        f"User:{change.name}"
+        for change in changes
+        if isinstance(change, RemoveUserScramCredentialRecord) and len(view.scram_users.of(change.name)) == 1
+    }
+    tokens = view.delegation_tokens.values()
+    return [RemoveDelegationTokenRecord(token_id=token.token_id) for token in tokens if token.owner in deleted]
 
 
 def _record(view: MetadataView, alteration: CredentialAlteration) -> MetadataRecord:

@@ -204,8 +204,11 @@ class Users:
         Raises:
             ResourceNotFound: The user does not exist.
         """
-        for credential in only(await self.scram_credentials([user])):
-            await self.remove_scram_password(user, credential.mechanism)
+        mechanisms = [credential.mechanism for credential in only(await self.scram_credentials([user]))]
+        # A user who deletes itself is disconnected with the password that it has logged in with, so that goes last.
+        own = getattr(self._cluster.settings.connection.authenticate, "mechanism", "")
+        for mechanism in sorted(mechanisms, key=lambda one: own == f"SCRAM-{one.name.replace('_', '-')}"):
+            await self.remove_scram_password(user, mechanism)
 
     async def set_scram_password(
         self,

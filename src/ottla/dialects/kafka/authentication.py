@@ -255,9 +255,10 @@ class SaslAuthenticator:
         self._context.principal = identity.principal
         self._forget_login()
         logins = self._dialect.logins
-        if logins is not None and self._mechanism in HASHES and not identity.is_delegation_token:
+        if logins is not None and self._mechanism in HASHES:
             user = identity.principal.removeprefix("User:")
-            self._forget_login = logins.add(user, self._mechanism, self.on_user_deleted)
+            mechanism = None if identity.is_delegation_token else self._mechanism
+            self._forget_login = logins.add(user, mechanism, self.on_user_deleted)
         self._reader.minimum_bytes, self._reader.limit_bytes = self._frame_bounds
         self._expires_at = self._clock.monotonic() + lifetime_ms / 1000 if lifetime_ms else math.inf
         return lifetime_ms

@@ -19,22 +19,27 @@ _log = logging.getLogger(__name__)
 
 
 class ScramLogins:
-    """The open connections of one listener that have logged in with a stored password."""
+    """The open connections of one listener that have logged in with a stored password or a delegation token."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        self._connections: dict[tuple[str, int], set[Finish]] = {}
+        self._connections: dict[tuple[str, int | None], set[Finish]] = {}
         broker.image.scram_users.removal_watchers.append(self._close_connections)
 
-    def add(self, user: str, mechanism: str, finish: Finish) -> Callable[[], None]:
-        """Call `finish` when this password is deleted. Returns the function that cancels that."""
-        credential = user, mechanism_id(mechanism)
+    def add(self, user: str, mechanism: str | None, finish: Finish) -> Callable[[], None]:
+        """Call `finish` when this password is deleted. Returns the function that cancels that.
+
+        `mechanism` is None for a delegation token, which ends with the last password of its owner.
+        """
+        credential = user, None if mechanism is None else mechanism_id(mechanism)
         connections = self._connections.setdefault(credential, set())
         connections.add(finish)
         return lambda: connections.discard(finish)
 
     def _close_connections(self, user: str, mechanism: int) -> None:
-        connections = self._connections.pop((user, mechanism), None)
+        connections = self._connections.pop((user, mechanism), set())
+        if not self._broker.image.scram_users.of(user):
+            connections |= self._connections.pop((user, None), set())
         if not connections:
             return
         _log.info("closing the connections of a deleted user", extra={"user": user, "connections": len(connections)})

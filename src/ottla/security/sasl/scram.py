@@ -82,6 +82,7 @@ class ScramServer:
         self._mechanism = mechanism
         self._store = store
         self._claimed: tuple[Identity, ScramVerifier] | None = None
+        self._name = ""  # of the user or the token
         self._nonces: tuple[str, ...] = ()
         self._transcript = ""
 
@@ -89,7 +90,7 @@ class ScramServer:
         if self._claimed is not None:
             return self._verify(_parse(_CLIENT_FINAL, message), *self._claimed)
         first = _parse(_CLIENT_FIRST, message)
-        name = unescape_name(first["name"])
+        name = self._name = unescape_name(first["name"])
         check_authorization_id(unescape_name(first["authzid"] or ""), name)
         if "tokenauth=true" in first["extensions"].lower().split(","):
             if token := self._store.token(name):
@@ -123,8 +124,9 @@ class ScramServer:
             or not hmac.compare_digest(hashlib.new(digest, _xor(proof, signature)).digest(), credential.stored_key)
         ):
             raise self._invalid_credentials()
-        user = identity.principal.removeprefix("User:")
-        if not identity.is_delegation_token and self._store.user(self._mechanism, user) is None:
+        store, name = self._store, self._name
+        stored = store.token(name) if identity.is_delegation_token else store.user(self._mechanism, name)
+        if stored is None:
             raise self._invalid_credentials()  # deleted since the challenge, when there was no login to end yet
         return Reply(b"v=" + b64encode(hmac.digest(credential.server_key, transcript, digest)), identity)
 
