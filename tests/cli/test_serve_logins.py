@@ -134,10 +134,11 @@ def test_a_stray_variable_of_bitnami_demands_no_client_certificates(configure):
         ("KAFKA_CFG_SASL_ENABLED_MECHANISMS=PLAIN", "SSL://:1"),
         ("KAFKA_LISTENER_NAME_PLAINTEXT_PLAIN_SASL_JAAS_CONFIG=entry", "PLAINTEXT://:1,SASL_SSL://:2"),
         ("KAFKA_SECURITY_PROTOCOL=SASL_SSL", "SASL_PLAINTEXT://:1"),
+        ("KAFKA_OTTLA_SCRAM_INITIAL_USERS=SCRAM-SHA-256=[name=ann,password=a]", "PLAINTEXT://:1"),
     ],
 )
 def test_a_variable_that_asks_for_protection_in_vain_stops_the_start(configure, variable, listeners):
-    name, value = variable.split("=")
+    name, value = variable.split("=", 1)
     with pytest.raises(ConfigError, match=f"^{name} "):
         configure({name: value, "KAFKA_LISTENERS": listeners})
 

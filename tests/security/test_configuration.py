@@ -103,7 +103,11 @@ def with_password(mechanism, password):
 
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-512"])
 @pytest.mark.parametrize(
-    "password", ["${secret}", "${PW:-x}", "$${PW}", "$ADMIN_PW", "$PW", "$password", "$(PW)", "{{ pw }}", "a-${SECRET}"]
+    "password",
+    [
+        *("${secret}", "${PW:-x}", "$${PW}", "$ADMIN_PW", "$PW", "$password", "$(PW)", "{{ pw }}", "a-${SECRET}"),
+        *("%ADMIN_PW%", "$env:PW"),
+    ],
 )
 @pytest.mark.filterwarnings("ignore:.*an unresolved placeholder is part of the secret")
 @asynchronous
@@ -114,7 +118,7 @@ async def test_a_variable_that_was_not_expanded_does_not_become_a_password(mecha
 
 
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-512"])
-@pytest.mark.parametrize("password", ["pa$$word", "$ecret", "$K7XQ2", "$uper_Secret", "$2a$10$x", "a${b}c$"])
+@pytest.mark.parametrize("password", ["pa$$word", "$ecret", "$K7XQ2", "$uper_Secret", "$2a$10$x", "a${b}c$", "%K7X$%"])
 @asynchronous
 async def test_a_password_may_have_a_dollar_sign(mechanism, password):
     async with running_broker(with_password(mechanism, password)) as running:

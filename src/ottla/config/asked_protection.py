@@ -35,7 +35,7 @@ _REQUESTS: Final = {
     ),
     _Protection.LOGINS: (
         rf"{_OWN_LISTENER}SASL_(ENABLED_MECHANISMS|JAAS_CONFIG)"
-        r"|SASL_(USER(NAME)?|PASSWORD)S?|BROKER_PASSWORD|SASL_ENABLED?|ENABLE_SASL"
+        r"|SASL_(USER(NAME)?|PASSWORD)S?|BROKER_PASSWORD|SASL_ENABLED?|ENABLE_SASL|OTTLA_SCRAM_INITIAL_USERS"
     ),
 }
 """The names without their prefix. None of them is for a link that Ottla lacks, as to ZooKeeper or between brokers."""

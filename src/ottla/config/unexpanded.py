@@ -8,16 +8,16 @@ from typing import Final
 from ottla.config.values import UNRESOLVED_PLACEHOLDER, ConfigError
 
 _WHOLE_VARIABLE: Final = (
-    r"\$?\$\{.+\}|\$\([A-Z_][A-Z_0-9]*\)|\{\{.+\}\}"
+    r"\$?\$\{.+\}|\$\([A-Z_][A-Z_0-9]*\)|\{\{.+\}\}|%[A-Z]+(_[A-Z0-9]+)*%|\$env:\w+"
     r"|\$([A-Z]+|[A-Z][A-Z0-9]*(_[A-Z0-9]+)+|PASSWORD[0-9]+|([a-z]+_)*password)"
 )
-"""As a shell, Kubernetes or a template writes it. Without brackets the name must look like one, unlike `$K7XQ2`."""
+"""As a shell, Kubernetes, a template or Windows writes it. A bare name must look like one, unlike `$K7XQ2`."""
 _INNER_VARIABLE: Final = rf"\$\{{[A-Z][A-Z0-9_]{{2,}}\}}|{UNRESOLVED_PLACEHOLDER}"
 
 
 def is_unexpanded(secret: str) -> bool:
     """Whoever has seen the template knows such a secret."""
-    if "$" not in secret and "{{" not in secret:
+    if set(secret).isdisjoint("${%"):
         return False
     return bool(re.fullmatch(_WHOLE_VARIABLE, secret.strip().strip("\"'")) or re.search(_INNER_VARIABLE, secret))
 
