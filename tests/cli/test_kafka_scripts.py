@@ -10,7 +10,7 @@ from ottla.cli.main import main
 from ottla.cli.serve import volumes
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_config
-from ottla.cli.serve.format_request import FILE_NAME
+from ottla.cli.serve.format_request import FILE_NAME, FILE_VARIABLE
 from ottla.client import sync
 from ottla.client.config.properties import ClientProperties
 from ottla.config.values import ConfigError
@@ -151,6 +151,14 @@ def test_format_in_a_container_of_its_own_reaches_the_broker_through_the_volume(
     assert not (data / FILE_NAME).exists()
 
 
+def test_a_later_format_in_the_brokers_container_keeps_the_id_and_users_of_the_first(storage, tmp_path, monkeypatch):
+    assert storage(f"format -t {CLUSTER_ID} -S {ANN}") == 0
+    assert [storage(f"format -t other {option}") for option in ("", "--ignore-formatted")] == [1, 0]
+    monkeypatch.setenv(FILE_VARIABLE, str(tmp_path / "ottla.format"))
+    settings = read_config(serve_parser().parse_args(["--container", f"{tmp_path}/own"])).raw
+    assert (settings["ottla.cluster.id"], settings["ottla.scram.initial.users"]) == (CLUSTER_ID, ANN)
+
+
 def test_a_broker_refuses_another_cluster_id_than_that_of_format(storage, tmp_path, monkeypatch):
     assert storage(f"format -t {CLUSTER_ID}") == 0
     monkeypatch.setenv("CLUSTER_ID", "other")
@@ -162,6 +170,7 @@ def test_format_uses_the_volume_that_its_properties_file_names(storage, tmp_path
     (file := tmp_path / "server.properties").write_text(f"log.dirs={tmp_path}/data/logs")
     assert storage(f"format -t a --config {file}") == 0
     assert (tmp_path / "data/logs" / FILE_NAME).exists()
+    assert (tmp_path / "data/logs").stat().st_mode & 0o007 == 0
 
 
 def test_format_fails_as_the_only_process_of_a_container_without_a_volume(storage, tmp_path, monkeypatch):

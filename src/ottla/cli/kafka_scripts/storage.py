@@ -19,6 +19,7 @@ from ottla.config.initial_users import EXPECTED_ENTRIES, has_only_entries
 from ottla.config.properties import read_properties
 from ottla.model import format_uuid
 from ottla.storage.tools.ownership import give_to_owner
+from ottla.system.file_modes import closed_to_others
 from ottla.system.random_ids import random_uuid
 
 _WITH_VALUE: Final = ("cluster-id", "add-scram", "config", "initial-controllers")
@@ -73,16 +74,22 @@ def _format(options: Options, memory: str, own: str) -> None:
     own_request = os.path.join(memory, "ottla.format")
     has_started = os.path.exists(os.path.join(memory, "ottla.started"))
     has_data = has_started or (shared is not None and is_formatted(shared))
-    if (has_data or os.path.exists(own_request)) and "ignore-formatted" not in options:
+    # The broker reads only the request of its own container if there is one, so that includes the volume's.
+    earlier = read_format_request(own_request)
+    if earlier is None and shared is not None:
+        earlier = read_format_request(os.path.join(shared, FILE_NAME))
+    if (has_data or earlier is not None) and "ignore-formatted" not in options:
         raise Refused(_FORMATTED)
+    request = _add_request(earlier, options)
     if not has_started:
-        _add_request(own_request, options)
+        write_format_request(own_request, request)
     if has_data:
         warn("the data directory is already formatted, and keeps its id and its users; add users with ottla users set")
         return
     if shared is not None:
-        os.makedirs(shared, exist_ok=True)
-        _add_request(os.path.join(shared, FILE_NAME), options)
+        with closed_to_others():
+            os.makedirs(shared, exist_ok=True)
+        write_format_request(os.path.join(shared, FILE_NAME), request)
         give_to_owner(shared)
     print_line(f"The broker will format {shared or 'its data directory in this container'} when it starts.")
 
@@ -96,8 +103,8 @@ def _log_dirs(options: Options, volumes: Volumes, own: str) -> Iterator[str]:
     yield first_log_dir(environment_properties(os.environ)) or volumes.choose_log_dir(own)
 
 
-def _add_request(path: str, options: Options) -> None:
+def _add_request(earlier: FormatRequest | None, options: Options) -> FormatRequest:
     """An earlier request keeps its id and its users."""
-    earlier = read_format_request(path) or FormatRequest(options.text("cluster-id") or "", [])
+    earlier = earlier or FormatRequest(options.text("cluster-id") or "", [])
     users = dict.fromkeys([*earlier.users, *options.texts("add-scram")])
-    write_format_request(path, FormatRequest(earlier.cluster_id, list(users)))
+    return FormatRequest(earlier.cluster_id, list(users))
