@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.support.process import OTTLA, started
+from tests.support.process import OTTLA, command, serving, started
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform == "win32", reason="it has no such modes")]
 
@@ -40,3 +40,12 @@ def test_data_that_is_open_to_others_stays_so(tmp_path):
         (tmp_path / "meta.properties").chmod(0o644)
     with started(tmp_path, "ottla.topics=later"):
         assert tmp_path / "later-0" in open_files(tmp_path)
+
+
+def test_a_new_broker_closes_the_images_directory_but_leaves_one_with_data_alone(tmp_path):
+    modes = []
+    for _ in ("new", "with data"):
+        tmp_path.chmod(0o777)
+        with serving([*command(tmp_path), "--container", tmp_path]):
+            modes.append(stat.S_IMODE(tmp_path.stat().st_mode))
+    assert modes == [0o770, 0o777]

@@ -28,7 +28,7 @@ from ottla.cli.common.signals import StopSignals
 from ottla.cli.serve.config import adopt_web_settings, parse_read_only, read_config
 from ottla.cli.serve.format_request import remove_format_request
 from ottla.cli.serve.supervisor import Systemd, open_health_socket
-from ottla.cli.serve.volumes import remove_image_directories
+from ottla.cli.serve.volumes import close_image_directories, remove_image_directories
 from ottla.cli.serve.watchdog import LoopWatchdog, WatchedExecutor
 from ottla.config.broker_config import BrokerConfig, ConfigError
 from ottla.config.container import testcontainers_line
@@ -94,6 +94,7 @@ def main(arguments: Sequence[str]) -> int:
         _log.warning(warning)
     if options.container is not None and options.read_only is None:
         remove_image_directories(config.log_dirs)
+        close_image_directories(config.log_dirs, options.container)
     with _file_modes(config), asyncio.Runner(loop_factory=new_event_loop) as runner:
         return runner.run(_serve(config, options, errors))
 

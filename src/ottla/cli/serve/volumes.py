@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import os
 import re
+import stat
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -32,6 +33,7 @@ from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER, META_PROPERTIES
 from ottla.system.mounts import read_mounts
 
 MOUNT_TABLE: Final = "/proc/self/mountinfo"
+_IMAGE_MODE: Final = 0o777
 _TEMPORARY_SOURCE: Final = r"/[0-9a-f]{64}(/_data)?$|/kubernetes\.io~empty-dir/"
 """The path on the host of an anonymous volume, which has a random name, or of Kubernetes' `emptyDir`."""
 
@@ -137,6 +139,16 @@ def remove_image_directories(log_dirs: Sequence[str]) -> None:
             if path.startswith(prefixes):
                 with suppress(OSError):  # it is missing, mounted or not empty
                     os.rmdir(path)
+
+
+def close_image_directories(log_dirs: Sequence[str], own: str) -> None:
+    """Close to other users each of the image's directories that is about to get a new broker's data."""
+    # The image opens them to all, because it cannot know the broker's user. A user who does not own them cannot close
+    # them, but the files that it creates there are closed.
+    for path in {own, *(image_path.log_dir for image_path in IMAGE_PATHS)}.intersection(log_dirs):
+        with suppress(OSError):
+            if stat.S_IMODE(os.stat(path).st_mode) == _IMAGE_MODE and _examine(path) is Contents.NOTHING:
+                os.chmod(path, _IMAGE_MODE & ~stat.S_IRWXO)
 
 
 def _unusable(volume: Volume) -> ConfigError:
