@@ -110,6 +110,7 @@ def test_a_container_without_a_broker_is_healthy_once_none_is_expected(image, pr
     "script",
     [
         "entrypoint",
+        "ottla serve --misspelled",
         "echo false >> scripts/start/configure; scripts/start/run",
         ". scripts/start/bash-config; false",
         "ln -s scripts/kafka-script kafka-server-start.sh; kafka-server-start.sh server.properties",
@@ -119,6 +120,12 @@ def test_a_container_without_a_broker_is_healthy_once_none_is_expected(image, pr
 def test_a_container_that_has_tried_to_start_a_broker_is_unhealthy_without_one(image, script):
     image.run(script)
     assert check_health(image, "tail", 100) == 1
+
+
+@pytest.mark.parametrize("words", ["serve --check", "serve --health-socket own.sock", "topics list"])
+def test_another_call_of_ottla_is_passed_on_and_makes_the_health_check_expect_nothing(image, words):
+    assert image.run(f"ottla {words}") == (0, f"ottla {words}\n")
+    assert check_health(image, "tail", 100) == 0
 
 
 def test_the_first_health_check_is_due_at_once_and_a_late_broker_is_awaited():
@@ -131,7 +138,9 @@ def test_the_first_health_check_is_due_at_once_and_a_late_broker_is_awaited():
 
 
 @pytest.mark.skipif(sys.platform != "linux" or not shutil.which("nc.openbsd"), reason="needs the image's nc")
-def test_a_ready_broker_is_found_healthy_without_starting_python(tmp_path_factory):
+@pytest.mark.parametrize("start", ["start/run", "exec ottla serve"])
+def test_a_ready_broker_is_found_healthy_without_starting_python(tmp_path_factory, start):
     image = ImageScripts(tmp_path_factory.mktemp("i"))  # short, for the path of the socket
-    with container(image, "start/run"):
+    with container(image, start):
         assert check_health(image, "ottla", 2) == 0
+        assert image.run("ottla serve --read-only backup") == (0, "ottla serve --read-only backup\n")

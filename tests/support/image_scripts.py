@@ -9,12 +9,12 @@ CONTRIB = ROOT / "contrib"
 
 
 class ImageScripts:
-    """Copies of the scripts, in which /opt/ottla, /dev/shm and /proc are directories of the test."""
+    """Copies of the scripts, in which /opt/ottla, /usr/local/bin, /dev/shm and /proc are directories of the test."""
 
     def __init__(self, directory):
         self.directory = directory
         self.scripts, self.shm, self.proc = (directory / name for name in ("scripts", "shm", "proc"))
-        for path in (self.scripts / "start", self.shm, self.proc / "1"):
+        for path in (self.scripts / "start", self.scripts / "bin", self.shm, self.proc / "1"):
             path.mkdir(parents=True)
         for name in ("entrypoint", "kafka-script"):
             self._copy(CONTRIB / name, name)
@@ -23,7 +23,13 @@ class ImageScripts:
 
     def _copy(self, source, name):
         text = source.read_text()
-        for original, replacement in (("/opt/ottla", self.scripts), ("/dev/shm", self.shm), ("/proc", self.proc)):
+        places = {
+            "/opt/ottla": self.scripts,
+            "/usr/local/bin": self.directory,
+            "/dev/shm": self.shm,
+            "/proc": self.proc,
+        }
+        for original, replacement in places.items():
             text = text.replace(original, str(replacement))
         (self.scripts / name).write_text(text)
         (self.scripts / name).chmod(source.stat().st_mode)
@@ -32,7 +38,7 @@ class ImageScripts:
         """Return an environment in which the scripts are commands, and `ottla` runs `program`."""
         (self.directory / "ottla").write_text(f'#!/bin/bash\nexec {program} "$@"\n')
         (self.directory / "ottla").chmod(0o755)
-        return os.environ | {"PATH": f"{self.directory}:{self.scripts}:{os.environ['PATH']}"}
+        return os.environ | {"PATH": f"{self.scripts}/bin:{self.directory}:{self.scripts}:{os.environ['PATH']}"}
 
     def run(self, script, program="echo ottla", variables=()):
         """Return the exit code and the output of a shell script. By default `ottla` only prints its arguments."""
