@@ -81,6 +81,12 @@ def test_the_password_of_a_tls_login_goes_in_clear_text_only_to_a_url_that_says_
                 asyncio.run(client.subjects())
 
 
+def test_the_registrys_ca_draws_no_warning_if_a_url_without_a_scheme_means_https():
+    given = {"security.protocol": "SSL", "schema.registry.url": "h:8081", "schema.registry.ssl.ca.location": "ca.pem"}
+    assert "https://" in ClientProperties(given).warnings[0]
+    assert ClientProperties(given, {"basic.auth.user.info": "ann:secret"}).warnings == []
+
+
 @pytest.mark.parametrize("name", ["ssl.ca.location", "ssl.key.pem", "sasl.password", "sasl.jaas.config"])
 def test_a_ca_or_a_login_needs_a_protocol(name):
     with pytest.raises(ConfigError, match=r"security\.protocol is not"):

@@ -69,9 +69,17 @@ def why_unused(name: str, properties: Mapping[str, str]) -> str | None:
     return next((f"together with {file}" for file in files), None)
 
 
+def _reaches_registry_with_tls(url: str, properties: Mapping[str, str]) -> bool:
+    """A URL without a scheme means https if the registry gets a login and the cluster has TLS."""
+    if "://" in url:
+        return "https://" in url.lower()
+    has_login = "@" in url or any(name.startswith(("basic.auth.", "bearer.auth.")) for name in properties)
+    return has_login and properties.get("security.protocol", "").upper().endswith("SSL")
+
+
 def _why_unused_by_registry(name: str, properties: Mapping[str, str]) -> str | None:
     url = properties.get("schema.registry.url", "")
-    if "ssl." in name and url and "https://" not in url.lower():
+    if "ssl." in name and url and not _reaches_registry_with_tls(url, properties):
         return "unless schema.registry.url starts with https://"
     for credential, source, needed in (
         ("basic.auth.user.info", "basic.auth.credentials.source", "USER_INFO"),
