@@ -41,6 +41,11 @@ from tests.support.process import OTTLA, refused
         ("listener.name.a.plain.sasl.jaas.confg", "listener.name.a.plain.sasl.jaas.config"),
         ("listeners.name.external.ssl.client.auth", "listener.name.external.ssl.client.auth"),
         ("ottla.http.tsl", "ottla.http.tls"),
+        ("log.retention.time.ms", "log.retention.ms"),
+        ("ssl.client.authentication", "ssl.client.auth"),
+        ("listener.name.external.ssl.need.client.auth", "listener.name.external.ssl.client.auth"),
+        ("authorizer", "authorizer.class.name"),
+        ("ottla.fsync.policy", "ottla.flush.policy"),
     ],
 )
 def test_a_near_miss_of_a_protection_is_refused(name, meant):

@@ -30,6 +30,14 @@ _PROTECT_ACCESS: Final = (
 )
 """Besides the settings of TLS and SASL."""
 _OTHER_TIME_UNIT: Final = r"\.(milli|millisecond|sec|second|min|day|week|month|year)s?$"
+_PARAPHRASES: Final = {
+    r"(ottla\.|log\.)*required?\.groups?": REQUIRED_GROUPS,
+    r"log\.retention\.(time|period|duration)(\.\w+)?": "log.retention.ms",
+    r"ssl\.((need|require)\.)?client\.auth(entication|\.required)?": "ssl.client.auth",
+    r"authori[sz]er": "authorizer.class.name",
+    r"ottla\.(flush|fsync|fsync\.policy)": "ottla.flush.policy",
+}
+"""Names that clearly mean a setting, although they are too far from it for a typing error."""
 
 
 def check_near_misses(properties: Mapping[str, str], environment: Mapping[str, str], *, is_container: bool) -> None:
@@ -62,8 +70,9 @@ def _meant_protection(name: str) -> str | None:
         return None
     dotted = re.sub(r"[_-]", ".", name.lower())
     dotted = re.sub(_OTHER_TIME_UNIT, ".hours", dotted)
-    if re.fullmatch(r"(ottla\.|log\.)*required?\.groups?", dotted):
-        return REQUIRED_GROUPS
+    for paraphrase, setting in _PARAPHRASES.items():
+        if re.fullmatch(paraphrase, dotted):
+            return setting
     if dotted in BROKER_SETTINGS:
         meant = dotted
     else:
