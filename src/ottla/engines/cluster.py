@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from ottla.broker.broker import Broker
 from ottla.broker.metadata.image import ListenerImage
+from ottla.broker.metadata.restore_mark import read_pauses
 from ottla.clock import Clock
 from ottla.cluster.control.plane import ControlPlane
 from ottla.cluster.data.cache_directory import CacheDirectory
@@ -75,7 +76,13 @@ class ClusterEngine:
             self.health.add_check(self._check_store)
             self._cleanup.push_async_callback(self.log.close)
             self.control = ControlPlane(
-                config, self._offload, services, self.log, health=self.health, probe_cache=cache.probe
+                config,
+                self._offload,
+                services,
+                self.log,
+                clock=self._clock,
+                health=self.health,
+                probe_cache=cache.probe,
             )
             self._cleanup.push_async_callback(self.control.close)
             async with naming_missing_standby(services.database), ending_stalled_sessions(services.database):
@@ -106,6 +113,7 @@ class ClusterEngine:
         self.control.metadata.settings.watch(self.log.apply_settings)
         self.control.metadata.settings.watch(self._warn_of_ignored_cap)
         self.log.consult(guard())  # now, because a failed import in a job would end the lease
+        self.log.note_pauses(read_pauses(self.control.metadata.view))
         self.log.start_maintenance()
 
     def _check_store(self) -> Iterator[Problem]:

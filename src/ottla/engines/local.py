@@ -18,12 +18,13 @@ from ottla.broker.metadata.control import (
     snapshot_header_body,
     voters_body,
 )
+from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import ListenerImage, MetadataView
 from ottla.broker.metadata.local_controller import LocalController
 from ottla.broker.metadata.quorum import QuorumListener, Voter
 from ottla.broker.metadata.records import encode_record
 from ottla.broker.metadata.registration import BrokerIdentity, format_records
-from ottla.broker.metadata.restore_mark import decide_pause, read_pauses
+from ottla.broker.metadata.restore_mark import begin_pause, decide_end_of_pause, read_pauses
 from ottla.clock import Clock, Timers
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.log_config import LogConfig
@@ -184,7 +185,8 @@ class LocalEngine:
         if not self._is_read_only:
             if self._is_restored:
                 backup_ms = read_backup_time(self._filesystem, self._metadata_log.directory.path)
-                self._metadata.commit(decide_pause(self._metadata.view, backup_ms, self._clock.wall_ms()))
+                self._metadata.commit(Decision(begin_pause(self._metadata.view, backup_ms), None))
+            self._metadata.commit(decide_end_of_pause(self._metadata.view, self._clock.wall_ms()))
             if self._metadata_log.was_truncated_by_repair or loaded.is_behind(known) or self._is_restored:
                 self._skip_lost_ids(known)
             store_retention(self._filesystem, self._metadata_log.directory.path, format_retention(self._config))

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 
 from ottla.broker.runtime.loop import LoopOffload, LoopTimers
 from ottla.clock import SystemClock
 from ottla.cluster.tools.import_source import ImportSource
 from ottla.config.broker_config import BrokerConfig
 from ottla.engines.local import LocalEngine
-from ottla.storage.backup.state import read_retention
+from ottla.storage.backup.files import BackupError
+from ottla.storage.backup.manifest import read_manifest
+from ottla.storage.backup.state import read_backup_time, read_retention, read_state
 
 
 class _SourceEngine(LocalEngine):
@@ -19,8 +22,25 @@ class _SourceEngine(LocalEngine):
         metadata = self._metadata
         retention = read_retention(self._filesystem, self._metadata_log.directory.path)
         return ImportSource(
-            metadata.state, self._metadata_log.next_offset, metadata.settings, self._log, self._filesystem, retention
+            metadata=metadata.state,
+            metadata_end=self._metadata_log.next_offset,
+            settings=metadata.settings,
+            logs=self._log,
+            filesystem=self._filesystem,
+            retention=retention,
+            backup_ms=self._find_backup_time(),
         )
+
+    def _find_backup_time(self) -> int | None:
+        home = self._metadata_log.directory.path
+        if self._is_restored:
+            return read_backup_time(self._filesystem, home)
+        if read_state(self._filesystem, home) is None:
+            return None
+        for backup in (home, os.path.dirname(os.path.abspath(home))):  # the parent, if it has several log directories
+            with suppress(BackupError):
+                return read_manifest(self._filesystem, backup).time_ms
+        return 0  # the age is unknown, so all records get their whole retention again
 
 
 @asynccontextmanager

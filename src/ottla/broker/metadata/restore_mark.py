@@ -21,6 +21,8 @@ NO_BROKER: Final = "-1"
 _SETTINGS: Final = ("ottla.restore.time.ms", "ottla.restore.producer.id", "ottla.restore.group.epoch")
 """In the order of the mark's fields."""
 _PAUSES: Final = "ottla.restore.pauses"
+_PAUSED_SINCE: Final = "ottla.restore.paused.since.ms"
+"""The start of a pause that no broker has ended yet."""
 
 
 class RestoreMark(NamedTuple):
@@ -61,12 +63,22 @@ def read_pauses(view: MetadataView) -> list[Pause]:
     return [Pause._make(map(int, one.split("-"))) for one in stored.split()]
 
 
-def decide_pause(view: MetadataView, backup_ms: int, now_ms: int) -> Decision[None]:
-    """Record that the data has rested since a backup. This replaces the pause of a first start that has crashed."""
-    pause = Pause(min(backup_ms, now_ms), now_ms)
+def begin_pause(view: MetadataView, since_ms: int) -> list[MetadataRecord]:
+    """Return the records that keep the data from ageing between `since_ms` and the next start of a broker."""
+    if _PAUSED_SINCE in view.configs(ResourceType.BROKER, NO_BROKER):
+        return []  # as in the export of a restored cluster that has not run yet
+    return config_records(ResourceType.BROKER, NO_BROKER, {_PAUSED_SINCE: str(since_ms)})
+
+
+def decide_end_of_pause(view: MetadataView, now_ms: int) -> Decision[None]:
+    """End the pause that has begun, if any. It replaces the pause of a first start that has crashed."""
+    since_ms = view.configs(ResourceType.BROKER, NO_BROKER).get(_PAUSED_SINCE)
+    if since_ms is None:
+        return Decision((), None)
+    pause = Pause(min(int(since_ms), now_ms), now_ms)
     earlier = [one for one in read_pauses(view) if one.start_ms < pause.start_ms]
     text = " ".join(f"{one.start_ms}-{one.end_ms}" for one in [*earlier, pause])
-    return Decision(config_records(ResourceType.BROKER, NO_BROKER, {_PAUSES: text}), None)
+    return Decision(config_records(ResourceType.BROKER, NO_BROKER, {_PAUSES: text, _PAUSED_SINCE: None}), None)
 
 
 def decide_schema_id_gap(view: MetadataView, now_ms: int) -> Decision[None]:

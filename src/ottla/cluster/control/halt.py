@@ -10,8 +10,10 @@ from ottla.broker.metadata.image import NO_LEADER
 from ottla.broker.metadata.lost_ids import EPOCH_MARGIN, PRODUCER_ID_MARGIN, mark_restore, skip_epochs
 from ottla.broker.metadata.partition_records import partition_record
 from ottla.broker.metadata.records import MetadataRecord, ProducerIdsRecord
+from ottla.broker.metadata.restore_mark import begin_pause
 from ottla.clock import SystemClock
 from ottla.cluster.control.metadata_log import Proposal, load_state
+from ottla.cluster.database.current_reports import WRITTEN_AT
 from ottla.cluster.database.schema import ACTIVE, HALTED
 from ottla.cluster.database.sessions import Connection, DatabaseSession
 from ottla.cluster.errors import ClusterError
@@ -54,7 +56,8 @@ async def resume(services: Services, session: DatabaseSession) -> None:
 async def skip_ids(connection: Connection, cluster_id: str, *, is_restored: bool) -> None:
     """Skip the epochs and producer ids of lost commits. The cluster row must be locked, and all leases fenced.
 
-    With `is_restored`, also store the mark that fences the earlier group members and transactional producers.
+    With `is_restored`, also store the mark that fences the earlier group members and transactional producers, and
+    keep the records from ageing until a broker joins.
     """
     state = await load_state(connection, cluster_id)
     next_id = state.next_producer_id + PRODUCER_ID_MARGIN
@@ -63,9 +66,24 @@ async def skip_ids(connection: Connection, cluster_id: str, *, is_restored: bool
         now_ms = SystemClock().wall_ms()
         next_id += now_ms % PRODUCER_ID_MARGIN  # so that two restores of one backup hand out different ids
         records += mark_restore(state, now_ms, next_id, EPOCH_MARGIN).records()
+        records += begin_pause(state, await _read_last_activity_ms(connection))
     records.append(ProducerIdsRecord(broker_id=-1, next_producer_id=next_id))
     for topic in state.topics():
         for partition in skip_epochs(topic, EPOCH_MARGIN):
             records.append(partition_record(topic.topic_id, partition._replace(leader=NO_LEADER)))
     end_offset = await connection.fetchval("select metadata_end from cluster")
     await Proposal(state, end_offset, records).append(connection, None)
+
+
+async def _read_last_activity_ms(connection: Connection) -> int:
+    """Return the latest time at which the database shows a running broker, or 0. Its backup cannot be older.
+
+    Running brokers report every few seconds. A stopped cluster has no reports, so its newest segment must tell.
+    """
+    time_ms: int = await connection.fetchval(
+        f"""select greatest(
+                (select (extract(epoch from max({WRITTEN_AT})) * 1000)::bigint from report),
+                (select max(modified_ms) from segment),
+                0)"""
+    )
+    return time_ms

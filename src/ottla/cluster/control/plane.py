@@ -25,8 +25,10 @@ from ottla.broker.metadata.placement import eligible_brokers
 from ottla.broker.metadata.quorum import NO_DIRECTORY
 from ottla.broker.metadata.refusal import MetadataRefused
 from ottla.broker.metadata.registration import BrokerIdentity
+from ottla.broker.metadata.restore_mark import decide_end_of_pause
 from ottla.broker.metadata.state import TopicChanges
 from ottla.broker.runtime.lease import Lease
+from ottla.clock import Clock
 from ottla.cluster.control.access_settings import check_enforces_acls, check_matches_peers
 from ottla.cluster.control.addresses import describe_shared_addresses
 from ottla.cluster.control.advertised_ports import watch_advertised_ports
@@ -78,6 +80,7 @@ class ControlPlane:
         services: Services,
         log: LeasedLog,
         *,
+        clock: Clock,
         health: Health,
         probe_cache: Callable[[], None],
     ) -> None:
@@ -86,6 +89,7 @@ class ControlPlane:
         self.on_lapse: Callable[[], None] = lambda: None
         """Disconnects all clients, whose pending requests would otherwise keep them from finding the next leader."""
         self._config = config
+        self._clock = clock
         self._offload = offload
         self._services = services
         self._limits = services.database.limits
@@ -256,6 +260,7 @@ class ControlPlane:
         self.metadata.lease_id = lease_id
         self._own_incarnations.add(lease_id.bytes)
         await self.metadata.propose(self.metadata.decide_bootstrap)
+        await self.metadata.propose(partial(decide_end_of_pause, self._view, self._clock.wall_ms()))
         while True:
             await self._wait_for_predecessor(is_startup=is_startup)
             with suppress(DuplicateBrokerRegistration):

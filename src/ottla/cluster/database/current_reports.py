@@ -14,5 +14,6 @@ from typing import Final
 _VALID_SECONDS: Final = """substring(content from '^."valid_seconds": ([0-9]+)')::integer"""
 
 IS_CURRENT: Final = f"(expires_at > now() and expires_at <= clock_timestamp() + {_VALID_SECONDS} * interval '1 s')"
+WRITTEN_AT: Final = f"(expires_at - {_VALID_SECONDS} * interval '1 s')"
 CURRENT_EXPIRIES: Final = f"select node_id, expires_at from report where {IS_CURRENT}"
 """Its result changes whenever a report is replaced or ceases to count."""

@@ -66,7 +66,7 @@ def write_broker_files(path: str, catalog: Catalog, node_id: int, now_ms: int, r
         ControlType.KRAFT_VERSION: control.kraft_version_body(),
         ControlType.KRAFT_VOTERS: control.voters_body(voter),
     }
-    values = relocated_snapshot(catalog.metadata, node_id, directory_id, is_leader=True)
+    values = relocated_snapshot(catalog.metadata, node_id, directory_id, is_leader=True, paused_since_ms=now_ms)
     manifests = {partition: catalog.manifests[key] for key, partition in named_partitions(catalog.metadata)}
     finish_exported_directory(
         path,

@@ -23,6 +23,8 @@ class ImportSource(NamedTuple):
     filesystem: FileSystem
     retention: str
     """The record of the last run's retention settings. Kafka leaves none."""
+    backup_ms: int | None
+    """When the data was backed up, if it is a backup, or is restored from one and has not been served since."""
 
     def open_logs(self, *, converts_jafka: bool) -> dict[TopicPartition, SourceLog]:
         """Raises `ClusterError` or `KafkaStorageError` unless every partition can be imported."""
@@ -62,6 +64,6 @@ class ImportSource(NamedTuple):
             )
         if missing:
             raise ClusterError(
-                f"found no log for {list_partitions(missing)}; name all of the broker's log directories, or start "
-                "and stop the broker to recreate these logs empty"
+                f"found no log for {list_partitions(missing)}; name all of the broker's log directories, or see "
+                "docs/operations/repair.md if these logs are lost"
             )

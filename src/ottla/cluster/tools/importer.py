@@ -101,7 +101,10 @@ class _Import:
             await insert_segment(connection, key, sealed)
 
     async def activate(self, source: ImportSource) -> None:
-        values = list(relocated_snapshot(source.metadata, source.metadata.node_id, NO_DIRECTORY, is_leader=False))
+        state, backup_ms = source.metadata, source.backup_ms
+        values = list(
+            relocated_snapshot(state, state.node_id, NO_DIRECTORY, is_leader=False, paused_since_ms=backup_ms)
+        )
         epochs = {
             (topic.topic_id, one.partition): one.leader_epoch
             for topic in source.metadata.topics()

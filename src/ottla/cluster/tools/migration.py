@@ -14,6 +14,7 @@ from ottla.broker.metadata.records import (
     decode_metadata_record,
     encode_record,
 )
+from ottla.broker.metadata.restore_mark import begin_pause
 from ottla.broker.metadata.state import MetadataState
 from ottla.config.resource_type import ResourceType
 from ottla.config.retention_settings import extend_retention
@@ -38,11 +39,15 @@ def moved_retention(stored: str, state: MetadataState) -> str:
     return extend_retention(stored, (state.configs(ResourceType.BROKER, str(one)) for one in sorted(node_ids)))
 
 
-def relocated_snapshot(state: MetadataState, node_id: int, directory_id: bytes, *, is_leader: bool) -> Iterator[bytes]:
+def relocated_snapshot(
+    state: MetadataState, node_id: int, directory_id: bytes, *, is_leader: bool, paused_since_ms: int | None
+) -> Iterator[bytes]:
     """Yield the state without registrations and Jafka formats, with all partitions assigned to one node.
 
     With `is_leader` that node leads them in a new epoch; otherwise they have no leader. Kafka needs the former: it
     removes a newly registered broker from the ISR, and then elects only the last known leader.
+
+    From `paused_since_ms` until a broker starts on the data, its records do not age.
     """
     served = {(bytes(topic.topic_id), one.partition): one for topic in state.topics() for one in topic.partitions}
     for value in state.snapshot_records():
@@ -69,3 +74,5 @@ def relocated_snapshot(state: MetadataState, node_id: int, directory_id: bytes, 
                 yield encode_record(relocated, state.metadata_version)
             case _:
                 yield value
+    if paused_since_ms is not None:
+        yield from (encode_record(one, state.metadata_version) for one in begin_pause(state, paused_since_ms))

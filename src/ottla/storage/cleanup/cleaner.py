@@ -25,7 +25,7 @@ from ottla.model import TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.cleanup.compaction import CompactionPlan
 from ottla.storage.cleanup.eligibility import Eligible, LocalSummary, assess
-from ottla.storage.cleanup.log_compaction import CleanedGroup, LogCompaction, tombstone_delay_ms
+from ottla.storage.cleanup.log_compaction import CleanedGroup, LogCompaction
 from ottla.storage.fs.delayed_delete import DeletionQueue
 from ottla.storage.fs.file_names import SWAP_SUFFIX
 from ottla.storage.log.context import LogContext
@@ -201,11 +201,8 @@ class Cleaner:
         if log is not None and self._is_free(log):
             first_dirty = self._clean_offsets.get(partition, log.log_start_offset)
             inactive, horizon_ms = map(LocalSummary, log.segments[:-1]), self._horizons.get(partition)
-            now_ms = self._context.clock.wall_ms()
-            if horizon_ms is not None:
-                horizon_ms += tombstone_delay_ms(log, now_ms)
             try:
-                if eligible := assess(log, inactive, first_dirty, horizon_ms, now_ms):
+                if eligible := assess(log, inactive, first_dirty, horizon_ms, self._context.clock.wall_ms()):
                     return log, eligible
             except (OSError, KafkaError) as error:
                 self._mark_uncleanable(partition, error)

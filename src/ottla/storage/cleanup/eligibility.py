@@ -14,6 +14,7 @@ from typing import NamedTuple, Protocol
 
 from ottla.model import NO_TIMESTAMP_MS
 from ottla.storage.cleanup.compaction import CompactionPlan
+from ottla.storage.cleanup.log_compaction import tombstone_delay_ms
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import Segment
 
@@ -98,7 +99,7 @@ def assess(
     if ratio <= (0.0 if is_urgent else config.min_cleanable_dirty_ratio) and not is_overdue:
         # Dirty tombstones would get new horizons, so that each such pass would cause another.
         cleanable = [segment for segment in cleanable if segment.base_offset < first_dirty]
-        if not cleanable or horizon_ms is None or horizon_ms > now_ms:
+        if not cleanable or horizon_ms is None or horizon_ms + tombstone_delay_ms(log, now_ms) > now_ms:
             return None
     end = cleanable[-1].end_offset
     return Eligible(CompactionPlan(min(first_dirty, end), end), ratio)
