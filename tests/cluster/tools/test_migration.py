@@ -223,8 +223,20 @@ def test_an_unusable_source_changes_nothing(source, tmp_path, tool, sql):
     finally:
         node.kill()
     shutil.rmtree(source / "orders-3")
-    assert "found no log for orders-3" in tool("import", source, code=1)
+    assert "orders-3 is missing, and had records" in tool("import", source, code=1)
     assert sql("select count(*) from pg_tables where schemaname = 'ottla'") == "0"
+
+
+def test_a_source_that_has_lost_its_oldest_segment_is_refused(tmp_path, tool):
+    async def fill_three_segments(broker):
+        await broker.create("orders", configs={"segment.bytes": str(1 << 20)})
+        for _ in range(3):
+            await broker.append("orders", bytes(600_000))
+
+    serve(tmp_path / "source", fill_three_segments)
+    for file in (tmp_path / "source/orders-0").glob(f"{0:020}.*"):
+        file.unlink()
+    assert "orders-0 has missing or damaged records" in tool("import", tmp_path / "source", code=1)
 
 
 @pytest.mark.parametrize("elsewhere", ["tiered storage", "other brokers have replicas of orders-2"])
