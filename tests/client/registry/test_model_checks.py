@@ -340,3 +340,23 @@ def test_a_model_that_is_read_back_unchanged_draws_no_warning(value, caplog):
     for given in (value, value.model_dump(by_alias=True)):
         assert reader.from_json(None, writer.as_json(given)) == value
     assert not caplog.messages
+
+
+class OpenRow(Row, extra="allow"):
+    pass
+
+
+def test_a_subclass_is_refused_if_it_has_extra_fields(encoder):
+    encode = encoder(Row)
+    assert encode(OpenRow()) == encode(Row())
+    with pytest.raises(InvalidValue, match="has fields that the schema of Row lacks: note"):
+        encode(OpenRow(note="fragile"))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"), [(dict[SecretStr, int], {"token": 1}), (dict[bool, SecretStr], {True: "token"})]
+)
+def test_a_secret_in_a_dict_is_refused_whatever_the_key(annotation, value):
+    model = holder(annotation)
+    with pytest.raises(InvalidValue, match="would be stored as asterisks"):
+        ModelWriter(model).as_json(model(row=value))
