@@ -5,8 +5,18 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from ottla.client import Admin, Consumer, GroupSettings, Producer, ProducerSettings, RebalanceListener, TopicPartition
+from ottla.client import (
+    Admin,
+    Consumer,
+    GroupSettings,
+    NewRecord,
+    Producer,
+    ProducerSettings,
+    RebalanceListener,
+    TopicPartition,
+)
 from ottla.client.admin import ConfigResource, NewTopic
+from ottla.client.errors import BlockedByTransaction
 from ottla.errors import InvalidConfig, MessageTooLarge, TopicAlreadyExists, UnknownTopicOrPartition
 from tests.simulation.applications.network import PLAIN_ADDRESS
 from tests.simulation.applications.scripted import staged
@@ -30,7 +40,7 @@ async def handled(group=None):
 @asynccontextmanager
 async def open_transaction(script):
     """Yield a producer whose transaction has one record, and is followed by one record of another producer."""
-    async with new_producer(script, transactional_id="x") as producer:
+    async with new_producer(script, transactional_id="x", transaction_timeout_ms=300_000) as producer:
         await producer.begin_transaction()
         await producer.send("t", b"undecided")
         await script.append("t", 1)
@@ -104,25 +114,64 @@ async def test_a_reader_says_that_it_waits_behind_a_lasting_transaction(script, 
     assert ["t-0 has an open transaction at offset 0" in line for line in script.warnings] == [True] * warnings
 
 
+@pytest.mark.parametrize(("seconds", "warnings"), [(1, 0), (20, 1)])
 @staged
-async def test_a_read_to_the_end_waits_for_a_short_transaction(script):
+async def test_a_read_to_the_end_waits_for_an_open_transaction(script, seconds, warnings):
     await script.fill("t", 1)
     async with open_transaction(script) as producer:
         reading = asyncio.create_task(handled())
-        await asyncio.sleep(1)
+        await asyncio.sleep(seconds)
         await producer.commit_transaction()
-    assert (await reading, script.warnings) == ([0, 1, 2], [])
+    assert await reading == [0, 1, 2]
+    assert ["t-0 has an open transaction at offset 1" in line for line in script.warnings] == [True] * warnings
 
 
 @staged
-async def test_a_read_to_the_end_names_the_lasting_transaction_at_which_it_stops(script):
+async def test_a_read_to_the_end_fails_at_a_transaction_that_stays_open(script):
     await script.fill("t", 1)
     async with open_transaction(script) as producer:
-        assert await handled("g") == [0]
+        with pytest.raises(BlockedByTransaction, match="t-0 has an open transaction at offset 1"):
+            await handled("g")
         await producer.commit_transaction()
-    (warning,) = script.warnings
-    assert warning.startswith("t-0 has an open transaction at offset 1")
     assert await handled("g") == [1, 2]
+
+
+@staged
+async def test_a_read_to_the_end_does_not_wait_for_a_transaction_that_begins_later(script):
+    await script.fill("t", 1)
+    async with open_transaction(script) as first, new_producer(script, transactional_id="y") as second:
+        reading = asyncio.create_task(handled())
+        await asyncio.sleep(1)
+        async with second.transaction():
+            await second.send("t", b"later")
+            await first.commit_transaction()
+            assert await reading == [0, 1, 2]
+
+
+@staged
+async def test_a_member_that_waits_for_a_transaction_lets_its_group_rebalance(script):
+    await script.fill("t", 1)
+    async with open_transaction(script) as producer, Consumer(PLAIN_ADDRESS, group="g") as first:
+        await first.subscribe("t")
+        offsets = []
+        working = asyncio.create_task(first.process(lambda record: offsets.append(record.offset), until_end=True))
+        await asyncio.sleep(10)
+        assert offsets == [0]
+        joining = asyncio.create_task(handled("g"))
+        await asyncio.wait([working, joining], timeout=20, return_when=asyncio.FIRST_COMPLETED)
+        assert working.done() != joining.done()  # the member without the partition has nothing to wait for
+        await producer.commit_transaction()
+        await working
+    assert offsets + await joining == [0, 1, 2]
+
+
+@staged
+async def test_a_transform_into_its_own_topic_does_not_wait_for_itself(script):
+    await script.fill("t", 3)
+    async with Consumer(PLAIN_ADDRESS, group="g") as consumer, new_producer(script, transactional_id="x") as producer:
+        await consumer.subscribe("t")
+        await consumer.transform(lambda record: NewRecord("t", b"copy"), producer, until_end=True)
+    assert (len(await handled()), script.warnings) == (6, [])
 
 
 # ---- loops

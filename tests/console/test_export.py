@@ -11,7 +11,6 @@ from contextlib import aclosing
 import pytest
 
 from ottla.client import ProducerSettings, sync
-from ottla.client.consumer import open_transactions
 from ottla.client.registry import RegistryClient, Schema
 from ottla.console.app import Console
 from ottla.console.pages import export
@@ -63,7 +62,7 @@ def test_no_cell_is_a_formula_with_any_separator(cell, separator):
 
 
 def test_an_export_has_only_committed_records_and_names_an_open_transaction(ottla_broker, monkeypatch):
-    monkeypatch.setattr(open_transactions, "END_WAIT_SECONDS", 0)
+    monkeypatch.setattr("ottla.console.pages.export.TRANSACTION_WAIT_SECONDS", 0)
 
     async def download():
         async with visiting(ottla_broker.address) as client:

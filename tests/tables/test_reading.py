@@ -18,6 +18,7 @@ import pytest
 from pyarrow import parquet
 
 from ottla.client import ClusterSettings, ProducerSettings, TopicPartition, sync
+from ottla.client.consumer import open_transactions
 from ottla.errors import OffsetOutOfRange, RequestTimedOut, UnknownTopicOrPartition
 from ottla.search import fetching
 from ottla.tables import RecordMismatch, TableError, ranges, read_topic
@@ -381,7 +382,7 @@ def test_an_open_transaction_fails_a_read_only_if_it_ends_the_range_early(blocki
 
 
 def test_a_read_waits_for_the_transactions_that_were_open_at_its_start(blocking, column, monkeypatch):
-    list_offsets, polls = ranges.list_offsets, []
+    transactions_below, polls = open_transactions.transactions_below, []
 
     def begin_another():
         blocking.commit_transaction()
@@ -389,10 +390,10 @@ def test_a_read_waits_for_the_transactions_that_were_open_at_its_start(blocking,
         blocking.send_and_wait("t", '{"n": 3}', partition=0)
 
     async def poll(*arguments):
-        polls.append(await list_offsets(*arguments))
+        polls.append(await transactions_below(*arguments))
         if len(polls) == 1:
             await asyncio.to_thread(begin_another)
         return polls[-1]
 
-    monkeypatch.setattr(ranges, "list_offsets", poll)
+    monkeypatch.setattr(open_transactions, "transactions_below", poll)
     assert column("n") == [0, 1, 2]

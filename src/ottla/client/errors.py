@@ -84,6 +84,10 @@ class BufferFull(RequestTimedOut):
     """The producer's buffer stayed full for max.block.ms."""
 
 
+class BlockedByTransaction(RequestTimedOut):
+    """A read to the end has waited `api_timeout_ms` for an open transaction, which hides the records after it."""
+
+
 class LogTruncated(OffsetOutOfRange):
     """A new leader lacks records that were already consumed, and `auto_offset_reset` is "none".
 

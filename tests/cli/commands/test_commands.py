@@ -385,13 +385,13 @@ def test_an_interrupted_consume_prints_its_positions(ottla: Ottla, address: str)
 
 @pytest.mark.parametrize("ends_in_time", [False, True])
 def test_a_read_to_the_end_waits_for_an_open_transaction_or_fails(
-    ottla: Ottla, address: str, monkeypatch: pytest.MonkeyPatch, ends_in_time: bool
+    ottla: Ottla, address: str, ends_in_time: bool
 ) -> None:
-    monkeypatch.setattr("ottla.client.consumer.open_transactions.END_WAIT_SECONDS", 60 if ends_in_time else 0)
     topic = f"blocked-{ends_in_time}"
     ottla("topics", "create", topic, "-p", "1")
     ottla("produce", topic, stdin=b"before\n")
-    words = ("consume", topic, "--until", "end", "--quiet")
+    patience = f"default.api.timeout.ms={60_000 if ends_in_time else 500}"
+    words = ("consume", topic, "--until", "end", "--quiet", "-X", patience)
     with sync.Producer(address, settings=ProducerSettings(transactional_id="slow")) as producer:
         producer.begin_transaction()
         producer.send_and_wait(topic, "open")
@@ -407,8 +407,9 @@ def test_a_read_to_the_end_waits_for_an_open_transaction_or_fails(
         assert ottla(*words, "--count", "1") == (0, "before\n", "")
         assert ottla("consume", topic, "--until", "@-1h", "--quiet") == (0, "", "")
         code, out, err = ottla(*words, "--group", "resuming")
-        assert (code, out, "has an open transaction" in err) == (0, "before\n", True)
+        assert (code, out, "has an open transaction" in err) == (1, "before\n", True)
         producer.abort_transaction()
+    assert ottla(*words, "--group", "resuming")[:2] == (0, "behind\n")
 
 
 @pytest.mark.slow

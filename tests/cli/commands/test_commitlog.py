@@ -77,14 +77,11 @@ def test_import_stops_at_zeros_that_read_as_empty_records(run: Run, file: str, a
     assert "the record at byte 12 has offset 0, expected 1" in err
 
 
-def test_export_stops_at_records_that_it_cannot_read(
-    run: Run, file: str, address: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("ottla.client.consumer.open_transactions.END_WAIT_SECONDS", 0)
+def test_export_stops_at_records_that_it_cannot_read(run: Run, file: str, address: str) -> None:
     words = ("export", "blocked", file, "-b", address)
     with sync.Producer(address, settings=ProducerSettings(transactional_id="slow")) as producer, producer.transaction():
         producer.send_and_wait("blocked", "open", partition=0)
-        code, _, err = run(*words)
+        code, _, err = run(*words, "-X", "default.api.timeout.ms=300")
         assert (code, "open transaction at offset 0" in err) == (1, True)
 
     code, _, err = run(*words, "--from", "3")

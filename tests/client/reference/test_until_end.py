@@ -44,7 +44,7 @@ async def test_without_auto_commit_nothing_is_committed(scene):
     assert await scene.committed() is None
 
 
-async def test_markers_are_passed_and_an_open_transaction_is_not_awaited(scene):
+async def test_markers_are_passed_and_an_open_transaction_is_awaited(scene):
     producer = await scene.transactional_producer()
     for end in (producer.commit_transaction, producer.abort_transaction, None):
         await producer.begin_transaction()
@@ -52,8 +52,11 @@ async def test_markers_are_passed_and_an_open_transaction_is_not_awaited(scene):
         if end is not None:
             await end()
     consumer = await scene.reader(fetch={"isolation_level": IsolationLevel.READ_COMMITTED})
-    assert (await waiting(consumer), await scene.committed()) == ([(0, 0)], 4)
-    await producer.abort_transaction()
+    job = asyncio.create_task(waiting(consumer))
+    assert not (await asyncio.wait([job], timeout=0.5))[0]
+    await producer.commit_transaction()
+    assert await job == [(0, 0), (0, 4)]
+    assert await scene.committed() in (5, 6)  # the last marker is passed if it came with the record
 
 
 async def test_an_offset_past_the_end_is_reset_first(scene):

@@ -264,10 +264,10 @@ def export(topic: str, file: str, partition: int, start_offset: int, as_json: bo
 
 
 async def _export(consumer: Consumer, partition: TopicPartition, start_offset: int, log: CommitLog) -> int:
-    from ottla.cli.common.open_transactions import check_unblocked, wait_for_transactions
+    from ottla.cli.common.open_transactions import check_unblocked, lasting_transactions
 
     await consumer.assign([partition])
-    check_unblocked(await wait_for_transactions(consumer))  # first, because a second run would append duplicates
+    check_unblocked(await lasting_transactions(consumer))  # first, because a second run would append duplicates
     beginning = (await consumer.beginning_offsets([partition]))[partition]
     end = (await consumer.end_offsets([partition]))[partition]
     if start_offset and not beginning <= start_offset <= end:

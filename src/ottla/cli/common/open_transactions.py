@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from ottla.client.consumer.consumer import Consumer, core_of
-from ottla.client.consumer.open_transactions import describe_blocked, lasting_transactions
+from ottla.client.consumer.open_transactions import Offsets, describe_blocked, wait_for_transactions, written_ends
 from ottla.inputs.doubts import doubt
-from ottla.model import TopicPartition
 
 
-async def wait_for_transactions(consumer: Consumer, until_ms: int | None = None) -> dict[TopicPartition, int]:
+async def lasting_transactions(consumer: Consumer, until_ms: int | None = None) -> Offsets:
     """Return the offsets at which lasting transactions block the assigned partitions, before their ends or that time.
 
     The consumer then neither waits for them again nor warns of them.
@@ -17,10 +16,10 @@ async def wait_for_transactions(consumer: Consumer, until_ms: int | None = None)
     if not core.fetcher.open_transactions.is_watching:
         return {}
     core.fetcher.open_transactions.is_watching = False
-    return await lasting_transactions(core.cluster, consumer.assignment, until_ms)
+    return await wait_for_transactions(core.cluster, await written_ends(core.cluster, consumer.assignment, until_ms))
 
 
-def check_unblocked(blocked: dict[TopicPartition, int]) -> None:
+def check_unblocked(blocked: Offsets) -> None:
     """Doubt a read that ends at open transactions."""
     if blocked:
-        doubt(f"{describe_blocked(blocked)}; try again later, or see `ottla transactions list`")
+        doubt(describe_blocked(blocked))

@@ -3,6 +3,8 @@
 A partition's end is looked up when it is first found assigned. The partition is paused when its next record is past
 that end, so no later record is returned or committed. If the leader changes before the end is reached, or a fetch
 shows a shorter log, the end is looked up again. It may only move back, because such a log might never grow that far.
+
+An end may lie behind an open transaction. `open_transactions.py` explains how the read waits for it.
 """
 
 from __future__ import annotations
@@ -15,9 +17,10 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 from ottla.client.arguments.forms import Partitions
 from ottla.client.consumer.fetch_collector import FetchCollector
 from ottla.client.consumer.fetcher import STALLED_FETCHES, describe_stall
-from ottla.client.consumer.open_transactions import OpenTransactions
+from ottla.client.consumer.open_transactions import OpenTransactions, describe_blocked
 from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.consumer.subscription import PartitionState, Subscription
+from ottla.client.errors import BlockedByTransaction
 from ottla.client.group.offsets import topic_id_of
 from ottla.client.network.cluster import Cluster
 from ottla.client.requests.list_offsets import OffsetAndTimestamp
@@ -117,7 +120,8 @@ class Backlog:
     async def is_finished(self) -> bool:
         """Return whether every partition is at its end or paused by the application, and no other will be assigned.
 
-        Raises `RequestTimedOut` if a broker keeps returning nothing below an end.
+        Raises `RequestTimedOut` if a broker keeps returning nothing below an end, and `BlockedByTransaction` if only
+        records behind lasting transactions are left.
         """
         await self._update_ends()
         self._raise_if_stalled()
@@ -126,6 +130,7 @@ class Backlog:
                 self._collector.forget(state)
                 state.rewind(state.position)
         self._release([state for state in self._held if not self._is_at_end(state)])  # moved by a seek, or unvalidated
+        self._raise_if_blocked()
         return self._is_read() and await self._is_settled(list(self._ends)) and self._is_read()
 
     def is_holding(self, state: PartitionState) -> bool:
@@ -162,16 +167,29 @@ class Backlog:
             if is_stalled and state.fetch_offset < (end := self._ends.get(state.partition, 0)):
                 raise RequestTimedOut(describe_stall(state, end))
 
+    def _raise_if_blocked(self) -> None:
+        """Give up on lasting transactions, but only after the work on all other records, which may end them."""
+        blocked: dict[TopicPartition, int] = {}
+        for state in self._subscription.states.values():
+            if state.is_paused or self._is_at_end(state):
+                continue
+            is_waiting = state.last_stable_offset <= state.position < self._ends.get(state.partition, 0)
+            if not (is_waiting and self._open_transactions.is_overdue(state)):
+                return
+            blocked[state.partition] = state.last_stable_offset
+        if blocked and not self._is_busy():
+            raise BlockedByTransaction(describe_blocked(blocked))
+
     def _version_of(self, partition: TopicPartition) -> LogVersion:
         return LogVersion(topic_id_of(self._cluster, partition.topic), self._cluster.leader_epoch_of(partition))
 
     async def _find_ends(self, partitions: Sequence[TopicPartition]) -> Mapping[TopicPartition, int]:
-        await self._open_transactions.wait_before_end(partitions, self._until_ms)
+        hidden = await self._open_transactions.hidden_ends(partitions, self._until_ms)
         ends = dict(await self._consumer.end_offsets(partitions))
         if self._until_ms is not None:
             found = await self._consumer.offsets_for_times(dict.fromkeys(partitions, self._until_ms))
             ends |= {partition: result.offset for partition, result in found.items() if result is not None}
-        return ends
+        return {**ends, **hidden}
 
     def _take(self, take: Callable[[int], T | None]) -> T | None:
         self._has_record_waiting = False

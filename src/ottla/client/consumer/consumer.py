@@ -806,8 +806,8 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
 
         Args:
             until_end: Read only the records that are waiting, then auto-commit if enabled and stop. A member first
-                waits for its assignment, and raises if joining keeps failing. Paused partitions are left out. A
-                transaction that stays open for 2 s ends its partition early, with a warning.
+                waits for its assignment, and raises if joining keeps failing. Paused partitions are left out. It
+                waits for the transactions that are open, and raises `BlockedByTransaction` after `api_timeout_ms`.
 
         Returns:
             The iterator.

@@ -3,7 +3,7 @@
     with Producer("localhost:9092") as producer:
         producer.send("orders", "value")
 
-    with Consumer("localhost:9092", group="printers", enable_auto_commit=True) as consumer:
+    with Consumer("localhost:9092", group="printers") as consumer:
         consumer.subscribe("orders")
         consumer.process(print, stop_on_signal=True)
 

@@ -17,9 +17,10 @@ from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from ottla.client.consumer.open_transactions import describe_blocked, lasting_transactions
+from ottla.client.consumer.open_transactions import Offsets, wait_for_transactions, written_ends
 from ottla.client.registry.decoder import RecordDecoder
 from ottla.client.registry.decoder import explain as explain_record
+from ottla.client.requests.positions import describe_open_transaction
 from ottla.console.pages import selection
 from ottla.console.problems import EXPECTED, Rejected, explain
 from ottla.console.queries.browsing import Search, examine_all
@@ -41,6 +42,8 @@ _log = logging.getLogger("ottla.console")
 CHUNK_CHARACTERS: Final = 64 * 1024
 SILENCE_SECONDS: Final = 30.0
 """After this long without a match, an empty line is sent. nginx gives up after 60 seconds of silence."""
+TRANSACTION_WAIT_SECONDS: Final = 2.0
+"""A download waits only briefly for open transactions, because a browser cannot show why nothing happens."""
 _INCOMPLETE: Final = "The export is incomplete: {}"
 
 
@@ -110,7 +113,8 @@ async def download(visit: Visit) -> Response:
     unexamined = Unexamined()
     output = _output(visit, search, unexamined)
     partitions = selection.chosen_partitions(visit, topic)
-    blocked = await lasting_transactions(visit.admin.cluster, partitions)
+    ends = await written_ends(visit.admin.cluster, partitions, None)
+    blocked = await wait_for_transactions(visit.admin.cluster, ends, TRANSACTION_WAIT_SECONDS)
     ranges = await selection.selected_ranges(visit, partitions, search.isolation)
     chunks = _chunks(visit, ranges, search, output, unexamined, blocked)
     first = await anext(chunks)  # up to here, a failure such as a missing ACL still gets its page
@@ -134,7 +138,7 @@ async def _chunks(
     search: Search,
     output: _JsonLines | _Csv,
     unexamined: Unexamined,
-    blocked: dict[TopicPartition, int],
+    blocked: Offsets,
 ) -> AsyncGenerator[str]:
     """Yield a first chunk as soon as one record has been read.
 
@@ -157,7 +161,7 @@ async def _chunks(
     if unexamined:
         yield output.failure(_INCOMPLETE.format(unexamined))
     if blocked:
-        yield output.failure(_INCOMPLETE.format(describe_blocked(blocked)))
+        yield output.failure(_INCOMPLETE.format(describe_open_transaction(*min(blocked.items()))))
 
 
 class _RecordDownload(Response):

@@ -15,6 +15,7 @@ from ottla.cli.common.output import describe_error, say, warn
 from ottla.client.consumer.backlog import Backlog
 from ottla.client.consumer.consumer import Consumer
 from ottla.client.consumer.records import ConsumerBatch
+from ottla.client.errors import BlockedByTransaction
 from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.errors import CorruptMessage, KafkaError
 
@@ -67,7 +68,8 @@ class Outages:
         try:
             return await call
         except KafkaError as error:
-            if not (may_retry and error.retriable) or isinstance(error, CorruptMessage):  # that stays corrupt
+            is_final = isinstance(error, CorruptMessage | BlockedByTransaction)  # it stays, or has had its time
+            if is_final or not (may_retry and error.retriable):
                 raise
             self.report(error)
             await asyncio.sleep(RETRY_SECONDS)

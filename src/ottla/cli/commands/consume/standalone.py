@@ -13,7 +13,7 @@ from ottla.cli.commands.consume.outages import Outages, following_settings
 from ottla.cli.commands.consume.printing import PendingBatch, Printer
 from ottla.cli.commands.consume.selecting import RecordSelector
 from ottla.cli.common.formats import Writer
-from ottla.cli.common.open_transactions import check_unblocked, wait_for_transactions
+from ottla.cli.common.open_transactions import check_unblocked, lasting_transactions
 from ottla.cli.common.output import DONE, count_text, no_topic, say
 from ottla.cli.common.progress import Progress, no_progress, progress_bar
 from ottla.client.consumer.backlog import Backlog
@@ -90,9 +90,9 @@ class StandaloneReader:
         try:
             await self._consumer.start()
             assigned = await self._assign(topics, partitions)
-            blocked: dict[TopicPartition, int] = {}
+            blocked: Mapping[TopicPartition, int] = {}
             if self._range.is_bounded:
-                blocked = await wait_for_transactions(self._consumer, self._range.until_ms)
+                blocked = await lasting_transactions(self._consumer, self._range.until_ms)
             starts = await self._seek(assigned)
             self._positions.update(starts)
             if self._range.is_bounded:
