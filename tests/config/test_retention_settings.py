@@ -18,7 +18,6 @@ KEEP_MORE = [
     "log.retention.minutes=10081",
     "log.retention.hours=169",
     "log.cleanup.policy=compact",
-    "log.cleaner.enable=false",
     "log.cleaner.delete.retention.ms=86400001",
     "log.cleaner.min.compaction.lag.ms=1",
     "offsets.retention.minutes=10081",
@@ -80,3 +79,8 @@ def test_the_delete_delay_is_needed_only_with_a_bucket():
     assert delay in describe_vanished_retention(stored, config(database, bucket))
     assert describe_vanished_retention(stored, config(database, "ottla.cluster.store=database")) is None
     assert describe_vanished_retention(stored, config()) is None
+
+
+def test_a_broker_may_resume_compaction_that_the_last_one_had_paused():
+    """Release 0.14.0 recorded this setting. It is no retention: the topics have asked for compaction themselves."""
+    assert describe_vanished_retention("log.cleaner.enable=false\n", config()) is None

@@ -20,7 +20,6 @@ _BUCKET_DELAY: Final = "ottla.cluster.delete.delay.ms"
 _RETENTION_SETTINGS: Final = (
     {"log.retention.ms": 1, "log.retention.minutes": 60_000, "log.retention.hours": 3_600_000},
     {"log.cleanup.policy": 1},
-    {"log.cleaner.enable": 1},
     {"log.cleaner.delete.retention.ms": 1},
     {"log.cleaner.min.compaction.lag.ms": 1},
     {"offsets.retention.minutes": 1},
@@ -86,8 +85,6 @@ def _find_explicit(config: BrokerConfig, synonyms: Iterable[str]) -> str | None:
 
 def _amount(value: Value, unit: int) -> float:
     """Return a number that is larger for a value that keeps more."""
-    if isinstance(value, bool):  # log.cleaner.enable, which keeps more if it is off
-        return not value
     if isinstance(value, int):  # a time, which is unlimited if negative
         return float("inf") if value < 0 else value * unit
     return isinstance(value, tuple) and "delete" not in value  # log.cleanup.policy
