@@ -71,7 +71,7 @@ def test_garbled_files_are_refused(tmp_path, data, message):
 
 
 def test_byte_order_marks_do_not_hide_keys(tmp_path):
-    (tmp_path / "file").write_bytes(b"\xef\xbb\xbfacks=1\n\xef\xbb\xbfclient.id=Zo\xeb\n")
+    (tmp_path / "file").write_bytes(b"\xef\xbb\xbfacks=1\n\xef\xbb\xbfclient.id=Zo\xc3\xab\n")
     properties = ClientProperties.from_file(tmp_path / "file")
     assert (properties.get("acks"), properties.get("client.id")) == ("1", "Zoë")
 

@@ -8,14 +8,24 @@ import pytest
 PROGRAM = """
 import logging, sys, threading
 from ottla.client import sync
+from ottla.client.producer.queueing import QueueingProducer
 from ottla.client.runtime import logs
 logs.HANDLER_SECONDS = 0.01
 producer = sync.Producer(sys.argv[1])
 sent = threading.Semaphore(0)
 
+def warn_and_send(self, topic, value, *rest, send=QueueingProducer.send_in_order):
+    async def on_the_loop():
+        if value == "application":
+            logs.client_logger("ottla.client.producer").warning("slow")
+        return await send(self, topic, value, *rest)
+    return on_the_loop()
+
+QueueingProducer.send_in_order = warn_and_send
+
 class Shipper(logging.Handler):
     def emit(self, record):
-        producer.send("log", record.name, timestamp_ms=int(record.created))  # seconds, which draws a warning
+        producer.send("log", record.name)
         sent.release()
 
 logging.getLogger().addHandler(Shipper())
@@ -27,7 +37,7 @@ producer.close()
 
 def test_a_handler_that_sends_records_also_gets_the_warnings_of_its_producer(ottla_broker):
     subprocess.run([sys.executable, "-c", PROGRAM, ottla_broker.address], timeout=60, check=True)
-    assert [record.value for record in ottla_broker.records("log")] == [b"application", b"ottla.client.producer.router"]
+    assert [record.value for record in ottla_broker.records("log")] == [b"application", b"ottla.client.producer"]
 
 
 CONFIGURED = """

@@ -172,7 +172,7 @@ def test_a_consumer_loses_no_record_to_an_outage(ottla_broker, kind):
             group="g",
             key_deserializer=deserialize_text,
             value_deserializer=RegistryDeserializer(RegistryClient(server.url, settings=NO_RETRIES)),
-            **({} if is_shared else {"auto_offset_reset": "earliest"}),
+            **({} if is_shared else {"enable_auto_commit": True}),
         )
 
         async def poll(timeout_ms=60_000):
