@@ -50,7 +50,7 @@ def test_each_override_is_reported(configure, tmp_path):
         KAFKA_NUM_PARTITIONS="2",
         KAFKA_BROKER_RACK="a",
         KAFKA_LISTENERS="SSL://:2",
-        KAFKA_LOG_RETENTION_MS="5",
+        KAFKA_LOG_RETENTION_MS="7200000",
     )
     assert config.num_partitions == 4
     assert config.warnings == [
