@@ -14,7 +14,7 @@ from functools import partial
 import pytest
 
 from ottla.cli.commands.consume.group import GroupReader
-from ottla.client import Admin, Consumer, GroupSettings, OffsetAndMetadata, TopicPartition
+from ottla.client import Admin, Consumer, GroupSettings, OffsetAndMetadata, TopicPartition, sync
 from ottla.client.admin.groups import GroupDescription
 from ottla.client.consumer.commit_sender import STALE_EPOCH_ATTEMPTS
 from ottla.client.consumer.consumer import core_of
@@ -300,6 +300,16 @@ def test_a_reset_to_a_time_stops_where_it_would_move_the_group_forward(ottla: Ot
     assert "skips up to 2 unread records" in err
     assert "has not reached that time in shared-0, so" in err
     assert ottla("groups", "reset", "lagging", "--to", "@-1d", "--strict").err == ""
+
+
+def test_a_reset_to_a_time_stops_before_it_skips_a_topic_that_requires_the_group(ottla: Ottla, address: str) -> None:
+    ottla("topics", "create", "owed", "-c", "ottla.required.groups=owing")
+    with sync.Producer(address) as producer:
+        producer.send_and_wait("owed", b"old", timestamp_ms=int(time.time() - 7200) * 1000)
+    code, _, err = ottla("groups", "reset", "owing", "--to", "@-1h", "--strict")
+    assert (code, "skips up to 1 unread record" in err) == (1, True)
+    assert ottla("groups", "reset", "newcomer", "--topic", "owed", "--to", "@-1h", "--strict").code == 0
+    ottla("topics", "delete", "owed")
 
 
 def test_a_relative_reset_needs_a_committed_offset_in_every_partition(ottla: Ottla, address: str) -> None:

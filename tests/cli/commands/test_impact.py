@@ -132,8 +132,10 @@ def test_a_dry_run_shows_the_change_and_then_stops_like_the_real_command(ottla, 
 def test_deleting_a_queues_offsets_stops_at_waiting_jobs(ottla, admin, command):
     admin.share_groups.alter_offsets("queue", {FIRST: 1})
     result = ottla(command)
-    assert (result.code, "9 waiting jobs of t may never run" in result.err) == (1, True)
+    assert (result.code, "11 waiting jobs of t may never run" in result.err) == (1, True)
     admin.share_groups.alter_offsets("queue", {FIRST: 10})
+    assert "2 waiting jobs of t may never run" in ottla(command).err  # in the partition without a position
+    admin.share_groups.alter_offsets("queue", {TopicPartition("t", 1): 2})
     assert ottla(command).code == 0
 
 

@@ -28,6 +28,7 @@ from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource, ResourceType
 from ottla.client.admin.controller import only
 from ottla.client.admin.groups import SHARE, GroupDescription
+from ottla.client.admin.lag import measure_whole_topics
 from ottla.client.admin.size_limits import SizeLimit, find_lower_limit
 from ottla.client.admin.sizes import partitions_of
 from ottla.client.admin.standing import Standing, count_unread, find_standing
@@ -132,7 +133,12 @@ async def _harms_without_offsets(
     admin: Admin, group: GroupDescription, partitions: Collection[TopicPartition] | None
 ) -> list[str]:
     name = group.group_id
-    rows = [row for row in await admin.groups.lag(name) if partitions is None or row.partition in partitions]
+    rows = await measure_whole_topics(admin.cluster, name, ())
+    if partitions is not None and group.group_type == SHARE:  # a queue forgets whole topics
+        chosen = {partition.topic for partition in partitions}
+        rows = [row for row in rows if row.partition.topic in chosen]
+    elif partitions is not None:
+        rows = [row for row in rows if row.partition in partitions]
     topics = sorted({row.partition.topic for row in rows})
     settings = await topic_settings(admin, topics, [REQUIRED_GROUPS])
     harms = []

@@ -17,9 +17,11 @@ from ottla.client.admin.impact import Impact
 from ottla.client.admin.share_groups import ShareOffset
 from ottla.client.admin.sizes import partitions_of
 from ottla.client.admin.standing import Standing, count_unread
+from ottla.client.admin.topic_settings import required_in, topic_settings
 from ottla.client.admin.unread import measure_topics_of, share_offsets
 from ottla.client.requests.positions import RESET, Anchor, Position, check_one_offset, resolve
 from ottla.client.requests.results import or_raise
+from ottla.config.topic_settings import REQUIRED_GROUPS
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.inputs.wording import count_text, some
 from ottla.model import TopicPartition
@@ -104,8 +106,7 @@ async def plan_reset(
     passed = {change.row.partition: change.passed for change in changes}
     check_one_offset(to, passed, names_topics=bool(topics), names_partitions=bool(partitions))
     if to.kind is Anchor.TIME:
-        started = {row.partition.topic for row in all_rows if row.committed is not None}
-        harms += await _find_skips_to_a_time(admin, changes, started)
+        harms += await _find_skips_to_a_time(admin, changes, await _find_owed_topics(admin, name, all_rows))
     else:
         harms += _find_offsets_beyond_the_end(changes)
     # A rewind is meant to repeat jobs. But whoever moves a queue past a stuck job does not expect later ones again.
@@ -132,13 +133,18 @@ def _find_offsets_beyond_the_end(changes: Sequence[PlannedOffset]) -> list[str]:
     return []
 
 
-async def _find_skips_to_a_time(admin: Admin, changes: Sequence[PlannedOffset], started: Collection[str]) -> list[str]:
-    """Count what a reset to a time skips, since such a reset is usually meant to go back.
+async def _find_owed_topics(admin: Admin, name: str, rows: Sequence[PartitionLag]) -> set[str]:
+    """Return the topics that the group has begun to read, or that require it. In any other, it has nothing to skip."""
+    started = {row.partition.topic for row in rows if row.committed is not None}
+    others = {row.partition.topic for row in rows} - started
+    settings = await topic_settings(admin, others, [REQUIRED_GROUPS])
+    return started | {topic for topic, entries in settings.items() if name in required_in(entries)}
 
-    Only the topics that the group has `started` to read count. In any other topic, the time is its first position.
-    """
+
+async def _find_skips_to_a_time(admin: Admin, changes: Sequence[PlannedOffset], topics: Collection[str]) -> list[str]:
+    """Count what a reset to a time skips in these topics, since such a reset is usually meant to go back."""
     harms = []
-    for topic in sorted(started):
+    for topic in sorted(topics):
         skipping = [one for one in changes if one.row.partition.topic == topic and one.skipped]
         offsets = {one.row.partition: one.offset for one in skipping}
         if count := await count_unread(admin, Standing([one.row for one in skipping]), offsets):

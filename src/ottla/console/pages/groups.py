@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Sequence
 from typing import Final
 
 from starlette.responses import Response
@@ -11,7 +10,7 @@ from starlette.responses import Response
 from ottla.client.admin.controller import only
 from ottla.client.admin.groups import SHARE, GroupDescription
 from ottla.client.admin.impact import impact_of_deleting, impact_of_forgetting
-from ottla.client.admin.lag import PartitionLag
+from ottla.client.admin.lag import measure_whole_topics
 from ottla.client.admin.lag_causes import CauseKind, find_causes
 from ottla.client.admin.offset_reset import ResetPlan, ResetRefused, apply_reset, plan_reset
 from ottla.client.admin.unread import NOT_STARTED, UNKNOWN_TYPE, may_be_markers, measure_in_detail, measure_topics_of
@@ -150,8 +149,7 @@ def _parse_plan(text: str) -> dict[TopicPartition, int]:
 
 async def forget(visit: Visit) -> Response:
     group = await _describe(visit)
-    rows = await visit.admin.groups.lag(group.group_id)
-    partitions = [row.partition for row in rows]
+    partitions = [row.partition for row in await visit.admin.groups.lag(group.group_id)]
     if not partitions:
         return visit.redirect(_home(visit), "The group has no offsets to delete.")
 
@@ -167,14 +165,14 @@ async def forget(visit: Visit) -> Response:
 
     fields = [FormField("topic", "Topic", choices=sorted({partition.topic for partition in partitions}))]
     warning = "The group loses its position in this topic."
-    note = _describe_waiting_jobs(rows) if group.group_type == SHARE else ""
+    note = await _describe_waiting_jobs(visit, group.group_id) if group.group_type == SHARE else ""
     return await run_form(visit, Form("Delete offsets", _home(visit), fields, group.group_id, warning, note), submit)
 
 
-def _describe_waiting_jobs(rows: Sequence[PartitionLag]) -> str:
+async def _describe_waiting_jobs(visit: Visit, queue: str) -> str:
     waiting: Counter[str] = Counter()
-    for row in rows:
-        waiting[row.partition.topic] += row.lag or 0
+    for row in await measure_whole_topics(visit.admin.cluster, queue, ()):
+        waiting[row.partition.topic] += row.unread or 0
     counts = [f"{count_text(count, 'waiting job')} in {topic}" for topic, count in waiting.most_common() if count]
     if not counts:
         return ""
