@@ -53,12 +53,32 @@ def test_a_column_is_guarded_as_each_of_its_cells_would_be(cells):
     [
         *("-62,3", "-1.234,50", "-1,234.50", "-1 234,50", "-1'234.50", "-1,23,456.00", "+3.2", "-.5", "-5.", "-1e-3"),
         *("-5%", "-12,50 €", "-$5", "-5 EUR", " -5", "-Infinity", "+49 30 1234", "-", "--", "a - b", "ann@a.example"),
+        *("-12,50 kr.", "-12,50zł", "-5 usd", "-CHF 12.50", "-R$ 5,00", "-1.234,-", "-12,- €", "-1\u2009234", "-3‰"),
     ],
 )
 def test_the_guard_leaves_numbers_and_harmless_text_alone(cell):
     assert without_formulas(cell) == cell
 
 
-@pytest.mark.parametrize("cell", ["-1-1", "-1+A1", "-A1", "-$A$1", "+1 E5:E9", "=5", "@1", "-5;=1", "-5\n=1", "--A1"])
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "-1-1",
+        "-1+A1",
+        "-A1",
+        "-$A$1",
+        "+1 E5:E9",
+        "=5",
+        "@1",
+        "-5;=1",
+        "-5\n=1",
+        "--A1",
+        "-R$5",
+        "-CHF12",
+        "-1 A1",
+        "-1,-A1",
+        "-1 PI()",
+    ],
+)
 def test_what_only_begins_like_a_number_is_guarded(cell):
     assert without_formulas(cell).startswith("'")

@@ -14,10 +14,15 @@ FORMULA_PATTERN: Final = f'((?:^|[;\t\r\n])[ "]*)((?:[{_OTHER_SPACES}][ {_OTHER_
 """Depending on its locale, a spreadsheet also starts a cell at a semicolon or tab, and then ignores our quotes."""
 _FORMULA: Final = re.compile(FORMULA_PATTERN)
 
-_SPACE: Final = "[ \xa0\u202f]"
+_SPACE: Final = "[ \xa0\u2009\u202f]"
 _CURRENCY: Final = "[$\xa2-\xa5\u20a0-\u20c0]"
-_DIGITS: Final = rf"[.,]?\d+(?:(?:[.,'’]|{_SPACE})\d+)*[.,]?(?:[eE][-+]?\d+)?"
-_AMOUNT: Final = rf"(?:{_CURRENCY}{_SPACE}?)?{_DIGITS}(?:{_SPACE}?(?:%|{_CURRENCY})|{_SPACE}[A-Z]{{3}})?"
+_DIGITS: Final = rf"[.,]?\d+(?:(?:[.,'’\u066b\u066c]|{_SPACE})\d+)*[.,]?(?:[eE][-+]?\d+)?"
+_BEFORE: Final = rf"{_CURRENCY}{_SPACE}?|(?:[A-Z]{{3}}|[A-Z]{{1,2}}\$){_SPACE}"
+"""Such as `$`, `CHF ` and `R$ `. Without its space, `R$5` names a cell."""
+_AFTER: Final = rf"{_SPACE}?(?:[%\u2030]|{_CURRENCY}|[^\W\d_]{{1,3}}\.?)"
+"""Such as `%`, `EUR`, `zł` and `kr.`. Letters name no cell unless digits follow them."""
+_AMOUNT: Final = rf"(?:{_BEFORE})?{_DIGITS}(?:(?<=[.,])[-\u2013])?(?:{_AFTER})?"
+"""A dash stands for no cents, as in `12,-`."""
 _HARMLESS: Final = re.compile(rf"{_SPACE}*+(?:[-+]{_SPACE}?(?:{_AMOUNT}|(?i:inf|infinity|nan))|-+|\+){_SPACE}*+")
 """A number in any spelling, or a sign that stands for a missing one. Neither can call a function or name a cell."""
 
