@@ -95,6 +95,9 @@ NUMERALS = Topic([f'{{"id": 1, "x": "{text}", "name": "ann"}}' for text in ("9.4
         "from t a join t b on a.x < b.x",
         "select /* é */ min(x) from t",
         "select x from t group by x having x > '1'",
+        "select count(*) as x from t group by x having x > '1'",
+        "select sum(x::double) as x from t group by id having x > 1 and max(x) > '3'",
+        "select first(x) y from t having y > '3'",
         "select max(columns(*)) from t",
         "select rank() over (order by x) from t",
         "select max(y) from t, unnest([x]) u(y)",
@@ -161,6 +164,8 @@ def test_selecting_or_grouping_by_it_draws_no_warning(ask, warned, topic, text):
         "select split_part(day, ' ', 3), day[1:3], count(day) from t where day like 'Jan%' group by all order by 1",
         "select x::double as x from t order by x",
         "select x::double x from t order by x",
+        "select name, sum(x::double) as x from t group by name having x > 3 and count(*) > 0",
+        "select max((o->>'$.x[0]')::double) from t",
         "pivot t on name using sum(x::double) group by day",
         "select name from t where exists (select x from t)",
         pytest.param(f"select {' + '.join(['x::double'] * 400)} from t", id="deep"),
@@ -188,6 +193,36 @@ def test_a_choice_of_the_user_ends_the_warning(ask, warned, topic):
 
 def test_a_member_of_objects_that_are_json_text_is_read_without_a_warning(ask, warned):
     assert (ask(Topic(['{"m": {"": 1, "a": "tea"}}']), "select m->>'a' from t"), warned) == ([["tea"]], [])
+
+
+PRICES = Topic([json.dumps({"o": {"n": number, "s": str(number), "name": "tea"}}) for number in (9.5, 120.25)])
+
+
+@pytest.mark.parametrize(
+    ("text", "advice"),
+    [
+        ("select max(o->>'n') from t", "write a dot instead"),
+        ("select json_extract_string(o, '$.n') as y from t order by y", "write a dot instead"),
+        ("select max(o->>'s') from t", "add --infer-types"),
+    ],
+)
+def test_numbers_that_are_extracted_as_text_and_ordered_are_doubted(ask, warned, text, advice):
+    ask(PRICES, text)
+    assert [advice in one for one in warned] == [True]
+
+
+def test_an_extracted_member_may_be_selected_cast_or_a_word(ask, warned):
+    text = "select max((o->>'n')::double), max(o->>'name'), count(distinct o->>'n') from t"
+    assert (ask(PRICES, text), warned) == ([[120.25, "tea", 2]], [])
+
+
+@pytest.mark.parametrize(
+    ("texts", "is_doubted"),
+    [(("9,50 EUR", "120,00 EUR"), True), (("CHF 9.50", "CHF 120.00"), True), (("INV 950", "INV 951"), False)],
+)
+def test_amounts_with_the_name_of_a_currency_are_not_ordered_as_text(ask, warned, texts, is_doubted):
+    ask(Topic([json.dumps({"x": text}) for text in texts]), "select max(x) from t")
+    assert ["they have a unit" in one for one in warned] == [True] * is_doubted
 
 
 MANY_NAMES = Topic([json.dumps({"m": {f"k{number}": 1, "n": number, "s": "tea"}}) for number in range(600)])

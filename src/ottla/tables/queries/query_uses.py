@@ -18,6 +18,7 @@ from ottla.tables.queries.scopes import (
     COMPUTED,
     ITEM,
     NESTED,
+    PRINTED,
     Column,
     Origins,
     Reference,
@@ -113,10 +114,23 @@ class _Walk:
             results += columns
             if "alias" in item:
                 scope = replace(scope, fallbacks=[*scope.fallbacks, *columns])
-        self._origins_in(node.get("group_expressions"), scope)
-        conditions = [node.get(clause) for clause in ("where_clause", "having", "qualify")]
+        grouped = self._origins_in(node.get("group_expressions"), scope)
+        conditions = [node.get(clause) for clause in ("where_clause", "qualify")]
         self._note(self._origins_in(conditions, scope), Treatment.VALUE)
+        if "having" in node:
+            names = [one.name for one in results if one.name and grouped.isdisjoint(scope.find([one.name]))]
+            self._having(node["having"], scope, {name: named(results, name) for name in names})
         return results, scope
+
+    def _having(self, node: Node, scope: Scope, aliases: Mapping[str, Origins]) -> None:
+        """In `sum(x::double) as x ... having x > 3`, the name is the alias. In `having max(x) > 3`, it is the field."""
+        if node["class"] == "CONJUNCTION":
+            for condition in node["children"]:
+                self._having(condition, scope, aliases)
+            return
+        if not _has_call(node):
+            scope = replace(scope, overrides=aliases)
+        self._note(self._expression(node, scope), Treatment.VALUE)
 
     def _union(self, node: Node, scope: Scope) -> list[Column]:
         """Also for EXCEPT, INTERSECT and a recursive WITH. The first part names the columns."""
@@ -286,9 +300,10 @@ class _Walk:
                 # These give NULL for both a null and an absent name, so only the extracted member counts as JSON.
                 origins = self._expression(owner, scope)
                 steps = (literal_of(key, "STRING") or "").removeprefix("$").split(".")
-                self._note(inside(origins, *filter(None, steps)), Treatment.JSON)
+                member = inside(origins, *filter(None, steps))
+                self._note(member, Treatment.JSON)
                 self._note(origins, Treatment.TEXT)
-                return COMPUTED
+                return inside(member, PRINTED)
             case [owner, {"syntax_type": "LAMBDA_KEYWORD", "lhs": parameters, "expr": body}, *_]:
                 origins = self._expression(owner, scope)
                 first = (_arguments_of(parameters) or [parameters])[0]
@@ -304,6 +319,11 @@ def _arguments_of(call: Node) -> list[Node]:
     arguments = list(_expressions_in([call.get("arguments"), call.get("children")]))
     owner = call.get("qualified_name", {}).get("path", [])[:-1]
     return [{"class": "COLUMN_REF", "column_names": owner}, *arguments] if owner else arguments
+
+
+def _has_call(node: Node) -> bool:
+    """Return whether an expression has a function or a subquery, either of which may aggregate."""
+    return "function_name" in node or "subquery" in node or any(map(_has_call, _expressions_in(list(node.values()))))
 
 
 def _expressions_in(part: Any) -> Iterator[Node]:

@@ -27,6 +27,8 @@ ITEM: Final = "\0item"
 """The step to an item of a list or a map. No field's name has a zero byte."""
 NESTED: Final = "\0nested"
 """A step that stays at a struct, a list or a map, and leads nowhere from a string or a number."""
+PRINTED: Final = "\0printed"
+"""A last step that turns a value into text, as `->>` does."""
 COMPUTED: Final[Origins] = frozenset()
 
 
@@ -92,7 +94,7 @@ class Scope:
         tables: Those of FROM by their aliases, including those of the queries around this one.
         columns: The columns of this query's FROM.
         fallbacks: What a name means if `columns` lacks it: a column of an outer query, or an alias in SELECT.
-        overrides: What a name means even if `columns` has it: a lambda's parameter, or an alias in ORDER BY.
+        overrides: What a name means even if `columns` has it: a lambda's parameter, or an alias in ORDER BY or HAVING.
     """
 
     common_tables: Mapping[str, Sequence[Column]] = field(default_factory=dict)

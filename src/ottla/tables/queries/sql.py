@@ -280,6 +280,11 @@ class _Stream:
         yield from self._advice.problems(self._advice.miscompared(self._used))
         if self._mixed:
             yield self.advice_on_json(sorted(self._mixed))
+        if self._used.printed_numbers and self.scan.options.infer_types is not False:
+            yield (
+                f"->> turns the numbers in {listed(sorted(self._used.printed_numbers))} of {self.scan.topic!r} into "
+                "text; write a dot instead, as in after.price"
+            )
 
     def advice_on_json(self, paths: list[Path]) -> str:
         """`--type` converts a whole field, so a member of one needs a cast."""

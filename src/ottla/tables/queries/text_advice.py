@@ -26,8 +26,8 @@ from ottla.tables.strings import MISSING_OR_NAN, nulled
 
 _NUMERAL: Final = r"^[+-]?(\d*[.,]?\d+([eE][+-]?\d+)?|\d{1,3}((,\d{3})+(\.\d+)?|(\.\d{3})+,\d+))$"
 """With either decimal mark, such as `+3`, `9,9`, `1e-3` or `1,234.50`."""
-_WITH_UNIT: Final = r"^[+-]?(\p{Sc} ?-?\d[\d.,]*|\d[\d.,]* ?(%|\p{Sc}))$"
-"""Such as `$9.50` or `12 %`."""
+_WITH_UNIT: Final = r"^[+-]?(\p{Sc} ?-?\d[\d.,]*|[A-Z]{3} -?\d[\d.,]*[.,]\d\d|\d[\d.,]*( ?%| ?\p{Sc}| \pL{1,3}))$"
+"""Such as `$9.50`, `CHF 9.50`, `12 %` or `3 kg`. Without its cents, `INV 950` is taken for a code."""
 _SHOWN_CHARACTERS: Final = 30
 _KEPT_AS_TEXT: Final = r"^(\+|-?0\d)"
 _NO_CODE: Final = r"[-.,]"

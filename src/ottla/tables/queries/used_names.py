@@ -8,27 +8,39 @@ from collections.abc import Iterator
 import pyarrow as pa
 from pyarrow import types
 
-from ottla.tables.columns import JSON
+from ottla.tables.columns import JSON, leaves_of
 from ottla.tables.errors import Path
 from ottla.tables.queries.query_uses import Uses
-from ottla.tables.queries.scopes import ITEM, NESTED, EveryField, Reference, Step
+from ottla.tables.queries.scopes import ITEM, NESTED, PRINTED, EveryField, Reference, Step
 from ottla.tables.queries.treatments import Treatment
 
 
 class UsedNames:
-    """The uses that `query_uses.py` has found, matched with a topic's columns."""
+    """The uses that `query_uses.py` has found, matched with a topic's columns.
+
+    Attributes:
+        printed_numbers: The fields of numbers that the query turns into text with `->>`, and then orders.
+    """
 
     def __init__(self, uses: Uses, topic: str, columns: pa.DataType) -> None:
         self._used: dict[Path, Treatment] = defaultdict(lambda: Treatment.NONE)
         self._containers: set[Path] = set()
         self._partners: dict[Path, set[str | None]] = defaultdict(set)
+        self.printed_numbers: set[Path] = set()
+        leaves = dict(leaves_of(columns))
         for reference, treatment in uses.treatments.items():
-            if reference[0] == topic.lower():
-                for path, is_member in _fields_at(columns, reference[1:], ()):
+            if reference[0] != topic.lower() or PRINTED in reference[:-1]:
+                continue
+            is_printed = reference[-1] == PRINTED
+            for path, is_member in _fields_at(columns, reference[1:-1] if is_printed else reference[1:], ()):
+                leaf = leaves.get(path, JSON)
+                if not is_printed or leaf == pa.string():  # printing leaves a string as it is
                     self._used[path] |= treatment
                     self._partners[path] |= uses.partners.get(reference, set())
                     if is_member:
                         self._containers.add(path)
+                elif Treatment.ORDER in treatment and _is_number(leaf):
+                    self.printed_numbers.add(path)
 
     def of(self, path: Path) -> Treatment:
         """Return what the query does with a field, apart from converting it to JSON."""
@@ -67,6 +79,10 @@ def _fields_at(kind: pa.DataType, steps: Reference, path: Path) -> Iterator[tupl
                 yield from _fields_at(field.type, steps[1:], (*path, field.name))
     elif kind == JSON or set(steps) == {ITEM}:
         yield path, True
+
+
+def _is_number(kind: pa.DataType) -> bool:
+    return bool(types.is_integer(kind) or types.is_floating(kind) or types.is_decimal(kind))
 
 
 def _leads_to(step: Step, name: str) -> bool:
