@@ -275,12 +275,12 @@ def test_the_user_says_how_numbers_and_times_are_written(ottla, ottla_broker):
     assert [one.key for one in ottla_broker.records("copy")] == [b"1.234,50", b"99,95"]
 
 
-def test_an_exported_csv_file_is_loaded_with_the_options_that_its_warning_names(ottla, ottla_broker):
+def test_an_exported_csv_file_is_loaded_with_the_options_that_its_refusal_names(ottla, ottla_broker):
     ottla("export", "orders", "orders.csv")
     result = ottla("produce", "nested", "orders.csv", "--input", "csv", "--strict", "--quiet")
-    assert (result.code, "the single column `value`" in result.err) == (0, True)
-    assert "repeat it with a new topic" in result.err
-    options = result.err.partition(", add ")[2].partition(" (")[0].split()
+    assert (result.code, "looks like an export" in result.err) == (1, True)
+    assert "nothing was sent" in result.err
+    options = result.err.partition("; add ")[2].partition(" (")[0].split()
     assert ottla("produce", "copy", "orders.csv", "--input", "csv", "--strict", "--quiet", *options) == (0, "", "")
     query = "select _key, id, item from %s"
     assert ottla("sql", query % "copy") == ottla("sql", query % "orders")
