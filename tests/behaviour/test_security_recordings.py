@@ -21,6 +21,8 @@ pytestmark = pytest.mark.slow
 
 CREATION_RACE = re.compile(r"authorization/authz-metadata-missing-v\d+-describe-and-(cluster-)?create")
 """These recorded that Kafka had not finished auto-creating a topic by the next request. Ottla has."""
+DELETED_USER = re.compile(r"scram/scram-login-scram-sha-\d+-after-delete")
+"""These recorded that Kafka keeps serving the connection of a deleted user. Ottla closes it."""
 
 
 def recorded_settings(area):
@@ -45,6 +47,8 @@ def test_conversations_hold(area):
     found = differences(area)
     early = [found.pop(name).partition(" /")[2] for name in list(found) if CREATION_RACE.fullmatch(name)]
     assert early == ["topics/0/errorCode: expected 3, got 0"] * (5 if area == "authorization" else 0)
+    closed = [found.pop(name).rpartition(", got ")[2] for name in list(found) if DELETED_USER.fullmatch(name)]
+    assert closed == ['"closed"'] * (2 if area == "scram" else 0)
     assert found == {}
 
 

@@ -59,5 +59,5 @@ def test_the_totals_are_exact_after_a_kill_and_with_a_second_worker(ottla_broker
         write(range(200, 300))
         wait_until(lambda: count_reading_members() == 2)
         write(range(300, 400))
-        wait_until(lambda: [row.lag for row in admin.groups.lag("totals") if row.lag] == [])
+        wait_until(lambda: sum(one.offset for one in admin.groups.committed("totals").values()) == 399)
     assert totals() == expected
