@@ -172,6 +172,9 @@ class QueueSource:
             self._locks.raise_error()
         except KafkaError as error:
             if self.worker.options.until_end or not is_outage(error):
+                # The stop begins only when this task has ended. A fetch before then would acquire a job that was just
+                # released, and use up another of its deliveries.
+                self._locks.demand = 0
                 raise
             self.worker.report_outage(error)
         except RegistryError as error:
