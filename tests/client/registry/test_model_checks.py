@@ -2,11 +2,13 @@
 
 import json
 import math
+from collections.abc import Iterable
 from dataclasses import dataclass
 from decimal import Decimal
 from enum import IntEnum
 from functools import partial, reduce
 from typing import Annotated, Any, Literal, TypeVar
+from uuid import UUID
 
 import pytest
 from jsonschema import Draft202012Validator
@@ -360,3 +362,70 @@ def test_a_secret_in_a_dict_is_refused_whatever_the_key(annotation, value):
     model = holder(annotation)
     with pytest.raises(InvalidValue, match="would be stored as asterisks"):
         ModelWriter(model).as_json(model(row=value))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (dict[int | str, int], {1: 1, "1": 2}),
+        (dict[int | str, int] | list[int], {1: 1, "1": 2}),
+        (list[dict[UUID | str, int]], [{UUID(int=1): 1, str(UUID(int=1)): 2}]),
+        (dict[bytes | str, int], {b"a": 1, "a": 2}),
+        (Iterable[dict[int | str, int]], [{1: 1, "1": 2}]),
+        (dict[str, Any], {"a": {True: 1, "true": 2}}),
+    ],
+)
+def test_keys_that_would_be_stored_alike_are_refused(annotation, value):
+    model = holder(annotation)
+    with pytest.raises(InvalidValue, match="would be stored as the same text"):
+        ModelWriter(model).as_json(model(row=value))
+
+
+def test_keys_of_several_types_are_accepted_if_they_stay_apart():
+    model = holder(dict[int | str, int])
+    assert ModelWriter(model).as_json(model(row={1: 1, "2": 2})) == b'{"row":{"1":1,"2":2}}'
+
+
+def test_keys_that_would_be_stored_alike_are_refused_in_avro():
+    model = holder(dict[UUID | str, int])
+    fields = [{"name": "row", "type": {"type": "map", "values": "long"}}]
+    schema = parse(Source(SchemaType.AVRO, json.dumps({"type": "record", "name": "Holder", "fields": fields})))
+    value = model(row={UUID(int=1): 1, str(UUID(int=1)): 2})
+    with pytest.raises(InvalidValue, match="would be stored as the same text"):
+        ModelWriter(model).with_schema(SchemaType.AVRO, schema, None, value)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "wrap"),
+    [
+        (Iterable[Row], iter),
+        (RootModel[Iterable[Row]], iter),
+        (list[Iterable[Row]], lambda rows: [rows]),
+        (dict[int, Iterable[Row]], lambda rows: {1: rows}),
+    ],
+)
+def test_the_items_of_an_iterable_are_checked_and_still_written(annotation, wrap):
+    model = holder(annotation, frozen=True)
+    encode, rows = ModelWriter(model).as_json, [Row(id=1), Row(id=2)]
+    value = model(row=wrap(rows))
+    assert encode(value) == encode(value) == model(row=wrap(rows)).model_dump_json().encode()
+    with pytest.raises(InvalidValue, match=r"Holder\.row.*\[1\]: a LongRow has fields that the schema"):
+        encode(model(row=wrap([Row(), LongRow()])))
+
+
+def test_an_invalid_item_of_an_iterable_is_refused():
+    model = holder(Iterable[Line])
+    with pytest.raises(InvalidValue, match=r"Holder\.row\[0\]\.count: Input should be greater than 0"):
+        ModelWriter(model).as_json(model(row=[{"count": 0}]))
+
+
+def test_a_secret_in_an_iterable_is_refused():
+    model = holder(Iterable[SecretStr])
+    with pytest.raises(InvalidValue, match="would be stored as asterisks"):
+        ModelWriter(model).as_json(model(row=["abc"]))
+
+
+def test_a_model_may_be_one_of_the_types_of_a_key():
+    key = holder(int, frozen=True)
+    model = holder(dict[key | str, int])
+    assert ModelWriter(model).as_json(model(row={key(row=1): 2})) == b'{"row":{"row=1":2}}'

@@ -134,6 +134,11 @@ class Place:
         return bool(self._of_type("typed-dict"))
 
     @cached_property
+    def allows_iterator(self) -> bool:
+        """Whether the type is an `Iterable` or a `Generator`, whose items Pydantic does not keep."""
+        return bool(self._of_type("generator"))
+
+    @cached_property
     def tags(self) -> list[str]:
         """The fields that are a `Literal` in each model and differ, whether or not one is named as discriminator."""
         if len(self.models) < 2:
@@ -227,6 +232,11 @@ class Place:
     def has_models(self) -> bool:
         """Whether a model may stand here, or at any depth inside."""
         return any(place.models for place in self.with_inner_places())
+
+    @cached_property
+    def has_models_or_iterators(self) -> bool:
+        """Whether a model or an iterator may stand here, or at any depth inside."""
+        return any(place.models or place.allows_iterator for place in self.with_inner_places())
 
     def item(self, index: int) -> Place:
         """Return the place of a collection's item."""

@@ -27,7 +27,7 @@ from ottla.client.registry.pydantic_models.places import (
     parts_of,
     without_root,
 )
-from ottla.client.registry.pydantic_models.record_checks import SECRETS, masked_secret
+from ottla.client.registry.pydantic_models.record_checks import SECRETS, masked_secret, merged_keys
 from ottla.schemas.named import ModelRecord
 
 MAX_EXPONENT: Final = 1000
@@ -92,6 +92,8 @@ class RecordMaker:
             self.convert(key, None, self._nowhere): self.convert(item, entries.get(key), place.entry(key))
             for key, item in dumped.items()
         }
+        if len(converted) < len(dumped):
+            raise merged_keys().public()
         is_nameless_model = place.has_typed_dict or (source is None and bool(place.models))
         return ModelRecord(converted) if is_nameless_model else converted
 

@@ -22,12 +22,18 @@ _INCONCLUSIVE: Final = ("json_invalid", "recursion_loop", "union_tag_not_found")
 
 
 class SchemaCheck:
-    """The check for one schema."""
+    """The check for one schema.
+
+    Attributes:
+        rules: The core schema by which a payload is validated.
+    """
 
     def __init__(self, text: str) -> None:
         try:
-            self._validator = SchemaValidator(_Translation(json.loads(text)).schema(), {"cache_strings": "keys"})
+            self.rules = _Translation(json.loads(text)).schema()
+            self._validator = SchemaValidator(self.rules, {"cache_strings": "keys"})
         except (SchemaError, TypeError, AttributeError):  # `json_schema_extra` can put any value under a keyword
+            self.rules = _ANY
             self._validator = SchemaValidator(_ANY)
 
     def fault_in(self, payload: bytes) -> Mismatch | None:
