@@ -92,7 +92,7 @@ groups:
           or (ottla_share_group_discarded_records_total > 0 and on (job, instance) time() - process_start_time_seconds < 4500)
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.consumergroup }} has given up records of {{ $labels.topic }}. If its workers use DeadLetters, run a replay; otherwise see the log of {{ $labels.instance }}."
+          summary: "{{ $labels.consumergroup }} has given up records of {{ $labels.topic }}. If its workers use Ottla's client, replay their dead letters; otherwise see the log of {{ $labels.instance }}."
       # The lag falls at the moment of such a loss. The three lines are those of OttlaJobsDiscarded.
       - alert: OttlaRecordsMissed
         expr: >-
