@@ -47,7 +47,7 @@ def test_a_running_first_copy_skips_what_has_expired(orders, monkeypatch, start)
         running.wait_for(f"deleted offsets 1 to {start - 1} during the first copy")
         wait_until(lambda: bounds(orders.target) == (start, 5))
         assert orders.is_identical()
-        wait_until(lambda: "is_first_pass" not in mark(orders))
+        wait_until(lambda: not mark(orders)["is_first_pass"])
 
 
 def test_an_interrupted_first_copy_continues_but_a_later_one_stops(orders, monkeypatch):

@@ -106,7 +106,8 @@ def test_a_mirror_stays_read_only_until_it_is_promoted(release, data):
 @since_0_11
 def test_repeating_an_interrupted_erasure_restores_the_segment_jitter(release, data):
     recorded = facts_of(release)["extras"]["erasure"]
-    with started(data / "erasure", KEEP_RECORDS, "log.cleaner.backoff.ms=100") as broker:
+    keep_offsets = f"offsets.retention.minutes={SETTINGS['offsets.retention.minutes']}"  # as the last run had it
+    with started(data / "erasure", KEEP_RECORDS, keep_offsets, "log.cleaner.backoff.ms=100") as broker:
         assert described(broker.address, "people")["configs"]["segment.jitter.ms"] != recorded["segment.jitter.ms"]
         ottla("topics", "erase", "people", "--key", "ann", "-b", broker.address)
         assert described(broker.address, "people")["configs"] == recorded

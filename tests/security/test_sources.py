@@ -108,7 +108,10 @@ def test_a_later_credential_replaces_its_other_spelling():
 
 
 def test_a_program_is_warned_about_unused_credentials(caplog):
-    ClientProperties({"sasl.password": PASSWORD, "security.protocl": "SSL"}).cluster_settings()
+    properties = {"sasl.password": PASSWORD, "security.protocl": "SSL"}
+    with pytest.raises(ConfigError, match="protocol is not"):
+        ClientProperties(properties).cluster_settings()
+    ClientProperties(properties | {"security.protocol": "PLAINTEXT"}).cluster_settings()
     assert "sasl.password has no effect with security.protocol=PLAINTEXT" in caplog.text
     assert "security.protocl" in caplog.text
 

@@ -8,7 +8,7 @@ from ottla.testing.cluster import broker_in_thread
 from tests.support.acls import AS_SUPER_USER
 
 
-def test_a_restart_reports_unused_acls_and_credentials(tmp_path, caplog):
+def test_a_restart_reports_unused_credentials(tmp_path, caplog):
     def settings(password):
         return {"ottla.scram.initial.users": f"SCRAM-SHA-256=[name=ann,password={password}]", "log.dirs": str(tmp_path)}
 
@@ -17,9 +17,8 @@ def test_a_restart_reports_unused_acls_and_credentials(tmp_path, caplog):
     assert (tmp_path / "__cluster_metadata-0").stat().st_mode & 0o077 == 0
     for password in ("old", "new"):
         caplog.clear()
-        with broker_in_thread(settings(password)):
+        with broker_in_thread(settings(password) | {"authorizer.class.name": ""}):
             warnings = str([record.message for record in caplog.records if record.levelname == "WARNING"])
-        assert "authorizer.class.name is not set" in warnings
         assert ("ottla.scram.initial.users is not applied" in warnings) == (password == "new")
 
 

@@ -22,6 +22,7 @@ import pytest
 
 from ottla.broker.metadata.records import FeatureLevelRecord, encode_record
 from ottla.config.broker_config import BrokerConfig
+from ottla.errors import CorruptMessage, KafkaError, KafkaStorageError
 from ottla.model import IsolationLevel, TopicPartition
 from ottla.records.batch import split_batches
 from ottla.records.builder import BatchBuilder
@@ -45,6 +46,8 @@ class Outcome(NamedTuple):
     high_watermark: int = -1
     records: int = -1
     topics: int = -1
+    error: type[KafkaError] | None = None
+    """What a reader gets after those records."""
 
 
 class Start(NamedTuple):
@@ -57,6 +60,7 @@ class Start(NamedTuple):
     settings: Mapping[str, str] = MappingProxyType({})
     why: str = ""
     """Why it is not what Kafka does, where it is not."""
+    error: type[KafkaError] | None = None
 
 
 def edit(name: str, change: Callable[[str], str]) -> Callable[[Path], object]:
@@ -132,6 +136,7 @@ START_OFFSETS, WATERMARKS = "log-start-offset-checkpoint", "replication-offset-c
 CLEAN, QUORUM, EPOCHS = ".kafka_cleanshutdown", f"{METADATA}/quorum-state", "mixed-0/leader-epoch-checkpoint"
 FIRST_LOG, FIRST_SNAPSHOT = "mixed-0/00000000000000000000.log", f"{METADATA}/{0:020d}-{0:010d}.checkpoint"
 KEPT = "Kafka puts the records aside and serves none; nothing says that they are another topic's, so we keep them"
+REUSED = "Kafka reuses the lost offsets"
 WASTED = "the log tells all of it, so it is made again"
 
 STARTS = (
@@ -162,7 +167,7 @@ STARTS = (
     Start("an extra directory named foo (no partition number)", lambda directory: (directory / "foo").mkdir(), "foo"),
     Start("an extra directory named unknown-0, empty", lambda directory: (directory / "unknown-0").mkdir()),
     Start("an extra directory, copy of mixed-0 named stranger-0 with another topic id", copy_as_stranger),
-    Start("directory mixed-0 deleted", delete("mixed-0"), records=0),
+    Start("directory mixed-0 deleted", delete("mixed-0"), records=0, why=REUSED, error=KafkaStorageError),
     Start("recovery-point-offset-checkpoint: garbage", write(RECOVERY, "garbage\n"), why=WASTED),
     Start("replication-offset-checkpoint: garbage", write(WATERMARKS, "garbage\n"), why=WASTED),
     Start("log-start-offset-checkpoint: garbage", write(START_OFFSETS, "garbage\n"), START_OFFSETS),
@@ -194,7 +199,8 @@ STARTS = (
         "mixed-0 log: last 20 bytes cut off, directory marked clean",
         cut(FIRST_LOG, 20),
         records=89,
-        why="Kafka reuses the lost offsets",
+        why=REUSED,
+        error=CorruptMessage,
     ),
     Start("all .index, .timeindex and .snapshot files of mixed-0 deleted, directory marked clean", delete_side_files),
     Start(
@@ -245,20 +251,22 @@ async def start_on(directories: str, settings: dict[str, str]) -> Outcome:
 
 
 def look(server: Server) -> Outcome:
-    """Read `mixed-0` to its end, or to the first batch that does not hold what it says."""
-    partition = server.broker.partition(*MIXED)
-    offsets = partition.offsets()
-    offset, records = offsets.log_start_offset, 0
-    is_good = True
-    while offset < offsets.high_watermark and is_good:
-        read = partition.read(offset, 1 << 20, IsolationLevel.READ_UNCOMMITTED, at_least_one_batch=True)
-        data = b"".join(bytes(span) if isinstance(span, bytes | memoryview) else span.read() for span in read.spans)
-        read.release()
-        for batch in split_batches(data):
-            is_good = is_good and batch.is_crc_valid()
-            records += batch.count if is_good else 0
-            offset = batch.next_offset
+    """Read `mixed-0` to its end, to an error, or to the first batch that does not hold what it says."""
     topics = sum(not topic.name.startswith("__") for topic in server.broker.image.topics())
+    partition, records, is_good = server.broker.partition(*MIXED), 0, True
+    try:
+        offsets = partition.offsets()
+        offset = offsets.log_start_offset
+        while offset < offsets.high_watermark and is_good:
+            read = partition.read(offset, 1 << 20, IsolationLevel.READ_UNCOMMITTED, at_least_one_batch=True)
+            data = b"".join(bytes(one) if isinstance(one, bytes | memoryview) else one.read() for one in read.spans)
+            read.release()
+            for batch in split_batches(data):
+                is_good = is_good and batch.is_crc_valid()
+                records += batch.count if is_good else 0
+                offset = batch.next_offset
+    except KafkaError as error:
+        return Outcome(records=records, topics=topics, error=type(error))
     return Outcome(None, offsets.log_start_offset, offsets.high_watermark, records, topics)
 
 
@@ -301,7 +309,7 @@ def test_startup_on_a_modified_directory_matches_kafka_or_a_listed_difference(
         assert files_of(tmp_path) == before
         return
     assert outcome.refusal is None
-    assert (outcome.records, outcome.topics) == (start.records, TOPICS)
+    assert (outcome.records, outcome.error, outcome.topics) == (start.records, start.error, TOPICS)
     kafka = recorded()[start.change]
     if not start.why:
         facts = kafka["mixed-0"]

@@ -168,7 +168,7 @@ def test_trim(ottla, topic):
         ("@1969-12-31T23:59:59.999", 0, 3),
         ("1", 0, 2),
         ("@1777896000000000", 2, 2),
-        ("@2096-05-04 -n", 0, 2),
+        ("@2096-05-04 -n", 1, 2),
         ("@25", 0, 1),
         ("end", 0, 0),
     ]:
@@ -178,10 +178,12 @@ def test_trim(ottla, topic):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("time", ["2096-05-04", "2999-01-01T00:00Z", "9999-12-31", "4102444800000"])
-def test_a_trim_before_a_future_time_deletes_all_with_a_warning(ottla, topic, time):
+def test_a_trim_before_a_future_time_deletes_nothing_unless_it_is_confirmed(ottla, topic, time):
     ottla("produce", topic, stdin=b"a\n")
     done = ottla("topics", "trim", topic, "--before", f"@{time}")
-    assert (done.code, "is in the future" in done.err, stored(ottla, topic)) == (0, True, [])
+    assert (done.code, "is in the future" in done.err, stored(ottla, topic)) == (1, True, ["a"])
+    done = ottla("topics", "trim", topic, "--before", f"@{time}", "--force")
+    assert (done.code, stored(ottla, topic)) == (0, [])
 
 
 def test_a_group_id_cannot_forge_rows(ottla, topic):

@@ -38,9 +38,9 @@ def test_flags_override_properties_only_when_given(ottla):
 @pytest.mark.parametrize(
     ("flags", "code", "message"),
     [
-        ("-X linger.sm=1", 0, "did you mean linger.ms?"),
+        ("-X linger.sm=1", 1, "did you mean linger.ms?"),
         ("-X linger.ms=soon", 2, "linger.ms: expected a number"),
-        ("-X SECURITY_PROTOCOL=SSL", 2, "did you mean security.protocol?"),
+        ("-X SECURITY_PROTOCOL=SSL", 1, "did you mean security.protocol?"),
         ("-X client.id='ann'", 0, "quotes are part of the value"),
         ("--config missing", 2, "cannot read missing"),
         ("--profile missing", 2, "does not exist"),

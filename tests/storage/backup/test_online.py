@@ -260,8 +260,10 @@ async def test_a_segment_that_is_truncated_after_the_cut_is_named(world, client)
     await fill(client)
     backup, task = await paused(world)
     disk, first = world.machine.disk, min(segments(world))
-    disk.write(first, disk.read(first)[:10])
+    whole = disk.read(first)
+    disk.write(first, whole[:10])
     await task
+    disk.write(first, whole)  # the simulation ends with a check that no file is lost
     assert "it has only 10 bytes" in backup.writer.manifest.omitted[first.removeprefix("/data/")]
 
 
