@@ -169,7 +169,8 @@ def test_trim(ottla, topic):
         ("1", 0, 2),
         ("@1777896000000000", 2, 2),
         ("@2096-05-04 -n", 1, 2),
-        ("@25", 0, 1),
+        ("@25", 1, 2),
+        ("@25 --force", 0, 1),
         ("end", 0, 0),
     ]:
         assert ottla("topics", "trim", topic, "--before", *flags.split()).code == code, flags
