@@ -1,6 +1,7 @@
 """Mistakes and failures that appear when a cluster is spread over several hosts."""
 
 import asyncio
+import socket
 import time
 from contextlib import ExitStack
 from types import SimpleNamespace
@@ -30,12 +31,19 @@ def kinds(node):
     return {problem.kind for problem in node.broker.health.problems()}
 
 
+@pytest.fixture
+def balancer():
+    """An address at which something listens. Otherwise the brokers would also report a wrong port."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        yield f"127.0.0.1:{listener.getsockname()[1]}"
+
+
 @clustered
-async def test_a_shared_address_is_a_problem_until_a_broker_gets_its_own(nodes):
-    shared = {"advertised.listeners": "PLAINTEXT://127.0.0.1:1"}
+async def test_a_shared_address_is_a_problem_until_a_broker_gets_its_own(nodes, balancer):
+    shared = {"advertised.listeners": f"PLAINTEXT://{balancer}"}
     first, second, third = await nodes.start(1, shared), await nodes.start(2, shared), await nodes.start(3)
     (problem,) = (await nodes.tool(read_health)).problems
-    assert problem.startswith("brokers 1 and 2 advertise the same address, 127.0.0.1:1,")
+    assert problem.startswith(f"brokers 1 and 2 advertise the same address, {balancer},")
     assert kinds(third) == {ProblemKind.ADDRESS}
     assert not first.server.readiness_problems()
 
