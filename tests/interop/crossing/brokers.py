@@ -12,16 +12,20 @@ from tests.interop.clients.console import QUICK_JVM
 
 SNAPSHOTS: Final = "metadata.log.max.record.bytes.between.snapshots=3000"
 """Often enough for either broker to start from snapshots of the other."""
+AUTHORIZES: Final = (
+    "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "super.users=User:ANONYMOUS",
+)
 KAFKA_SETTINGS: Final = (
     SNAPSHOTS,
     "offsets.topic.num.partitions=3",
     "transaction.state.log.num.partitions=2",
     "log.index.interval.bytes=1024",
-    "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-    "super.users=User:ANONYMOUS",
+    *AUTHORIZES,
 )
 OTTLA_SETTINGS: Final = (
     SNAPSHOTS,
+    *AUTHORIZES,
     "offsets.topic.num.partitions=3",
     "log.retention.check.interval.ms=200",
     "group.initial.rebalance.delay.ms=0",

@@ -143,7 +143,9 @@ def test_a_journal_is_not_replayed_after_kafka_has_run(tmp_path: Path, start: St
     kafka.kill()
 
     ottla = start(CrossedOttla(tmp_path, None))
-    assert read_values(ottla.address) == values[:-JOURNALED]
+    read = read_values(ottla.address)
+    assert read[:-JOURNALED] == values[:-JOURNALED]
+    assert b"Invalid message" in read[-JOURNALED]  # the consumer stops at the acknowledged records that are missing
     (kept,) = tmp_path.glob("data/ottla-journal.*.unapplied")
     assert values[-1] in kept.read_bytes()
 
