@@ -9,7 +9,7 @@ CONTRIB = ROOT / "contrib"
 
 
 class ImageScripts:
-    """Copies of the scripts, in which /opt/ottla, /usr/local/bin, /dev/shm and /proc are directories of the test."""
+    """Copies of the scripts, in which /opt/ottla, /dev/shm and /proc are directories of the test."""
 
     def __init__(self, directory):
         self.directory = directory
@@ -24,8 +24,8 @@ class ImageScripts:
     def _copy(self, source, name):
         text = source.read_text()
         places = {
+            "/opt/ottla/installed": self.directory,
             "/opt/ottla": self.scripts,
-            "/usr/local/bin": self.directory,
             "/dev/shm": self.shm,
             "/proc": self.proc,
         }
