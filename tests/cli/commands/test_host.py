@@ -218,9 +218,10 @@ def test_a_broker_at_its_default_size_cap_can_be_restored_on_a_disk_of_the_same_
     assert 2 * largest_backup < usage.free
 
 
-def test_a_new_broker_blocks_at_its_size_cap(host):
-    host(INIT)
+def test_a_new_broker_blocks_at_its_size_cap_and_says_so(host):
+    result = host(f"{INIT} --max-bytes 5000000000")
     assert read_properties(host.path(SETTINGS))["ottla.size.cap.policy"] == "block"
+    assert "above 5.0 GB, the broker refuses new records" in result.err
 
 
 @pytest.mark.parametrize("steps", range(2, 17, 2))

@@ -91,7 +91,8 @@ def set_up_broker(machine: Machine, name: str, certificate: Certificate, max_byt
     machine.attempt("systemctl", "reset-failed", "ottla")  # after several failures, systemd would refuse the start
     machine.run("systemctl", "enable", "--quiet", "ottla")
     machine.run("systemctl", "start", "ottla")
-    say(f"the broker deletes records after 7 days, or sooner above {choices.max_bytes / 1e9:,.1f} GB, even unread ones")
+    say(f"above {choices.max_bytes / 1e9:,.1f} GB, the broker refuses new records for the largest topics")
+    say("the broker deletes records after 7 days, even unread ones")
     say(f"to keep a group's records until it has finished them, name it in the topic's {REQUIRED_GROUPS}")
     confirm_login(machine, name, _PORT)
     say(f"connect as admin: ottla topics list --config {ADMIN_LOGIN}")

@@ -50,7 +50,7 @@ def host() -> None:
     "--max-bytes",
     type=click.IntRange(min=1_000_000_000),
     metavar="BYTES",
-    help="The size above which the oldest records are deleted. Default: 40% of the disk's free space.",
+    help="The size above which the largest topics refuse records. Default: 40% of the disk's free space.",
 )
 @json_option
 @strict_option
