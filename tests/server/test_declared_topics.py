@@ -5,6 +5,7 @@ import os
 
 import pytest
 
+from ottla.client.admin.configs import ConfigResource
 from ottla.client.sync import Admin
 from ottla.testing import broker_in_thread
 from tests.support.process import command, serving
@@ -57,6 +58,28 @@ def test_startup_fails_if_a_topic_would_lose_records_that_its_declaration_keeps(
     settings = {"log.dirs": str(tmp_path), "ottla.topics": f"a:{setting}"}
     with pytest.raises(RuntimeError, match=f"topic a exists without {setting}"), broker_in_thread(settings):
         pass
+
+
+@pytest.mark.parametrize("change", [{"retention.ms": "1000"}, {"ottla.required.groups": None}])
+def test_a_declared_setting_that_an_operator_has_changed_does_not_prevent_the_next_start(tmp_path, caplog, change):
+    settings = {"log.dirs": str(tmp_path), "ottla.topics": "a:retention.ms=-1:ottla.required.groups=billing"}
+    with broker_in_thread(settings) as broker, Admin(broker.address) as admin:
+        admin.alter_configs({ConfigResource.topic("a"): change})
+    with broker_in_thread(settings):
+        assert "topic a differs from its declaration" in warnings(caplog)[0]
+
+
+def test_a_setting_that_returns_to_a_declaration_counts_as_new(tmp_path):
+    def start(topics):
+        return broker_in_thread({"log.dirs": str(tmp_path), "ottla.topics": topics})
+
+    with start("a:retention.ms=-1") as broker, Admin(broker.address) as admin:
+        admin.alter_configs({ConfigResource.topic("a"): {"retention.ms": "1000"}})
+    with start("a"):
+        pass
+    for _ in range(2):  # a refused start stores nothing
+        with pytest.raises(RuntimeError, match="topic a exists without"), start("a:retention.ms=-1"):
+            pass
 
 
 def test_more_replicas_than_brokers_are_reported_but_do_not_prevent_the_topic(caplog):

@@ -1,7 +1,9 @@
 """Create the topics of `ottla.topics` at startup, and report how existing ones differ from their declarations.
 
 An existing topic keeps its partitions and settings: more partitions would move keys, and other settings could delete
-records. But if the topic would lose records that its declaration keeps, the broker does not start.
+records. So whoever adds `retention.ms=-1` to the declaration of an existing topic has protected nothing, and the broker
+does not start. But an operator may also lower the retention of a declared topic with a command, and that must not
+prevent the next start. To tell the two apart, each start stores the declared settings, and checks only the new ones.
 
 Every broker of a cluster runs this after it has joined, so any of them may be the one that creates a topic. All
 brokers must therefore have the same declarations. A topic never gets more replicas than there are brokers.
@@ -12,24 +14,30 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
+from typing import Final
 
 from ottla.broker.metadata.auto_create import topic_to_create
 from ottla.broker.metadata.controller import MetadataController
-from ottla.broker.metadata.create_topics import TopicCreation, TopicSpec
+from ottla.broker.metadata.create_topics import TopicCreation, TopicSpec, config_records
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import MetadataView, TopicImage
 from ottla.broker.metadata.leaders import target_replicas
 from ottla.broker.metadata.placement import eligible_brokers
 from ottla.broker.metadata.reassign_partitions import RequestedReassignment, decide_reassignments
+from ottla.broker.metadata.restore_mark import NO_BROKER
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.declared_topics import DECLARED_TOPICS, DeclaredTopic, parse_declared_topics
 from ottla.config.log_config import LogConfig
 from ottla.config.required_groups import describe_misspelling, looks_misspelled, parse_groups, stored_form
+from ottla.config.resource_type import ResourceType
 from ottla.config.topic_settings import REQUIRED_GROUPS, TOPIC_SETTINGS
 from ottla.config.values import ConfigError, Value
 from ottla.errors import KafkaError, TopicAlreadyExists
+
+_PREFIX: Final = "ottla.declared."
+"""The declared settings of the last start are stored beside the restore mark, as `ottla.declared.TOPIC:NAME`."""
 
 _log = logging.getLogger(__name__)
 
@@ -37,23 +45,21 @@ _log = logging.getLogger(__name__)
 def create_declared_topics(metadata: MetadataController) -> Steps[None]:
     """Create the missing topics durably, unless the broker is read-only.
 
-    Raises `ConfigError` if that fails, or if an existing topic keeps less than it is declared to.
+    Raises `ConfigError` if that fails, or if an existing topic keeps less than a newly declared setting would.
     """
     config = metadata.settings.values
     declared = parse_declared_topics(config.text(DECLARED_TOPICS) or "")
     if not metadata.is_read_only:
         try:
             yield from _create(metadata, [_definition(topic, config) for topic in declared])
+            for topic in declared:
+                _check_new_settings(metadata, topic)
+            yield from _store_settings(metadata, declared)
         except KafkaError as error:
             raise ConfigError(f"cannot create the declared topics: {error.message}") from error
     for topic in declared:
         if (existing := metadata.view.topic(topic.name)) is None:
             _log.warning("the declared topic %s is not created, because the broker is read-only", topic.name)
-        elif not metadata.is_read_only and (lacking := ", ".join(_lacking_protection(metadata, topic, existing))):
-            raise ConfigError(
-                f"topic {topic.name} exists without {lacking}, so it would lose records that its declaration keeps; "
-                "remove that from the declaration, and set it with `ottla topics alter` if you need it"
-            )
         elif differences := "; ".join(_differences(metadata, topic, existing)):
             _log.warning("topic %s differs from its declaration and is left as it is: %s", topic.name, differences)
 
@@ -122,12 +128,42 @@ def _differences(metadata: MetadataController, topic: DeclaredTopic, existing: T
                 yield f"{name} is {actual.get(name)}, not {text}"
 
 
-def _lacking_protection(metadata: MetadataController, topic: DeclaredTopic, existing: TopicImage) -> Iterator[str]:
-    """Yield each declared setting without which the topic deletes more."""
+def _check_new_settings(metadata: MetadataController, topic: DeclaredTopic) -> None:
+    """Raise `ConfigError` if the topic deletes more than it would with a setting that the last start did not have."""
+    existing = metadata.view.topic(topic.name)
+    if existing is None:  # a client of another broker has just deleted it
+        return
+    stored = _read_stored_settings(metadata.view)
     actual = metadata.settings.log_config(existing.configs)
-    for name, text in topic.configs.items():
-        if _keeps_more(metadata.settings.log_config({**existing.configs, name: stored_form(name, text)}), actual):
-            yield f"{name}={text}"
+    lacking = [
+        f"{name}={text}"
+        for name, text in topic.configs.items()
+        if stored.get(_stored_name(topic, name)) != text
+        and _keeps_more(metadata.settings.log_config({**existing.configs, name: stored_form(name, text)}), actual)
+    ]
+    if lacking:
+        raise ConfigError(
+            f"topic {topic.name} exists without {', '.join(lacking)}, so it would lose records that its declaration "
+            "keeps; remove that from the declaration, and set it with `ottla topics alter` if you need it"
+        )
+
+
+def _stored_name(topic: DeclaredTopic, setting: str) -> str:
+    return f"{_PREFIX}{topic.name}:{setting}"
+
+
+def _read_stored_settings(view: MetadataView) -> dict[str, str]:
+    return {
+        name: text for name, text in view.configs(ResourceType.BROKER, NO_BROKER).items() if name.startswith(_PREFIX)
+    }
+
+
+def _store_settings(metadata: MetadataController, declared: Sequence[DeclaredTopic]) -> Steps[None]:
+    stored = _read_stored_settings(metadata.view)
+    current = {_stored_name(topic, name): text for topic in declared for name, text in topic.configs.items()}
+    if changes := {name: current.get(name) for name in stored | current if stored.get(name) != current.get(name)}:
+        decision = Decision(config_records(ResourceType.BROKER, NO_BROKER, changes), None)
+        yield from durably(metadata.change(lambda: decision))
 
 
 def _keeps_more(declared: LogConfig, actual: LogConfig) -> bool:
