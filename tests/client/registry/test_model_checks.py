@@ -188,6 +188,13 @@ def test_a_key_that_the_model_would_drop_is_refused_unless_the_model_says_so():
     assert ModelWriter(nested).as_json({"user": {"id": 1}}) == b'{"id":1}'
 
 
+def test_a_key_that_the_model_only_writes_is_refused():
+    writer = ModelWriter(create_model("Order", note=(str, Field("", serialization_alias="Note"))))
+    assert writer.as_json({"note": "fragile"}) == b'{"Note":"fragile"}'
+    with pytest.raises(InvalidValue, match="Order has no field 'Note'"):
+        writer.as_json({"Note": "fragile"})
+
+
 def test_nan_in_an_extra_field_is_not_stored_as_null():
     model = holder(int, extra="allow")
     with pytest.raises(InvalidValue, match="other: JSON has no form for NaN"):

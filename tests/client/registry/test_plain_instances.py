@@ -9,6 +9,7 @@ from uuid import UUID
 
 import pytest
 from pydantic import AfterValidator, BaseModel, Field, PlainSerializer, SecretStr, WithJsonSchema, create_model
+from typing_extensions import TypeAliasType
 
 from ottla.client.registry import InvalidValue
 from ottla.client.registry.pydantic_models.writer import ModelWriter
@@ -24,6 +25,9 @@ class LongLine(Line):
 
 class Tree(BaseModel):
     inner: "Tree | None" = None
+
+
+Folder = TypeAliasType("Folder", "dict[str, Folder]")
 
 
 class Size(Enum):
@@ -86,3 +90,16 @@ def test_each_model_of_a_tagged_union_has_plain_instances():
         member, instance = writer.member_of(model())
         assert member.is_plain(instance)
         assert not member.is_plain(model.model_construct(kind="other"))
+
+
+def test_a_type_alias_may_contain_itself():
+    model = create_model("Disk", root=(Folder, ...))
+    assert ModelWriter(model).as_json(model(root={"a": {"b": {}}})) == b'{"root":{"a":{"b":{}}}}'
+
+
+@pytest.mark.parametrize("text", ['"); raise SystemExit #', "x\n    raise SystemExit", "{0}", "value", "constant_3"])
+def test_names_and_tags_are_never_run_as_code(text):
+    model = create_model(text, **{text: (Literal[text], text)})
+    member, instance = ModelWriter(model).member_of(model())
+    assert member.is_plain(instance)
+    assert not member.is_plain(model.model_construct(**{text: "other"}))

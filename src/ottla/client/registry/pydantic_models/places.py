@@ -49,7 +49,7 @@ class ModelField(NamedTuple):
     needs_key: bool
     is_excluded: bool
     read_keys: tuple[object, ...]
-    """`keys`, and the first step of each `AliasPath`."""
+    """The keys that validation takes: the name, each validation alias, and the first step of each `AliasPath`."""
 
 
 class Place:
@@ -498,7 +498,7 @@ def fields_of(part: Part) -> Iterator[ModelField]:
         keys = (field.get("serialization_alias") or name, name, *aliases)
         first_steps = [path[0] for path in paths if isinstance(path, list) and isinstance(path[0], str)]
         is_excluded = bool(field.get("serialization_exclude") or field.get("serialization_exclude_if"))
-        yield ModelField(name, keys, field["schema"], needs_key, is_excluded, (*keys, *first_steps))
+        yield ModelField(name, keys, field["schema"], needs_key, is_excluded, (name, *first_steps))
 
 
 def _stored(value: object) -> object:

@@ -63,6 +63,8 @@ class _Compiler:
         self._schema, self._root_rule = schema, rules
         self._model_tests: dict[tuple[int, int], str | None] = {}
         """The name of the function for a model and a rule. It is None until that function is complete."""
+        self._open_references: set[str] = set()
+        """The definitions whose conditions are being written."""
 
     def test(self) -> Callable[[Any], bool]:
         """Return the function for the whole model. Raises `_Unknown`."""
@@ -86,7 +88,7 @@ class _Compiler:
         if kind in _WRAPPERS:
             return self._condition(variable, part["schema"], rule)
         if kind == "definition-ref":
-            return self._condition(variable, self._parts[part["schema_ref"]], rule)
+            return self._follow_reference(variable, part["schema_ref"], rule)
         match rule["type"]:
             case "definitions":
                 return self._condition(variable, part, rule["schema"])
@@ -107,6 +109,16 @@ class _Compiler:
             case same if same == kind:
                 return " and ".join([self._has_type(variable, part, rule), *self._limits(variable, rule)])
         raise _Unknown
+
+    def _follow_reference(self, variable: str, reference: str, rule: Part) -> str:
+        """Return the condition for a definition. Raises `_Unknown` if it contains itself, as a tree's type does."""
+        if reference in self._open_references:
+            raise _Unknown
+        self._open_references.add(reference)
+        try:
+            return self._condition(variable, self._parts[reference], rule)
+        finally:
+            self._open_references.remove(reference)
 
     def _has_type(self, variable: str, part: Part, rule: Part) -> str:
         """Return the condition for a scalar or a collection, without its limits."""
