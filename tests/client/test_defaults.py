@@ -210,6 +210,19 @@ async def test_a_loop_after_a_worker_must_choose_too(script):
             await consumer.next_record(0)
 
 
+@staged
+async def test_a_loop_that_declines_the_groups_offsets_needs_no_choice_until_it_subscribes(script):
+    await script.fill("t", 2)
+    async with Consumer(PLAIN_ADDRESS, group="g") as consumer:
+        await consumer.assign([T0], resume=False)
+        assert [record.offset async for record in consumer.records(until_end=True)] == [0, 1]
+        await consumer.unsubscribe()
+        await consumer.subscribe("t")
+        with pytest.raises(ValueError, match="enable_auto_commit"):
+            await consumer.next_record(0)
+    assert await handled("g") == [0, 1]
+
+
 @pytest.mark.parametrize(("choice", "left"), [(True, []), (False, [0, 1])])
 @staged
 async def test_the_consumers_argument_overrides_the_group_settings(script, choice, left):

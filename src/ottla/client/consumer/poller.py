@@ -59,7 +59,7 @@ class Poller:
     ) -> None:
         """With `needs_positions`, a poll raises for a partition that has no offset to start at.
 
-        With `lacks_commit_choice`, only a worker may poll.
+        With `lacks_commit_choice`, only a worker may poll, unless the partitions were assigned with `resume=False`.
         """
         self._cluster = cluster
         self._subscription = subscription
@@ -254,6 +254,8 @@ class Poller:
         self.reader = asyncio.current_task(self.loop)
 
     def _check_commit_choice(self) -> None:
+        if self._lacks_commit_choice and self.group is not None and self.group.declines_offsets:
+            return
         if self._lacks_commit_choice and self.sole_reader is None and not self.is_closed:
             raise ValueError(NO_COMMIT_CHOICE)
 
