@@ -142,6 +142,51 @@ def test_other_broker(own_broker): ...
     assert "3 passed" in output, output
 
 
+def test_a_class_or_module_may_change_a_variable_until_it_ends(run_pytest, tmp_path):
+    source = """
+import os, unittest
+from unittest import mock
+
+class TestOutage(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.enterClassContext(mock.patch.dict(os.environ, BROKERS=""))
+
+    def test_first(self): ...
+    def test_second(self): ...
+
+class TestLeak:
+    @classmethod
+    def setup_class(cls):
+        os.environ["BROKERS"] = "real:9092"
+
+    def test_own(self): ...
+
+def test_later(): ...
+"""
+    output = run_pytest(source, ini="[pytest]\nottla_env = BROKERS")
+    assert "3 passed" in output and "the suite has changed BROKERS" in output, output
+
+
+def test_any_fixture_may_point_the_variables_to_another_test_broker(run_pytest, tmp_path):
+    conftest = """
+import pytest
+from ottla.testing import EmbeddedBroker
+
+@pytest.fixture(autouse=True)
+def own_broker(monkeypatch):
+    with EmbeddedBroker(secure=True) as broker:
+        monkeypatch.setenv("BROKERS", broker.address)
+        monkeypatch.setenv("REGISTRY", broker.registry_url)
+        monkeypatch.setenv("CA", broker.client_config()["ssl.ca.location"])
+        yield
+"""
+    (tmp_path / "conftest.py").write_text(conftest)
+    ini = "[pytest]\nottla_env =\n  BROKERS\n  REGISTRY={registry_url}\n  CA={ca_file}"
+    output = run_pytest("def test_it(): ...", ini=ini)
+    assert "1 passed" in output, output
+
+
 def test_a_broker_that_cannot_start_is_a_usage_error(run_pytest):
     output = run_pytest("", ini="[pytest]\nottla_env = BROKERS\nottla_topics = orders:many")
     assert output.startswith("ERROR: cannot start the broker for ottla_env") and "'orders:many'" in output, output

@@ -45,6 +45,9 @@ POSITION_SECONDS: Final = 2.0
 _PASSWORD: Final = urandom(16).hex()
 """One per process, because a snapshot carries its SCRAM users to other brokers."""
 
+started_addresses: Final[set[str]] = set()
+"""The addresses of this process's test brokers and of their registries, which a variable of `ottla_env` may name."""
+
 
 @checked_arguments
 class EmbeddedBroker:
@@ -148,6 +151,7 @@ class EmbeddedBroker:
         and `restore`. Request faults do not affect the registry.
         """
         self._registry_url = self._service.registry_url()
+        started_addresses.add(self._registry_url)
         return self._registry_url
 
     def registry_config(self) -> dict[str, str]:
@@ -177,6 +181,7 @@ class EmbeddedBroker:
         """
         is_first_start = self._location is None
         self._location = self._service.start(self._overrides(), Surroundings.capture())
+        started_addresses.add(self._location.address)
         if is_first_start:
             for warning in self._location.warnings:
                 warn_without_failing(UserWarning(warning))

@@ -60,6 +60,11 @@ def _check_template(name: str, template: str) -> None:
         raise ValueError(f"{name}: expected one variable per line, without quotes, but found {template!r}")
 
 
+def names_an_address(template: str) -> bool:
+    """Return whether a variable with this template tells a client where to connect."""
+    return not {"address", "host", "port", "registry_url"}.isdisjoint(re.findall(_PLACEHOLDER, template))
+
+
 def fill_templates(templates: Mapping[str, str], broker: EmbeddedBroker) -> dict[str, str]:
     """Return the variables' values. The schema registry starts only if one of them needs it."""
     return {

@@ -119,7 +119,7 @@ def _export_broker(config: pytest.Config) -> None:
     port = _fixed_port(config)
     if (not lines and port is None) or config in _EXPORTED:
         return
-    from ottla.testing.environment import fill_templates, parse_templates
+    from ottla.testing.environment import fill_templates, names_an_address, parse_templates
     from ottla.testing.variable_guard import VariableGuard
 
     try:
@@ -138,7 +138,8 @@ def _export_broker(config: pytest.Config) -> None:
     config.add_cleanup(patch.undo)
     for name, value in variables.items():
         patch.setenv(name, value)
-    config.pluginmanager.register(VariableGuard(variables))
+    addresses = {name: value for name, value in variables.items() if names_an_address(templates[name])}
+    config.pluginmanager.register(VariableGuard(addresses))
 
 
 def _fixed_port(config: pytest.Config) -> int | None:

@@ -1,4 +1,4 @@
-"""Stops a pytest run in which a variable of `ottla_env` has been replaced, since the tests could reach a real broker.
+"""Stops a pytest run in which an address in `ottla_env` has been replaced, since the tests could reach a real broker.
 
 A suite may load the developer's settings in a conftest.py, in a module or in a fixture. So the variables are compared
 before each step that runs the suite's code. Two changes are meant, and pass: a test may change a variable for itself,
@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from ottla.testing.embedded import EmbeddedBroker
+from ottla.testing.embedded import started_addresses
 
 
 class VariableGuard:
@@ -22,20 +22,20 @@ class VariableGuard:
 
     def __init__(self, variables: Mapping[str, str]) -> None:
         self._variables = variables
-        self._set_by_test: dict[str, str | None] = {}
+        self._set_by_fixtures: dict[object, dict[str, str | None]] = {}
+        """The values that each active fixture of the test's own module has left."""
         self._is_in_test = False
-        self._test_ports: set[str] = set()
-        """The ports of the brokers that fixtures have returned."""
 
     def _check(self) -> None:
         for name, exported in self._variables.items():
             value = os.environ.get(name)
-            is_meant = value in (exported, self._set_by_test.get(name, exported))
-            if not is_meant and self._test_ports.isdisjoint(re.findall(r"\d+", value or "")):
+            is_meant = value == exported or any(value == left[name] for left in self._set_by_fixtures.values())
+            if not is_meant and not _names_test_broker(value):
                 os.environ.update(self._variables)  # for the fixtures' teardown, which may delete topics
                 pytest.exit(
                     f"the suite has changed {name}, so its tests would not use the test broker; set the variable only "
-                    "if it is missing, as os.environ.setdefault does, or remove it from ottla_env",
+                    "if it is missing, as os.environ.setdefault does, or remove it from ottla_env. "
+                    "To change it for a test, do so in that test or in a fixture of its own module",
                     returncode=pytest.ExitCode.USAGE_ERROR,
                 )
 
@@ -51,20 +51,28 @@ class VariableGuard:
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_setup(self) -> None:
-        self._set_by_test, self._is_in_test = {}, False
+        self._is_in_test = False
         self._check()
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_fixture_setup(self, fixturedef: Any) -> Generator[None, Any, None]:
         if not self._is_in_test:  # a test's body may ask for a fixture after it has changed a variable
             self._check()
-        outcome = yield
-        if outcome.excinfo is None and issubclass(type(broker := outcome.get_result()), EmbeddedBroker):
-            self._test_ports.update(re.findall(r":(\d+)", broker.address))
-        if fixturedef.scope == "function" and ".py" in fixturedef.baseid:  # a conftest.py's has only its directory
-            self._set_by_test = {name: os.environ.get(name) for name in self._variables}
+        yield
+        is_of_module = ".py" in fixturedef.baseid  # a conftest.py's has only its directory
+        if is_of_module and fixturedef.scope in ("function", "class", "module"):
+            self._set_by_fixtures[fixturedef] = {name: os.environ.get(name) for name in self._variables}
+
+    def pytest_fixture_post_finalizer(self, fixturedef: Any) -> None:
+        self._set_by_fixtures.pop(fixturedef, None)
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_call(self) -> None:
         self._check()
         self._is_in_test = True
+
+
+def _names_test_broker(value: str | None) -> bool:
+    """Return whether a value has the port of a test broker, however its template spells the address."""
+    ports = {port for address in list(started_addresses) for port in re.findall(r":(\d+)", address)}
+    return not ports.isdisjoint(re.findall(r"\d+", value or ""))
