@@ -112,3 +112,49 @@ def test_the_search_works_by_keyboard_on_any_page_and_on_a_phone(page):
     page.keyboard.press("Enter")
 
     expect(page).to_have_url(re.compile("/html/client/dead-letters/"))
+
+
+def test_the_search_completes_the_word_that_is_being_typed(page):
+    page.goto("")
+    page.keyboard.press("/")
+    for query, location in {"authenticat": "security/", "dock": "operations/containers/"}.items():
+        page.get_by_role("searchbox").fill(query)
+        first = page.get_by_role("dialog").get_by_role("link").first
+        expect(first).to_have_attribute("href", re.compile(f"/html/{location}"), timeout=60_000)
+
+
+def test_a_search_that_cannot_be_loaded_asks_for_a_reload(page):
+    """Another attempt in the same page would fail too, because browsers remember a failed import."""
+    page.route("**/ranking.js", lambda route: route.abort())
+    page.goto("")
+    page.keyboard.press("/")
+
+    expect(page.get_by_role("dialog").get_by_role("status")).to_contain_text("Reload the page")
+
+
+def test_enter_waits_for_a_search_that_is_still_loading(page):
+    release = []
+
+    def hold(route):
+        release.append(route.continue_)
+
+    page.route("**/sections.json", hold)
+    page.goto("")
+    with page.expect_request("**/sections.json"):
+        page.keyboard.press("/")
+    page.keyboard.type("dead letters")
+    page.keyboard.press("Enter")
+    release[0]()
+
+    expect(page).to_have_url(re.compile("/html/client/dead-letters/"))
+
+
+def test_the_search_shows_markup_as_text(page):
+    markup = '<img src="missing.png">'
+    section = {"location": "", "page": markup, "title": markup, "links": "", "text": markup, "weight": 1}
+    page.route("**/sections.json", lambda route: route.fulfill(json=[section]))
+    page.goto("")
+    page.keyboard.press("/")
+    page.get_by_role("searchbox").fill(markup)
+
+    expect(page.get_by_role("dialog").get_by_role("link")).to_have_text(markup * 2)

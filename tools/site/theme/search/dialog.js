@@ -35,10 +35,15 @@ async function showResults() {
     const found = (await (searching ??= load()))(input.value).slice(0, MAX_RESULTS);
     list.replaceChildren(...found.map(describe));
     status.textContent = input.value.trim() && !found.length ? "Nothing was found." : "";
-  } catch {
-    searching = undefined;
-    status.textContent = "The search could not be loaded. Type again to retry.";
+  } catch (error) {
+    console.error(error);
+    status.textContent = "The search could not be loaded. Reload the page to retry."; // browsers remember a failed import
   }
+}
+
+async function followFirstResult() {
+  await showResults(); // the reader may have typed faster than the sections load
+  if (dialog.open) list.querySelector("a")?.click();
 }
 
 function open() {
@@ -58,7 +63,7 @@ input.addEventListener("input", showResults);
 dialog.addEventListener("click", ({ target }) => (target === dialog || target.closest("a")) && dialog.close());
 dialog.addEventListener("keydown", (event) => {
   event.stopPropagation(); // the theme would take letters for its own shortcuts
-  if (event.key === "Enter" && event.target === input) list.querySelector("a")?.click();
+  if (event.key === "Enter" && event.target === input && !event.isComposing) followFirstResult();
   if (event.key === "ArrowDown" || event.key === "ArrowUp") {
     event.preventDefault();
     moveFocus(event.key === "ArrowDown" ? 1 : -1);
