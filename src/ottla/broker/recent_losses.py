@@ -29,7 +29,7 @@ def _jobs_given_up(broker: Broker) -> Iterator[ReportedProblem]:
         if not tally.exhausted:
             message = f"the share group {group_id!r} has rejected jobs of {topic}"
         if tally.discarded:
-            message += f"; the broker has discarded {tally.discarded} job(s) without writing a dead letter"
+            message += f"; the broker itself has saved no copy of {tally.discarded} job(s)"
         yield ReportedProblem(LossKind.JOBS_GIVEN_UP, False, tally.since_ms, message, topic, group=group_id)
 
 

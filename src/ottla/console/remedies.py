@@ -122,8 +122,8 @@ _SHOWN_FOR_A_DAY: Final = "This warning ends a day after the last such record, o
 LOSS_ADVICE: Final[Mapping[str, Advice]] = {
     LossKind.JOBS_GIVEN_UP: Advice(
         "A queue has given up jobs",
-        "Find out why the jobs failed. If a worker has stored dead letters, replay those. Otherwise send the jobs "
-        f"again; the broker's log has the offset at which they start. {_SHOWN_FOR_A_DAY}",
+        "Find out why the jobs failed. If the workers use Ottla's client, replay their dead letters. Otherwise "
+        f"send the jobs again; the broker's log has the offset at which they start. {_SHOWN_FOR_A_DAY}",
     ),
     LossKind.RECORDS_MISSED: Advice(
         "A required group has missed records",

@@ -52,8 +52,9 @@ async def test_each_way_to_the_delivery_limit_is_counted_and_logged(broker, capl
     await queue.finished()
     assert counts(broker) == {("q", "q"): (1, 1)}
     assert lines(caplog) == [
-        "share group 'q' has given up 1 record(s) of q at the delivery limit, starting with q-0@0; 1 of them are "
-        "discarded, because the group has no errors.deadletterqueue.topic.name"
+        "share group 'q' has given up 1 record(s) of q at the delivery limit, starting with q-0@0; the broker has "
+        "saved no copy of 1 of them, because the group has no errors.deadletterqueue.topic.name. Workers with Ottla's "
+        "client save their own dead letters, which you can replay"
     ]
 
 
@@ -93,7 +94,8 @@ async def test_each_group_and_topic_gets_one_line_a_minute_and_the_lines_omit_no
     assert [line.split()[2] for line in lines(caplog)] == ["'q'", "'other'"]
     broker.running.advance(INTERVAL_SECONDS)
     await until(lambda: len(lines(caplog)) == 3)
-    assert "2 record(s) of q at the delivery limit, starting with q-0@1; 2 of them" in lines(caplog)[2]
+    assert "2 record(s) of q at the delivery limit, starting with q-0@1;" in lines(caplog)[2]
+    assert "no copy of 2 of them" in lines(caplog)[2]
 
     broker.running.advance(INTERVAL_SECONDS)
     for offset in (3, 4):

@@ -32,7 +32,7 @@ class Tally:
     exhausted: int = 0
     """Those that have reached the delivery limit."""
     discarded: int = 0
-    """Those that have no dead letter, although they reached the limit or one was due."""
+    """Those that got no dead letter from the broker, although they reached the limit or one was due."""
     unlogged: int = 0
     unlogged_discarded: int = 0
     first_unlogged: str = ""
@@ -97,7 +97,10 @@ class GivenUp:
             return
         fate = "they go to its dead letter topic"
         if tally.unlogged_discarded:
-            fate = f"{tally.unlogged_discarded} of them are discarded, because the group has no {DEAD_LETTER_TOPIC}"
+            fate = (
+                f"the broker has saved no copy of {tally.unlogged_discarded} of them, because the group has no "
+                f"{DEAD_LETTER_TOPIC}. Workers with Ottla's client save their own dead letters, which you can replay"
+            )
         _log.warning(
             "share group %r has given up %d record(s) of %s at the delivery limit, starting with %s; %s",
             group_id,
