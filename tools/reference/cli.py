@@ -69,7 +69,7 @@ def _sections() -> Iterator[str]:
             for record in [parameter.get_help_record(context)]
             if record is not None
         ]
-        yield _options(records)
+        yield _options([(names, text) for names, text in records if names != "--json"])
         yield _json(path)
         yield _examples(example_lines(context))
 
@@ -123,7 +123,7 @@ def _json(path: str) -> str:
         return ""
     lines = textwrap.wrap(format_shape(shape), LINE_CHARACTERS, break_long_words=False, break_on_hyphens=False)
     each = ", one object per line" if path in LINES else ""
-    return f"\nJSON{each}:\n\n```text\n" + "\n".join(lines) + "\n```\n"
+    return f"\nWith `--json`{each}:\n\n```text\n" + "\n".join(lines) + "\n```\n"
 
 
 def _examples(lines: Sequence[str]) -> str:

@@ -95,10 +95,10 @@ class ProblemKind(StrEnum):
     SCRUB = "scrub"
     """Warning: the check for corruption cannot start, or cannot read a segment."""
     SIZE_CAP = "size-cap"
-    """Warning: the [cap on the total size](../operations/disks.md#cap-the-total-size) cannot be met, or its check
-    fails. Ends when the logs fit. In a cluster, [producers wait](../cluster/sizing.md#cap-the-size) meanwhile.
-    Also: the producers of a topic wait, because it takes too much of the cap. That ends within ten seconds after there
-    is room again."""
+    """Warning: the topics have reached the [size cap](../operations/disks.md#cap-the-total-size), so the broker refuses
+    new records for the largest ones. Ends within ten seconds after there is room. It is also reported if the cap cannot
+    be met or checked; in a cluster,
+    [all producers may then wait](cluster-requirements.md#why-do-producers-wait-at-the-cap)."""
 
     # The broker
     CERTIFICATE = "certificate"
