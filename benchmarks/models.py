@@ -74,7 +74,7 @@ def rows(url: str, client: SchemaRegistryClient, value: BaseModel) -> Iterator[t
     asyncio.run(ours.prepare(data))
 
     def read(data: bytes) -> object:
-        """A consumer selects the function anew for each record."""
+        """A consumer selects the function again for each record."""
         function = ours.prepared(data, (), is_key=False)
         assert function is not None
         return function(data)

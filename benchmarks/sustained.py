@@ -3,7 +3,7 @@
 python -m benchmarks.sustained [--seconds 90] [--write]
 
 A burst ends before the background work that it causes: the kernel has not written its pages back, and a cluster has not
-sealed its segments. So each system is started anew and gets one long load to 12 partitions, of which the first and the
+sealed its segments. So each system starts fresh and gets one long load to 12 partitions, of which the first and the
 last third are reported. The cluster's links are those of `benchmarks.cluster.defaults`.
 
 At 200 MB/s, the default load needs 18 GB of free disk space.

@@ -102,7 +102,7 @@ class MovedTimeLoop(asyncio.SelectorEventLoop):
         return self._moving.now
 
     def move_time(self) -> None:
-        """From now on nobody waits for a timer. Whoever needs a thread must take `Threads`."""
+        """From now on nobody waits for a timer. Code that needs a thread must take `Threads`."""
         self._moving.is_moving = True
 
     async def shutdown_default_executor(self, *arguments, **options):

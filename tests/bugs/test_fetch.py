@@ -133,7 +133,7 @@ async def test_a_long_poll_returns_the_available_records_at_its_timeout(broker: 
 
 @on_broker()
 async def test_a_partition_error_ends_a_fetch_without_waiting(broker: WireBroker) -> None:
-    """KAFKA-13767 (fetch waited although it could return). Partitions that are not there are told beside the others."""
+    """KAFKA-13767 (fetch waited although it could return). Missing partitions are reported beside the others."""
     await broker.create("t", partitions=2)
     response = await broker.request(fetch_request({"t": {0: 0, 1: 99}}, max_wait_ms=PAST_THE_TIMEOUT_MS), 12)
     only_gone = await broker.request(fetch_request({"t": {7: 0}}, max_wait_ms=PAST_THE_TIMEOUT_MS), 12)

@@ -38,7 +38,7 @@ def test_the_first_request_after_the_ready_line_is_served(tmp_path: Path) -> Non
 
 
 def test_the_first_connection_that_is_accepted_is_served(tmp_path: Path) -> None:
-    """KAFKA-14658: whoever connects in a loop from the start on is served by the first connection that stands."""
+    """KAFKA-14658: a client that keeps trying to connect during startup is served on its first connection."""
 
     async def main() -> None:
         address = f"127.0.0.1:{find_free_port()}"

@@ -233,7 +233,7 @@ def test_a_deleted_name_is_free_at_once(tmp_path: Path) -> None:
                 await other.receive()
                 other.send(fetch_request({"t": {0: 1}}, max_wait_ms=10_000), 12)
                 assert await delete(broker, "t") == 0
-                await other.receive()  # whoever waits is told at once
+                await other.receive()  # a waiting client gets its response at once
                 assert (await broker.produce("t", batch(b"v"))).error_code == UNKNOWN_TOPIC_OR_PARTITION
 
     asyncio.run(rounds(20))
@@ -242,7 +242,7 @@ def test_a_deleted_name_is_free_at_once(tmp_path: Path) -> None:
 
 @on_broker()
 async def test_a_topic_with_a_missing_partition_directory_can_be_deleted(broker: WireBroker) -> None:
-    """Somebody removed a partition's directory: what is left of the topic goes, and whoever waits there is told."""
+    """Somebody removed a partition's directory: the rest of the topic goes, and waiting clients get a response."""
     await broker.create("t", partitions=2)
     waiting = await broker.connect()
     waiting.send(fetch_request({"t": {0: 0, 1: 0}}, max_wait_ms=60_000), 12)

@@ -128,7 +128,7 @@ def test_a_node_that_moves_gets_a_connection_at_its_new_address() -> None:
 
 
 def test_a_node_that_moves_while_it_is_connected_to_is_not_kept() -> None:
-    """Else every request to the node would go to whoever listens at its old address."""
+    """Else every request to the node would go to any program that listens at its old address."""
     scripted = ScriptedCluster(brokers=2)
 
     async def work() -> None:

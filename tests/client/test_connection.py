@@ -151,7 +151,7 @@ def test_a_peer_that_closes_the_connection_is_reported_as_such() -> None:
     ],
 )
 def test_an_invalid_address_raises_connection_lost(host: str, port: int, reason: str) -> None:
-    """Brokers advertise whatever they are told to."""
+    """Brokers advertise whatever their settings say."""
 
     async def work() -> None:
         with pytest.raises(ConnectionLost, match=reason):

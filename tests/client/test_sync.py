@@ -11,7 +11,7 @@ from ottla.client.network.cluster import Cluster
 
 @pytest.mark.parametrize("kind", [sync.Producer, sync.Consumer, sync.Admin])
 def test_a_client_that_fails_to_start_is_closed(kind: type, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody else can: whoever wanted it never gets hold of it."""
+    """Nobody else can: the caller never gets hold of it."""
     closed: list[Cluster] = []
 
     async def fail(_: Cluster) -> None:

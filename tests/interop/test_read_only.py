@@ -114,7 +114,7 @@ def test_a_group_reads_on_from_its_stored_offset(broker: ReadOnlyBroker, protoco
 
 
 def test_aiokafka_reads_in_a_group_that_does_not_commit(broker: ReadOnlyBroker) -> None:
-    """With automatic commits, its default, it raises the refusal to whoever reads."""
+    """With automatic commits, its default, it raises the refusal to the reading code."""
 
     async def read() -> list[int]:
         consumer = aiokafka.AIOKafkaConsumer(

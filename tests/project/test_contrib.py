@@ -41,7 +41,7 @@ def test_the_unit_counts_as_started_when_clients_are_served() -> None:
 
 
 def test_a_start_that_checks_large_logs_is_not_cut_short() -> None:
-    """A start that is killed while it checks would begin to check anew, again and again."""
+    """A start that is killed while it checks would begin the same check again and again."""
     service = unit()["Service"]
     assert service["TimeoutStartSec"] == "infinity"
 

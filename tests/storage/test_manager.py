@@ -147,7 +147,7 @@ def topic_of(topic_id: TopicId, partition: int) -> str | None:
 
 @pytest.mark.parametrize("suffix", ["0" * 32, TOPIC_ID.hex()])
 def test_a_delete_directory_is_restored_if_its_topic_still_exists(tmp_path: Path, suffix: str) -> None:
-    """Its deletion was not on disk when the broker ended; nobody was told of it. The first is a name as Kafka's."""
+    """Its deletion was not on disk when the broker ended; it was not acknowledged. The first is a name as Kafka's."""
     manager = with_partition(tmp_path)
     manager.begin_append(TP, make_batch(), leader_epoch=0)
     manager.close()

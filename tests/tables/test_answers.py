@@ -1,4 +1,4 @@
-"""A number or a string behaves as one, or the user is told which field does not."""
+"""A number or a string behaves as one, or a message says which field does not."""
 
 import base64
 import json

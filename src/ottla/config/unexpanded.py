@@ -16,7 +16,7 @@ _INNER_VARIABLE: Final = rf"\$\{{[A-Z][A-Z0-9_]{{2,}}\}}|{UNRESOLVED_PLACEHOLDER
 
 
 def is_unexpanded(secret: str) -> bool:
-    """Whoever has seen the template knows such a secret."""
+    """Anyone who has seen the template knows such a secret."""
     if set(secret).isdisjoint("${%"):
         return False
     return bool(re.fullmatch(_WHOLE_VARIABLE, secret.strip().strip("\"'")) or re.search(_INNER_VARIABLE, secret))

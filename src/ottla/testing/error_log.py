@@ -46,7 +46,7 @@ class ErrorLog(Interceptor):
         self._topics_to_create: set[str] = set()
         """The missing topics that Metadata requests have asked the broker to create."""
         self.has_hidden_new_topic = False
-        """Whether a Metadata request has created a topic, and was told that the topic is unknown."""
+        """Whether a Metadata request has created a topic, but got the response that the topic is unknown."""
 
     def clear(self) -> None:
         self.refused_logins = LatestLines()

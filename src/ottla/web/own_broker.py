@@ -23,7 +23,7 @@ def login_listener(
         context = client_context(target.trust)
 
     async def resolve(host: str, port: int) -> tuple[str, int]:
-        if context is not None:  # trust the broker's current certificate, whoever issued it
+        if context is not None:  # trust the broker's current certificate, whichever CA issued it
             context.load_verify_locations(cadata=await certificate_of(target.name))
         return target.bound if (host, port) == target.advertised else (host, port)
 

@@ -143,7 +143,7 @@ class Consumer:
     responses: list[HeartbeatOutcome | KafkaError] = field(default_factory=list)
 
     def join(self) -> Consumer:
-        """Join, or start anew."""
+        """Join, or start over."""
         self.epoch, self.owned = 0, frozenset()
         return self.send(
             rebalance_timeout_ms=self.rebalance_timeout_ms,

@@ -203,7 +203,7 @@ def load_shards(coordinator, count, epoch=5):
 def make_coordinator(
     store: StateStore, timers: Timers, clock: ManualClock, settings: CurrentConfig, topic_ids=(TOPIC_ID,)
 ) -> GroupCoordinator:
-    """A coordinator whose member ids can be told in advance; it has no shards yet."""
+    """A coordinator whose member ids are known in advance; it has no shards yet."""
     numbers = itertools.count(1)
     services = GroupServices(clock, settings, new_uuid=lambda: f"uuid{next(numbers)}")
     metadata = state_of(*(TopicRecord(name=one.hex(), topic_id=one) for one in topic_ids))

@@ -121,7 +121,7 @@ def test_a_group_that_is_forbidden_is_an_error_at_once() -> None:
 
 
 def test_a_commit_carries_the_leader_epoch_of_what_was_read() -> None:
-    """So that whoever goes on from there finds out when the log was cut off meanwhile (KIP-320)."""
+    """So that the next consumer finds out if the log was cut off meanwhile (KIP-320)."""
     scripted = GroupCluster()
     scripted.logs[0].leader_epoch = 6
     scripted.fill(0, b"a", b"b")

@@ -1,7 +1,7 @@
 """What the broker does only for acks=0, and that it does none of it for acks=1 or acks=all.
 
 A producer with acks=0 gets no response, so the broker may drop its records or its connection. Any other producer must
-be told the truth, on every path that a request can take. The tests of a cluster, a mirror and the test broker do the
+get a true response, on every path that a request can take. The tests of a cluster, a mirror and the test broker do the
 same for their own rules.
 """
 

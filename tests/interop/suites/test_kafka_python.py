@@ -60,7 +60,7 @@ def outcome_of(case: ElementTree.Element) -> Outcome:
 
 @pytest.fixture
 def broker(tmp_path: Path) -> Iterator[Broker]:
-    """A broker as theirs is: it has id 0, lets sessions be short, and is told what to advertise."""
+    """A broker as theirs is: it has id 0, lets sessions be short, and advertises a given address."""
     started = make_broker(tmp_path, *SETTINGS)
     if isinstance(started, OttlaBroker):
         address = started.address

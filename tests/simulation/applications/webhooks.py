@@ -36,7 +36,7 @@ class Webhooks(Crew):
         self.killers = set()
         """The jobs that kill each worker that runs them."""
         self.is_rate_limited = False
-        """Whether all other jobs are told to wait."""
+        """Whether all other jobs have to wait."""
 
     def let_all_jobs_end(self):
         self.is_endpoint_down = self.max_attempts is not None

@@ -46,7 +46,7 @@ def test_nothing_is_preallocated_by_default(tmp_path: Path) -> None:
 
 
 def test_the_file_is_as_large_as_what_was_written(tmp_path: Path) -> None:
-    """So appends find its end, whoever opens it, and recovery finds nothing to cut."""
+    """So appends find its end, whichever program opens it, and recovery finds nothing to cut."""
     log = open_log(tmp_path, CONFIG)
     log.append(make_batch(), leader_epoch=0)
     assert (tmp_path / FIRST).stat().st_size == len(make_batch())

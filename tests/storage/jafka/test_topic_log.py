@@ -491,7 +491,7 @@ def test_a_failed_sync_fails_its_tickets_and_the_segment_is_rewritten_at_startup
     inode = (tmp_path / f"{0:020d}.jafka").stat().st_ino
     again = open_topic_log(tmp_path, host=make_host(fsync=True)[0], is_clean=False)
     assert values(again, 0) == [(0, b"one")]
-    assert (tmp_path / f"{0:020d}.jafka").stat().st_ino != inode  # written anew: the disk may not have the old one
+    assert (tmp_path / f"{0:020d}.jafka").stat().st_ino != inode  # written again: the disk may not have the old one
     assert not (tmp_path / "flush-failed").exists()
 
 

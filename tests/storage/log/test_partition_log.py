@@ -269,7 +269,7 @@ def test_segments_after_an_invalid_batch_are_removed(tmp_path: Path) -> None:
 
 
 def test_index_settings_that_became_smaller_cost_no_records(tmp_path: Path) -> None:
-    """Recovery indexes anew by the settings of now; a segment may have more entries than they allow."""
+    """Recovery rebuilds indexes with the current settings; a segment may have more entries than they allow."""
     log = open_log(tmp_path, LogConfig(index_interval_bytes=0))
     for _ in range(50):
         log.append(make_batch(), 0)

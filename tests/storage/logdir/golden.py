@@ -29,7 +29,7 @@ CASES = (
     "upgrade-levels-4.0-iv3",
 )
 ADOPTED = {("torn", TopicPartition("compacted-later", 0))}
-"""Its `partition.metadata` was deleted: Kafka puts the records aside and begins anew, we keep them."""
+"""Its `partition.metadata` was deleted: Kafka puts the records aside and starts empty, we keep them."""
 KEEP_TRANSACTIONS_OPEN = {"transaction.abort.timed.out.transaction.cleanup.interval.ms": "2147483647"}
 """For a broker on the real clock. The open transactions of the cases have timed out since they were recorded."""
 LONG_VALUE_BYTES = 160

@@ -218,7 +218,7 @@ def test_deleting_a_moving_log_deletes_both_copies(tmp_path: Path) -> None:
 
 
 def test_a_topic_recreated_during_a_move_keeps_its_directory(tmp_path: Path) -> None:
-    """The log was deleted, and made anew, just when a thread was about to put its original aside."""
+    """The log was deleted, and created again, just when a thread was about to put its original aside."""
 
     class Watched(LocalFileSystem):
         def remove_tree(self, path: str) -> None:
@@ -471,7 +471,7 @@ def test_a_complete_future_log_without_an_original_is_promoted(tmp_path: Path) -
 
 
 def test_a_copy_whose_original_is_on_another_disk_is_left_alone(tmp_path: Path) -> None:
-    """It may be a beginning only, and whoever took it for the log would write its offsets anew."""
+    """It may be a beginning only, and a broker that took it for the log would reuse its offsets."""
     both = TwoDirectories(tmp_path)
     both.append(40)
     (both.here / "t-0").rename(both.there / f"t-0.{'1f' * 16}-future")

@@ -303,7 +303,7 @@ def ends_wait(read: PartitionRead) -> bool:
     """Whether this read makes the response due regardless of `min_bytes`, because waiting would not help.
 
     * It has an error.
-    * It has a *diverging epoch*. The fetcher has read records that this log does not have, and must be told to go back.
+    * It has a *diverging epoch*. The fetcher has read records that this log does not have, so it must go back.
     * It `is_behind`. For example, it has stopped at the end of an older segment. More records already exist, but only
       the consumer's next fetch can get them.
     """

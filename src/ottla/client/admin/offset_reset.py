@@ -109,7 +109,7 @@ async def plan_reset(
         harms += await _find_skips_to_a_time(admin, changes, await _find_owed_topics(admin, name, all_rows))
     else:
         harms += _find_offsets_beyond_the_end(changes)
-    # A rewind is meant to repeat jobs. But whoever moves a queue past a stuck job does not expect later ones again.
+    # A rewind is meant to repeat jobs. But a user who moves a queue past a stuck job expects no repeats.
     not_rewound = [one for one in changes if one.offset >= (one.row.committed or 0) and to.kind is not Anchor.START]
     is_surprise = bool(_find_repeated_jobs(not_rewound, progress))
     (harms if is_surprise else notes).extend(_find_repeated_jobs(changes, progress))

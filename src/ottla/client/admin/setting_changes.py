@@ -15,7 +15,7 @@ from ottla.client.admin.rules import check_group_names, limits_in_wrong_units
 async def check_change(admin: Admin, resource: ConfigResource, changes: Mapping[str, str | None], now_ms: int) -> None:
     """Doubt a change that deletes records, harms a required group or has a limit in the wrong unit.
 
-    These are reported as one doubt, because whoever confirms one of them confirms them all.
+    These are reported as one doubt, because a user who confirms one of them confirms them all.
     None in `changes` stands for the default.
     """
     if resource.type is ResourceType.TOPIC:

@@ -51,7 +51,7 @@ class _PartitionSequence:
 
 
 class Sequencing:
-    """Assigns sequence numbers to batches if idempotence is enabled, and is told what has become of each batch."""
+    """Assigns sequence numbers to batches if idempotence is enabled, and tracks the outcome of each batch."""
 
     def __init__(self, *, is_idempotent: bool, is_transactional: bool = False) -> None:
         self._is_transactional = is_transactional

@@ -27,7 +27,7 @@ MIGRATIONS: Final[dict[str, str]] = {
             autovacuum_vacuum_cost_delay = 0, toast.autovacuum_vacuum_cost_delay = 0,
             vacuum_truncate = false, toast.vacuum_truncate = false)
     """,
-    # A commit only locks its lease row, so `seq` lags behind the WAL until the next update, whoever makes that. The
+    # A commit only locks its lease row, so `seq` lags behind the WAL until the next update by any process. The
     # planner settings keep a plan that was made for an empty table from scanning a full one.
     "number-commits-in-wal": """
         create function last_commit(lease_id uuid, known bigint) returns bigint language plpgsql

@@ -449,10 +449,10 @@ class KafkaSession:
         if not pending_bytes or context.api_key == _FETCH:  # after a Fetch, another one is far more likely
             return None
         max_requests = min(RUN_REQUESTS, MAX_IN_FLIGHT - self._queue.in_flight)
-        if not admission.watches_fast_path:  # no interceptor has asked to be told of the fast path
+        if not admission.watches_fast_path:  # no interceptor watches the fast path
             return append_run(reader, context, max_requests)
 
-        # Some interceptors have asked. Each of them may forbid the fast path, and is otherwise told of the run.
+        # Each interceptor that watches may forbid the fast path. If none does, the run is reported to them.
         if not admission.allows_fast_path(context):
             return None
         clock = context.broker.clock

@@ -649,7 +649,7 @@ class PartitionLog:
     # ---- the inventory, and gaps
 
     def note_outdated_inventory(self) -> None:
-        """Have the next flush list the segments anew."""
+        """Have the next flush list the segments again."""
         self.pending_flush.has_inventory = self.inventory is not None
 
     def prepare_removal(self) -> Callable[[], None]:

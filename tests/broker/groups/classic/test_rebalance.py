@@ -229,7 +229,7 @@ def test_a_follower_that_rejoins_unchanged_gets_the_current_generation(harness: 
     follower.join()
     assert (follower.joined.generation_id, follower.joined.members) == (1, ())
     assert harness.states() == {"g": "Stable"}
-    leader.join()  # leaders rejoin to have partitions assigned anew
+    leader.join()  # leaders rejoin to have partitions assigned again
     assert harness.states() == {"g": "PreparingRebalance"}
 
 
@@ -419,7 +419,7 @@ def test_a_static_member_that_restarts_before_the_sync_starts_a_rebalance(harnes
     harness.advance(0)
     old = Member(harness, instance_id="i", member_id=static.member_id, joins=list(static.joins)).sync()
     static.member_id = ""
-    static.join()  # the leader was told of the old id
+    static.join()  # the leader knows the old id
     assert error_of(old.syncs[0]) is FencedInstanceId
     assert harness.states() == {"g": "PreparingRebalance"}
     other.join()

@@ -29,7 +29,7 @@ def address() -> Iterator[str]:
 
 
 def quiet(line: str) -> None:
-    """A machine that is busy may be told of an interval."""
+    """On a busy machine, the output may also report an interval."""
 
 
 @pytest.mark.parametrize("requested", [1, 2, 500, 1000])

@@ -81,7 +81,7 @@ class _Trim:
         self._partition: Partition | KafkaError
         self._is_logged = False
         self._uncounted_from: int | None = None
-        """The log start offset before the first attempt, or after the last deletion that the review was told of."""
+        """The log start offset before the first attempt, or after the last deletion that was reported to the review."""
         try:
             self._partition = self._resolve()
         except KafkaError as error:

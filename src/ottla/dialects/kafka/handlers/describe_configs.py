@@ -123,7 +123,7 @@ def _is_member_asking_for_limit(resource: DescribeConfigsResource, context: Requ
 def _is_reader_asking_for_groups(resource: DescribeConfigsResource, context: RequestContext) -> bool:
     """Return whether a principal that may read a topic, but not its settings, asks only for its required groups.
 
-    It is told which of its own groups are required. A queue's worker must know that before its first fetch.
+    It learns which of its own groups are required. A queue's worker must know that before its first fetch.
     """
     if resource.resource_type != ResourceType.TOPIC or resource.configuration_keys != [REQUIRED_GROUPS]:
         return False
