@@ -185,7 +185,7 @@ def test_a_rollback_is_refused_if_the_previous_release_lacks_a_setting_that_was_
 
 def give_deleting_cap(host, version):
     """As in 0.14.0. Both releases can read the settings, which only the clone's code does."""
-    text = f'Setting("{POLICY}", STRING, "delete", "ottla.log.max.total.bytes")'
+    text = f'Setting("{POLICY}", STRING, "delete", "ottla.log.max.total.bytes", "ottla.required.groups")'
     host.write(f"opt/ottla-releases/{version}-sum/lib/python3/site-packages/ottla/config/broker_settings.py", text)
     for release in ("1", "2"):
         host.write(f"opt/ottla-releases/{release}-sum/bin/python", REAL_PYTHON)
@@ -205,6 +205,19 @@ def test_an_upgrade_says_that_a_cap_stops_deleting_and_a_rollback_needs_the_poli
             assert f"First set {POLICY}=block" in refuses_rollback(host)
         if has_cap:
             admin.alter_configs({ConfigResource.broker(None): {POLICY: "block"}})
+        assert host.roll_back() == "1"
+
+
+@pytest.mark.slow
+def test_a_rollback_does_not_expose_a_required_group_to_the_size_limit_of_the_broker(host):
+    host.install("1")
+    give_deleting_cap(host, "1")
+    host.install("2")
+    topics = "ottla.topics=clicks orders:ottla.required.groups=billing prices:1:1:compact:ottla.required.groups=shop"
+    with started(host.root / "var/lib/ottla", topics) as broker, sync.Admin(broker.address) as admin:
+        admin.alter_configs({ConfigResource.broker(None): {"log.retention.bytes": "9000000"}})
+        assert "First set retention.bytes=-1 on these topics: orders;" in refuses_rollback(host)
+        admin.alter_configs({ConfigResource.topic("orders"): {"retention.bytes": "-1"}})
         assert host.roll_back() == "1"
 
 

@@ -2,8 +2,11 @@
 
 The arguments and the environment are those of the service's `ottla serve`, since either can say where the metadata is.
 Each line of the output has a setting's name and the place where it is set, such as `ottla.required.groups of topic
-orders`. If there is a size cap, a last line such as `# size cap: block` has its policy, or `unset`. The exit code
-is 1 if the metadata cannot be read.
+orders`. The exit code is 1 if the metadata cannot be read.
+
+Two further kinds of line name limits that delete protected records in 0.14.0. If there is a size cap,
+`# size cap: block` has its policy, or `unset`. `# inherits a size limit: orders` names a topic with required groups
+that is subject to the broker's `log.retention.bytes`.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ from ottla.broker.metadata.state import MetadataState
 from ottla.cli.serve.command import serve_parser
 from ottla.cli.serve.config import read_storage_config
 from ottla.config.broker_config import BrokerConfig
+from ottla.config.log_config import LogConfig
 from ottla.config.resource_type import ResourceType
 from ottla.config.size_cap import CLUSTER_CAP, POLICY_SETTING, SINGLE_CAP
 from ottla.engines.expected_logs import read_metadata
@@ -58,6 +62,10 @@ def _describe(metadata: MetadataState, config: BrokerConfig, cap_setting: str) -
         config = config.with_changes(metadata.configs(ResourceType.BROKER, broker))
     if config.integer(cap_setting) >= 0:
         lines.append(f"# size cap: {config.explicit(POLICY_SETTING) or 'unset'}")
+    for topic in metadata.topics():
+        log = LogConfig.resolve(config, {}, topic.configs)
+        if log.ottla_required_groups and log.inherits_retention_bytes and "delete" in log.cleanup_policy:
+            lines.append(f"# inherits a size limit: {topic.name}")
     return lines
 
 
