@@ -14,7 +14,15 @@ from confluent_kafka.admin import AdminClient, OffsetSpec
 
 from ottla.client import GroupSettings, sync
 from ottla.errors import KafkaError
+from ottla.protocol.internal.consumer_protocol import (
+    ConsumerProtocolAssignment,
+    ConsumerProtocolAssignmentTopicPartition,
+)
+from ottla.protocol.internal.framing import encode_versioned
+from ottla.protocol.messages.sync_group import SyncGroupRequest, SyncGroupRequestAssignment
 from ottla.testing import embedded
+from tests.support import group_wire
+from tests.support.wire import Peer
 
 QUICK = {"retry.backoff.ms": 5, "log_level": 0}
 PARTITIONS = 2
@@ -171,6 +179,27 @@ def test_members_have_positions_after_each_rebalance(broker, join, request, clie
         received = join(client, reset)
         wait(broker, members)
     assert_receives_next(broker, received)
+
+
+def test_a_member_whose_subscription_lacks_its_owned_partitions_has_its_positions(broker, no_marks):
+    everything = ConsumerProtocolAssignmentTopicPartition(topic="t", partitions=list(range(PARTITIONS)))
+    assignment = encode_versioned(ConsumerProtocolAssignment(assigned_partitions=[everything]), 0)
+
+    async def join_and_fetch_offsets():
+        peer = await Peer.connect(broker.address)
+        protocols = [("range", group_wire.subscription("t")[:-4])]
+        member = group_wire.Member(peer, protocols=protocols, session_timeout_ms=300_000)
+        await member.join()
+        request = SyncGroupRequest(group_id="g", generation_id=member.joined.generation_id, member_id=member.member_id)
+        request.assignments = [SyncGroupRequestAssignment(member_id=member.member_id, assignment=assignment)]
+        await peer.request(request, 4)
+        for number in range(PARTITIONS):
+            assert await group_wire.committed(peer, "g", "t", number) == 0
+        await peer.close()
+
+    commit(broker, 0)
+    asyncio.run(join_and_fetch_offsets())
+    wait(broker, 1)
 
 
 def test_another_group_with_the_same_client_id_does_not_count(broker, join, no_marks):

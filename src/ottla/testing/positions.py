@@ -16,7 +16,7 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from ottla.broker.broker import Broker
-from ottla.broker.groups.assignors import TopicIdPartition
+from ottla.broker.groups.assignors import Assignment, TopicIdPartition
 from ottla.broker.groups.classic.group import ClassicGroup
 from ottla.broker.groups.consumer.classic_codec import decode_assignment, decode_subscription, owned_partitions
 from ottla.broker.groups.consumer.group import ConsumerGroup
@@ -244,8 +244,10 @@ def _tenures(broker: Broker, group: Group) -> dict[TopicPartition, _MemberTenure
             }
     elif isinstance(group, ClassicGroup) and group.uses_consumer_protocol:
         for classic in group.members.values():
-            with suppress(DecodeError):  # it has no assignment yet
+            kept: Assignment = frozenset()
+            with suppress(DecodeError):  # some clients leave out the field with the partitions that they own
                 kept = owned_partitions(decode_subscription(classic.metadata(group.protocol_name)), topics)
+            with suppress(DecodeError):  # it has no assignment yet
                 for one in decode_assignment(classic.assignment, topics):
                     by_id[one] = _MemberTenure(classic.member_id, classic.client_id, group.generation_id, one in kept)
     return {

@@ -187,6 +187,13 @@ def test_offsets_of_topics_that_members_read_are_not_deleted(harness: GroupHarne
     assert delete(harness, ("t", 0)) == [None]
 
 
+def test_a_subscription_is_read_without_the_later_fields_of_its_version(harness: GroupHarness) -> None:
+    without_owned_partitions = subscription("t")[:-4]
+    (member,) = harness.stable_group(1, protocols=[("range", without_owned_partitions)])
+    harness.commit(("t", 0, 1), ("u", 0, 1), claim=member.claim)
+    assert [type(response) for response in delete(harness, ("t", 0), ("u", 0))] == [GroupSubscribedToTopic, type(None)]
+
+
 def test_offsets_of_a_live_group_of_another_protocol_type_are_not_deleted(harness: GroupHarness) -> None:
     harness.stable_group(1, protocol_type="connect")
     assert raised(lambda: delete(harness, ("t", 0))) is NonEmptyGroup

@@ -148,7 +148,7 @@ def subscribed_topics(subscriptions):
     for number, metadata in enumerate(subscriptions):
         group.add(ClassicMember(str(number), None, "", "", 1, 1, [AssignmentProtocol("range", metadata)]), "consumer")
     group.step(ClassicEvent.REBALANCE, 0)
-    with patch("ottla.broker.groups.classic.group.decode_versioned", side_effect=AssertionError):
+    with patch("ottla.broker.groups.classic.group.decode", side_effect=AssertionError):
         group.begin_generation(0)
     return group.subscribed_topics
 

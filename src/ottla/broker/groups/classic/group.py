@@ -35,8 +35,9 @@ from ottla.errors import (
     RebalanceInProgress,
     UnknownMemberId,
 )
+from ottla.protocol.codec import decode
 from ottla.protocol.internal.consumer_protocol import ConsumerProtocolSubscription
-from ottla.protocol.internal.framing import CoordinatorRecord, decode_versioned
+from ottla.protocol.internal.framing import INT16_BYTES, CoordinatorRecord
 from ottla.protocol.internal.group_records import GroupMetadataKey, GroupMetadataValue, MemberMetadata
 from ottla.protocol.primitives import DecodeError
 
@@ -499,7 +500,12 @@ def _stored_member(stored: MemberMetadata, protocol_name: str | None) -> Classic
 
 
 def _subscribed_topics(subscription: bytes) -> frozenset[str] | None:
+    """Return the topics of a subscription, or None if it is unreadable.
+
+    Like Kafka, this reads only version 0, with which every version begins. Some clients, such as @platformatic/kafka,
+    name a later version without sending its fields.
+    """
     try:
-        return frozenset(decode_versioned(ConsumerProtocolSubscription, subscription).topics)
-    except (DecodeError, KafkaError):
+        return frozenset(decode(ConsumerProtocolSubscription, 0, subscription, INT16_BYTES).topics)
+    except DecodeError:
         return None
