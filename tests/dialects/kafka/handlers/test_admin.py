@@ -289,6 +289,13 @@ def test_a_quota_is_set_and_found(harness: HandlerHarness) -> None:
     assert [(value.key, value.value) for value in entry.values] == [("producer_byte_rate", 5.0)]
 
 
+def test_the_response_names_a_quotas_client_id_before_its_user(harness: HandlerHarness) -> None:
+    request = user_quota(5.0)
+    request.entries[0].entity.append(EntityData(entity_type="client-id", entity_name=None))
+    (row,) = harness.request(alter_client_quotas, request, 1).entries
+    assert [(part.entity_type, part.entity_name) for part in row.entity] == [("client-id", None), ("user", "u")]
+
+
 def test_a_credential_is_set_and_described_without_its_secret(harness: HandlerHarness) -> None:
     (row,) = harness.request(alter_user_scram_credentials, user_credential(), 0).results
     assert (row.user, row.error_code) == ("u", 0)

@@ -45,7 +45,7 @@ def _response(outcomes: QuotaResults) -> AlterClientQuotasResponse:
             AlterClientQuotasResponseEntryData(
                 error_code=0 if error is None else error.code,
                 error_message=None if error is None else str(error),
-                entity=[EntityData(entity_type=kind, entity_name=name) for kind, name in entity.items()],
+                entity=[EntityData(entity_type=kind, entity_name=name) for kind, name in sorted(entity.items())],
             )
         )
     return response
