@@ -8,6 +8,7 @@ import pytest
 from confluent_kafka import KafkaException
 
 from ottla.client import sync
+from ottla.model import TopicPartition
 from ottla.testing import WaitTimeout
 
 DAY = 86_400
@@ -96,6 +97,28 @@ def test_a_jump_expires_a_silent_member_and_later_its_offsets(broker, new_consum
         assert broker.wait_for_stable_group("g", 0, timeout=0) == []
         broker.advance(8 * DAY)
         assert "Groups: none" in broker.report()
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS, ids=["classic", "consumer"])
+def test_a_group_without_members_or_offsets_stays_until_kafkas_periodic_check(broker, new_consumer, protocol):
+    consumer = new_consumer(protocol | {"enable.auto.commit": False})
+    broker.produce("t", "x")
+    receive(consumer, b"x")
+    consumer.close()
+    broker.advance(60)
+    assert "'g': Empty" in broker.report()
+    broker.advance(600)
+    assert "Groups: none" in broker.report()
+
+
+@pytest.mark.ottla(settings={"offsets.retention.minutes": 1})
+def test_a_short_jump_expires_offsets(broker):
+    with sync.Admin(broker.address) as admin:
+        admin.groups.commit("g", {TopicPartition("t", 0): 0})
+        broker.advance(30)
+        assert admin.groups.committed("g")
+        broker.advance(31)
+    assert "Groups: none" in broker.report()
 
 
 @pytest.mark.parametrize(

@@ -136,6 +136,10 @@ class ControlledServer(Server):
         clock.offset_seconds += seconds
         self.timers.call_at(-1.0, lambda: None)  # re-arms the loop's timer, which did not jump
         await self.settle()
+        # A short jump does not reach the periodic check. That check cannot run more often, because it also deletes
+        # each empty group without offsets, which a test may be about to describe or delete.
+        self.broker.groups.expire_offsets()
+        await self.settle()
         for _ in range(2):  # the first pass only discovers the compacted logs that are not open
             self._local_engine.run_maintenance()
             await self.settle()

@@ -27,7 +27,6 @@ DEFAULT_SETTINGS: Final[Mapping[str, object]] = {
     "share.coordinator.state.topic.num.partitions": 1,
     # A short `advance` reaches the next check, and a long one does not break live clients.
     "transaction.abort.timed.out.transaction.cleanup.interval.ms": 100,
-    "offsets.retention.check.interval.ms": 1000,
     "transactional.id.expiration.ms": 2**31 - 1,
     "connections.max.idle.ms": -1,
 }

@@ -302,6 +302,14 @@ class GroupCoordinator:
         yield from protocols.shard.log.wait_durable()
         return outcomes
 
+    def expire_offsets(self) -> None:
+        """Delete expired offsets in the background, without waiting for the periodic check."""
+        if self._is_read_only:
+            return
+        for protocols in self.shards.loaded():
+            log = protocols.shard.log
+            log.run_in_background(f"delete expired offsets in {log}", protocols.offset_commits.expire_offsets)
+
     def offsets_partition(self, group_id: str) -> TopicPartition:
         """Return the partition that stores a group's offsets. Raises `InvalidGroupId`, or as `ShardSet.get`."""
         return TopicPartition(*self._protocols_for_member(group_id).shard.log.shard)
