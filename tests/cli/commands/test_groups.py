@@ -309,7 +309,7 @@ def test_a_reset_to_a_time_stops_before_it_skips_a_topic_that_requires_the_group
     code, _, err = ottla("groups", "reset", "owing", "--to", "@-1h", "--strict")
     assert (code, "skips up to 1 unread record" in err) == (1, True)
     assert ottla("groups", "reset", "newcomer", "--topic", "owed", "--to", "@-1h", "--strict").code == 0
-    ottla("topics", "delete", "owed")
+    ottla("topics", "delete", "owed", "--force")
 
 
 def test_a_relative_reset_needs_a_committed_offset_in_every_partition(ottla: Ottla, address: str) -> None:

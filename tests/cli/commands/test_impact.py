@@ -81,6 +81,7 @@ def test_a_harmful_change_stops_a_command_and_is_one_warning_once_confirmed(ottl
         f"configs unset topic t {REQUIRED} --force",
         "topics trim t --before 3 --partition 0",
         "topics trim t --before end --force",
+        "topics delete t --force",
         "groups delete plain",
         "groups delete g --force",
         "groups forget plain",
@@ -98,6 +99,14 @@ def test_a_harmless_or_confirmed_change_is_silent(ottla, admin, command):
 def test_a_group_that_has_read_everything_can_leave_the_list(ottla, admin):
     admin.groups.commit("g", {FIRST: 10, SECOND: 2})
     assert ottla(f"configs set topic t {REQUIRED}=new").err == ""
+
+
+def test_no_topic_is_deleted_if_a_required_group_has_not_read_one_of_them(ottla_broker, ottla, admin):
+    ottla_broker.create_topic("u")
+    stopped = ottla("topics delete u t")
+    assert (stopped.code, UNREAD in stopped.err, ottla("topics describe u t").code) == (1, True, 0)
+    admin.groups.commit("g", {FIRST: 10, SECOND: 2})
+    assert ottla("topics delete u t") == (0, "u deleted\nt deleted\n", "")
 
 
 def test_a_group_that_reads_only_other_topics_can_join_the_list(ottla_broker, ottla, admin):

@@ -40,6 +40,7 @@ from ottla.cli.common.safety import force_option, number_among, unless_forced
 from ottla.client.admin.admin import BROKER_DEFAULT, Admin, CreatedTopic, NewTopic
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, ConfigSource
 from ottla.client.admin.health import ClusterHealth
+from ottla.client.admin.impact import impact_of_deleting_topics
 from ottla.client.admin.rules import (
     check_group_names,
     check_new_topic,
@@ -434,7 +435,10 @@ def grow(name: str, partitions: int, force: bool, as_json: bool, bootstrap: str)
 @json_option
 @bootstrap_option
 def delete(names: tuple[str, ...], force: bool, as_json: bool, bootstrap: str) -> None:
-    """Delete topics and all their records."""
+    """Delete topics and all their records.
+
+    Deleting records that a required group has not read is a likely mistake.
+    """
     with unless_forced(force):
         for name in names:
             check_not_internal(name, "deleting")
@@ -444,6 +448,8 @@ def delete(names: tuple[str, ...], force: bool, as_json: bool, bootstrap: str) -
             number = None if force else number_among(names)
             if number and not isinstance((await admin.describe_topics([number]))[number], TopicInfo):
                 doubt(f"{number} is taken as another topic's name; to empty one partition, use `ottla topics trim`")
+            if not force:
+                (await impact_of_deleting_topics(admin, names)).check()
             results = await admin.delete_topics(names, return_errors=True)
         return report_changes(results, "deleted", as_json=as_json)
 

@@ -3,7 +3,7 @@
 A group in a topic's `ottla.required.groups` is meant to get every record once. An operator can undo that by mistake:
 
 * Taking the group off the list lets retention delete its backlog. Setting the list to a new group does just that.
-* A trim or a lower size limit deletes its unread records.
+* A trim, a lower size limit or the deletion of the topic deletes its unread records.
 * Deleting the group, or its offsets, makes it start again at the first record.
 * Adding a group that is already running makes it start at the first record wherever it has committed nothing.
 
@@ -106,6 +106,15 @@ async def impact_of_trim(admin: Admin, topic: str, before_offsets: Mapping[Topic
     inquiry = _Inquiry(admin)
     groups = await inquiry.required_by(topic)
     return Impact(await _gather(inquiry.loss(one, topic, "this deletes", before_offsets) for one in groups))
+
+
+async def impact_of_deleting_topics(admin: Admin, topics: Iterable[str]) -> Impact:
+    """Find the unread records that are deleted with these topics."""
+    inquiry = _Inquiry(admin)
+    names = list(dict.fromkeys(topics))
+    settings = await inquiry.ask(partial(topic_settings, admin, names, [REQUIRED_GROUPS])) or {}
+    required = [(group_id, topic) for topic in names for group_id in required_in(settings.get(topic, {}))]
+    return Impact(await _gather(inquiry.loss(group_id, topic, "this deletes") for group_id, topic in required))
 
 
 async def impact_of_deleting(admin: Admin, group_ids: Iterable[str]) -> Impact:
