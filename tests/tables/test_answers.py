@@ -290,6 +290,28 @@ def test_strings_that_are_written_alike_may_be_compared_as_text(ask, warned, tex
     assert len(warned) == is_wrong
 
 
+@pytest.mark.parametrize(
+    ("query", "is_wrong"),
+    [
+        ("from t a join t b on a.price = b.whole", True),
+        ("from t where order_.whole is not distinct from trim(price)", True),
+        ("from t join (select whole as price from t) using (price)", True),
+        ("from (select price from t) natural join (select whole as price from t)", True),
+        ("from t where whole in (price, '3')", True),
+        ("from t a join t b on a.code = b.whole", False),
+        ("from t a join t b using (price, whole)", False),
+        ("from t a join t b on a.price = b.fraction", False),
+        ("from t a join t b on a.price = b.cents / 100", False),
+        ("from t a join t b on a.price::double = b.whole", False),
+        ("from t where (price, whole) in (select price, whole from t)", False),
+    ],
+)
+def test_text_with_a_fraction_is_not_rounded_to_match_a_column_of_integers(ask, warned, query, is_wrong):
+    row = {"price": "9.50", "code": "10", "whole": 10, "fraction": 9.5, "cents": 950, "order_": {"whole": 10}}
+    ask(Topic([json.dumps(row)]), query)
+    assert ["uses 'price' of 't' as text; add --infer-types" in one for one in warned] == [True] * is_wrong
+
+
 def test_a_suggested_option_quotes_the_name_of_a_field(ask, warned):
     ask(Topic(['{"a; b": 1}', '{"a; b": "x"}']), 'select max("a; b") from t')
     assert "--type 'a; b=double'" in warned[0]

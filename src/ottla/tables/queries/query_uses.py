@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
@@ -62,9 +62,9 @@ class Uses(NamedTuple):
     partners: dict[Reference, set[str | None]]
 
 
-def uses_in(tree: Node | None, topics: Mapping[str, Sequence[Column]]) -> Uses:
-    """Take the columns of each topic by its name in lower case."""
-    walk = _Walk(topics)
+def uses_in(tree: Node | None, topics: Mapping[str, Sequence[Column]], is_integer: Callable[[Reference], bool]) -> Uses:
+    """Take the columns of each topic by its name in lower case, and a test for fields of integers."""
+    walk = _Walk(topics, is_integer)
     if tree is not None:
         with suppress(RecursionError):  # DuckDB allows deeper expressions than Python, and such a query must still run
             walk.query(tree, Scope())
@@ -74,9 +74,10 @@ def uses_in(tree: Node | None, topics: Mapping[str, Sequence[Column]]) -> Uses:
 class _Walk:
     """Each method notes the uses in one kind of node, and returns what the node passes on."""
 
-    def __init__(self, topics: Mapping[str, Sequence[Column]]) -> None:
+    def __init__(self, topics: Mapping[str, Sequence[Column]], is_integer: Callable[[Reference], bool]) -> None:
         self.uses = Uses(defaultdict(lambda: Treatment.NONE), defaultdict(set))
         self._topics = topics
+        self._is_integer = is_integer
 
     def _note(self, origins: Origins, treatment: Treatment) -> None:
         for origin in origins:
@@ -85,6 +86,11 @@ class _Walk:
     def _note_partner(self, origins: Origins, partner: str | None) -> None:
         for origin in origins:
             self.uses.partners[origin].add(partner)
+
+    def _note_equality(self, columns: Origins, compared: Origins) -> None:
+        """DuckDB converts text to the type of the column that it is compared with, and rounds it for integers."""
+        if any(map(self._is_integer, columns)):
+            self._note(compared, Treatment.VALUE | Treatment.ROUNDED)
 
     # ---- queries
 
@@ -207,6 +213,8 @@ class _Walk:
             compared = named(both.columns, node["using_columns"][-1].lower())
             self._note(compared, ORDERED)
             self._note_partner(compared, None)
+        for name in shared:
+            self._note_equality(named(both.columns, name), named(both.columns, name))
         if node.get("join_type") in ("SEMI", "ANTI"):
             return replace(both, columns=left.columns)
         columns = [
@@ -274,6 +282,9 @@ class _Walk:
     def _apply(self, effect: Effect, operands: list[Node], scope: Scope) -> Origins:
         origins = self._origins_in(operands, scope)
         self._note(origins, effect.treatment)
+        if effect.is_equality:  # only a column's type is known: `cents / 100` comes from integers, but is none
+            columns = [one for one in operands if one["class"] == "COLUMN_REF"]
+            self._note_equality(self._origins_in(columns, scope), origins)
         if effect.passes_on or effect.treatment == ORDERED:
             if sum(one["class"] != "CONSTANT" for one in operands) > 1:
                 self._note_partner(origins, None)

@@ -22,11 +22,11 @@ from ottla.tables.choosing import type_option
 from ottla.tables.columns import JSON, NO_FIELDS, mixed_in, replaced
 from ottla.tables.errors import Path, TableError
 from ottla.tables.queries.query_uses import Uses, uses_in
-from ottla.tables.queries.scopes import Column
+from ottla.tables.queries.scopes import Column, Reference
 from ottla.tables.queries.statements import check_is_query, mentions, parse_tree, tokens_of
 from ottla.tables.queries.text_advice import TextAdvice, listed
 from ottla.tables.queries.treatments import Treatment
-from ottla.tables.queries.used_names import UsedNames
+from ottla.tables.queries.used_names import UsedNames, leads_to_integers
 from ottla.tables.scan import TopicScan
 from ottla.tables.sparse import AbsentNames, options_for
 
@@ -130,7 +130,8 @@ class _Attempt:
         def register(name: str) -> None:
             self._streams[name] = _Stream(self._scan_of(name), self._errors)
             database.register(name, self._streams[name])
-            uses = uses_in(tree, {topic.lower(): stream.columns(topic) for topic, stream in self._streams.items()})
+            columns = {topic.lower(): stream.columns(topic) for topic, stream in self._streams.items()}
+            uses = uses_in(tree, columns, self._is_integer)
             for topic, stream in self._streams.items():
                 stream.watch(topic, uses, watches_names=_asks_for_names(self._text))
 
@@ -147,6 +148,10 @@ class _Attempt:
             register(found[1])
         self._check_table_names(database)
         return relation
+
+    def _is_integer(self, field: Reference) -> bool:
+        scans = [stream.scan for topic, stream in self._streams.items() if topic.lower() == field[0]]
+        return any(leads_to_integers(pa.struct(scan.schema), field[1:]) for scan in scans)
 
     def _check_table_names(self, database: Any) -> None:
         """Refuse names for which DuckDB would read another topic: `Orders` or `main.orders`, and `orders`."""

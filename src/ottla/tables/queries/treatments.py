@@ -33,6 +33,7 @@ class Effect(NamedTuple):
 
     treatment: Treatment
     passes_on: bool = False
+    is_equality: bool = False
 
 
 _TEXT_FUNCTIONS: Final = frozenset(
@@ -75,6 +76,8 @@ def effect_of_operator(node: Node) -> Effect:
             return Effect(Treatment.NONE, passes_on=True)
         case kind if kind in _EQUALITIES and any(map(_is_number, _operands_of(node))):
             return Effect(Treatment.VALUE | Treatment.ROUNDED)
+        case kind if kind in _EQUALITIES:
+            return Effect(Treatment.VALUE, is_equality=True)
     return Effect(treatment_in_comparison(node["type"]))
 
 

@@ -59,6 +59,12 @@ class UsedNames:
         return path in self._containers
 
 
+def leads_to_integers(columns: pa.DataType, steps: Reference) -> bool:
+    """Return whether the steps into a topic's columns end at a field of integers."""
+    leaves = dict(leaves_of(columns))
+    return any(types.is_integer(leaves.get(path, JSON)) for path, _ in _fields_at(columns, steps, ()))
+
+
 def _fields_at(kind: pa.DataType, steps: Reference, path: Path) -> Iterator[tuple[Path, bool]]:
     """Yield the fields that the steps lead to, and whether further steps lead into each."""
     if not steps:
