@@ -108,6 +108,8 @@ def test_a_last_row_of_totals_is_not_sent_unless_it_is_confirmed(load, monkeypat
         "day,payee,cents\n2026-05-04,Shell,50\n2026-05-05,Total Energies,50\n",
         "id,company,note\n1,Shell,a\n2,BP,b\n3,Total,\n",
         "key,value\nsort,date\nlimit,10\n",
+        "id,error\n1,error\n2,ok\n3,error\n",
+        "date,25%,50%\n2026-05-04,1,2\n2026-05-05,3,4\n",
         "item,count\ntea,1\ncake,2\nsoup,3\n",
         "id,count,rest\n1,1,5\n2,2,6\n3,3,\n",
         "country,2024,2025\nCZ,5,6\nDE,7,8\n",

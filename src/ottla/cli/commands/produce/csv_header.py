@@ -86,7 +86,7 @@ def check_header(source: str, header: Line, rows: Sequence[Line]) -> None:
     if len(rows) > 2 and _has_only_units(rows[0], rows[1:]):
         remedy = f"add --skip-lines {rows[0].number} --columns NAME,..."
         doubt(f"{source}, line {rows[0].number} looks like a row of units, but would become a record; {remedy}")
-    elif _is_data(header, rows):
+    elif _is_data(header, rows) and not _has_value_name(header, rows):
         doubt(
             f"{source}, line {header.number} looks like data, but is taken as the header; if the file has none, name "
             "the columns with --columns"
@@ -125,8 +125,12 @@ def _count_usual_names(row: Line) -> int:
 
 def _is_plainly_header(row: Line, below: Sequence[Line]) -> bool:
     """One word above numbers is not enough, since the price of the first item may be `free`."""
-    has_value_name = any(name.casefold() in _VALUE_NAMES for name in _names_of_values(row, below))
-    return has_value_name or _names_only_values(row, below)
+    return _has_value_name(row, below) or _names_only_values(row, below)
+
+
+def _has_value_name(row: Line, below: Sequence[Line]) -> bool:
+    """Return whether a name such as `id` stands above only numbers or dates."""
+    return any(name.casefold() in _VALUE_NAMES for name in _names_of_values(row, below))
 
 
 def _names_only_values(row: Line, below: Sequence[Line]) -> bool:
