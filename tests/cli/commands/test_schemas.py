@@ -61,6 +61,40 @@ def decoded(ottla, topic="t"):
 # ---- ottla schemas
 
 
+def time_type(name):
+    return {"type": "long", "logicalType": name}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("old", "new", "change"),
+    [
+        (MONEY, MONEY | {"scale": 3}, "x from scale 2 to scale 3"),
+        (["null", time_type("timestamp-millis")], ["null", time_type("timestamp-nanos")], "to nanoseconds"),
+        ({"type": "int", "logicalType": "date"}, time_type("timestamp-millis"), "x from days to milliseconds"),
+        (MONEY, MONEY | {"precision": 38}, None),
+        ("long", time_type("timestamp-micros"), None),
+    ],
+)
+def test_a_change_of_a_fields_unit_is_a_likely_mistake(ottla, old, new, change):
+    ottla("schemas register s - --type avro", avro(x=old))
+    for verb in ("check", "register"):
+        result = ottla(f"schemas {verb} s - --type avro", avro(x=new))
+        assert (result.code, bool(result.err)) == ((1, True) if change else (0, False))
+        assert (change or "") in result.err
+    ottla("schemas compatibility s --set none")
+    assert ottla("schemas register s - --type avro", avro(x=new)).out.startswith("s version 2 ")
+
+
+@pytest.mark.slow
+def test_produce_registers_another_unit_only_if_it_is_confirmed(ottla):
+    for scale in (2, 3):
+        Path(f"{scale}.avsc").write_text(avro(x=MONEY | {"scale": scale}))
+    words = ["--schema 2.avsc", "--schema 3.avsc", "--schema 3.avsc --no-strict", "--schema 2.avsc"]
+    assert [ottla(f"produce t {each}", '{"x": "1.50"}').code for each in words] == [0, 1, 0, 0]
+    assert [record["value"]["x"] for record in decoded(ottla)] == ["1.50", "1.500", "1.50"]
+
+
 @pytest.mark.slow
 def test_a_subject_is_checked_registered_compared_and_shown(ottla):
     first = ottla("schemas check s order.avsc")

@@ -14,6 +14,7 @@ from typing import Final, NoReturn, TypeVar
 import click
 
 from ottla.cli.commands.schema_subjects import check_subject
+from ottla.cli.commands.schema_units import check_units
 from ottla.cli.common.options import F, bootstrap_option, examples, json_option, registry_option, schema_type_option
 from ottla.cli.common.output import (
     DONE,
@@ -112,6 +113,7 @@ def register(
         found = await unless_missing(registry.lookup(subject, schema, normalize=normalize))
         is_new = found is None
         if found is None:
+            await check_units(registry, subject, schema)
             await registry.register(subject, schema, normalize=normalize)
             found = await registry.lookup(subject, schema, normalize=normalize)
         if as_json:
@@ -275,7 +277,7 @@ def check(
 ) -> None:
     """Test whether the schema in FILE could be registered under SUBJECT, and exit with 1 if not.
 
-    Nothing is changed. Any valid schema passes for a subject that does not exist yet.
+    Nothing is changed. Any valid schema passes for a subject that does not exist yet, unless you give --version.
     """
 
     async def verdict_on(registry: RegistryClient, schema: Schema) -> Verdict:
@@ -287,6 +289,7 @@ def check(
             return Verdict(True)
         elif await unless_missing(registry.lookup(subject, schema, normalize=normalize)):
             return Verdict(True)  # registering an earlier version again changes nothing
+        await check_units(registry, subject, schema, version or LATEST)
         return await registry.check(subject, schema, version=version, normalize=normalize)
 
     async def work(registry: RegistryClient) -> int:

@@ -10,6 +10,7 @@ from ottla.cli.commands.produce.cells import CellReader, Numbers, PointUsage
 from ottla.cli.commands.produce.csv_input import QuotedEmpty
 from ottla.cli.commands.produce.json_input import load_line
 from ottla.cli.commands.produce.options import SchemaChoice
+from ottla.cli.commands.schema_units import check_units
 from ottla.cli.common.local_proto import load_messages
 from ottla.cli.common.options import ProtoOptions
 from ottla.cli.common.output import Refused
@@ -233,6 +234,8 @@ async def _load_encoder(
     schema = None if choice.file is None else read_schema(choice.file, choice.kind)
     if schema is not None and version is not None:
         raise Refused(f"{choice.subject} names a version, so it cannot be used with a schema file")
+    if schema is not None:
+        await check_units(registry, subject, schema)
     serializer = RegistrySerializer(
         registry, schema, subject=subject, version=version, message=choice.message, from_json=True
     )
