@@ -371,6 +371,21 @@ def test_a_closed_pipe_is_silent(ottla: Ottla, address: str) -> None:
 
 
 @pytest.mark.slow
+def test_a_group_does_not_commit_what_a_closed_pipe_has_discarded(ottla: Ottla, address: str) -> None:
+    ottla("topics", "create", "cut", "-p", "1")
+    ottla("produce", "cut", "-q", stdin=b"".join(b"%d\n" % number for number in range(50_000)))
+    words = ("consume", "cut", "--group", "cutting", "-q", "-X", "auto.commit.interval.ms=600000")
+    with start(*words, "-b", address) as process:
+        assert process.stdout is not None
+        assert process.stdout.readline() == b"0\n"
+        process.stdout.close()
+        assert process.stderr is not None
+        assert b"has exited, so nothing was committed" in process.stderr.read()
+        assert process.wait(TIMEOUT_SECONDS) == 1
+    assert ottla(*words, "--count", "1").out == "0\n"
+
+
+@pytest.mark.slow
 def test_an_interrupted_consume_prints_its_positions(ottla: Ottla, address: str) -> None:
     ottla("topics", "create", "live", "-p", "1")
     ottla("produce", "live", "-q", stdin=b"first\n")
