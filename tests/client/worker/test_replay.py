@@ -193,7 +193,7 @@ async def test_the_wait_for_a_transaction_ends_at_a_stop_or_with_an_error(script
             if is_stopped:
                 async with asyncio.timeout(1):
                     await consumer.close()
-                assert await task == (0, 0)
+                assert await task == (0, 1)
             else:
                 with pytest.raises(RequestTimedOut, match="a transaction has been open in dead for 90 s"):
                     await task
@@ -318,6 +318,18 @@ async def test_a_stop_counts_the_letters_that_the_replay_has_not_read_yet(script
 
 
 @staged
+async def test_a_replay_that_is_stopped_before_it_has_counted_does_not_report_that_nothing_is_left(script):
+    await reject(script, 3)
+    script.stage.network.is_silent = lambda _, api_key: api_key == ApiKey.FETCH
+    consumer = member()
+    task = asyncio.create_task(consumer.replay(Handler(), POLICY))
+    await asyncio.sleep(3)
+    await consumer.close()
+    assert await task == (0, 1)
+    assert await consumer.replay(Handler(), POLICY) == (0, 1)  # a stop signal may also precede the call
+
+
+@staged
 async def test_a_letter_behind_an_open_transaction_is_unfinished_and_an_aborted_one_is_not(script):
     await script.fill("dead", 0)
     async with transactional(script, "stage") as stage:
@@ -383,7 +395,7 @@ async def test_a_transaction_that_ends_after_the_committed_read_hides_no_receipt
 
 @pytest.mark.slow
 @staged
-async def test_a_stop_at_any_moment_repeats_no_letter(script):
+async def test_a_stop_at_any_moment_repeats_no_letter_and_hides_none(script):
     await reject(script, 2)
     handler = Handler(default=0.001)
     for number in range(25):
@@ -391,7 +403,8 @@ async def test_a_stop_at_any_moment_repeats_no_letter(script):
         task = asyncio.create_task(consumer.replay(handler, POLICY))
         await asyncio.sleep(number**2 / 5000)
         await consumer.close()
-        await task
+        result = await task
+        assert result.unfinished > 0 or len(handler.finished) == 2
     assert (handler.started, script.sockets, script.warnings) == ([0, 1], [], [])
 
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from ottla.client import Consumer, DeadLetters, FetchSettings, NewRecord, Producer, ProducerSettings, ReplayResult
 from ottla.client.errors import ClientClosed
+from ottla.client.worker.letters.policy import NOT_COUNTED
 from ottla.errors import GroupIdNotFound, KafkaError
 from ottla.protocol.messages.end_txn import EndTxnRequest
 from tests.simulation.applications.batches import choose_handler
@@ -231,7 +232,8 @@ class Replayer(WorkerApplication):
         elif producer is None and not self.stage.was_disturbed(began):
             is_reported = self.cancellations or any("abandoned" in one for one in self.warnings[warnings:])
             require(result.finished == len(self._finished) or is_reported, "stop leaves no receipt", self, result)
-        if self._tried or not self.is_closing:  # a stop may cut the first read short
+        is_uncounted = self.is_closing and not self._tried and result == NOT_COUNTED
+        if not is_uncounted:  # a stop may cut the first read short
             self._check_count(result, began)
         require(result.finished <= len(self._finished), "wrong result", self, result, "for", self._finished)
         for letter in self._finished if result.finished == len(self._finished) else ():

@@ -21,7 +21,7 @@ from ottla.client.consumer.core import ConsumerCore
 from ottla.client.consumer.health import find_problems
 from ottla.client.consumer.progress import PollTracker
 from ottla.client.producer.producer import Producer, ProducerSettings
-from ottla.client.worker.letters.policy import ReplayResult
+from ottla.client.worker.letters.policy import NOT_COUNTED, ReplayResult
 from ottla.client.worker.running_call import RunningCall
 from ottla.model import IsolationLevel
 
@@ -114,7 +114,7 @@ class ConsumerCalls(RunningCall["PartitionSource"]):
     async def replay(self, options: ProcessOptions) -> ReplayResult | BaseException:
         """Run a replay, and return its result or the error that has ended it."""
         if not self._may_start("replay", is_running=self._replay is not None):
-            return ReplayResult(0, 0)
+            return NOT_COUNTED
         from ottla.client.worker.replay import Replay
 
         replay = self._replay = Replay(

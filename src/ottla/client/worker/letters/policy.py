@@ -7,7 +7,7 @@ the attempts of every record, and moves a whole topic.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Annotated, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 from ottla.client.arguments.forms import subscribed_topics
 from ottla.client.arguments.validation import POSITIVE_INT32, check_settings, wrong_type
@@ -81,8 +81,13 @@ class ReplayResult(NamedTuple):
     Attributes:
         finished: How many letters it has handled.
         unfinished: How many of the group's letters it has left for the next replay, because they are still bad or it
-            has not reached them. A replay that is stopped before it has read the topic once counts too few.
+            has not reached them. If a stop or a closed consumer has kept the replay from counting, this is 1. So 0
+            always means that no letter is left.
     """
 
     finished: int
     unfinished: int
+
+
+NOT_COUNTED: Final = ReplayResult(finished=0, unfinished=1)
+"""The result of a replay that was stopped before it had read the topic. After `unfinished=0`, people trim the topic."""
