@@ -112,6 +112,13 @@ class LockLost(InvalidRecordState):
         self.records = records
 
 
+class JobNotSaved(InvalidRecordState):
+    """A queue's worker has stopped during a job's last delivery, and the dead-letter topic has not taken the job.
+
+    The broker probably gives the job up. Its record stays in the queue's topic until retention deletes it.
+    """
+
+
 class NotAssigned(LookupError):
     """The operation needs a partition that is not assigned to this consumer."""
 

@@ -2,14 +2,14 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 
 from ottla.acls import Acl, Operation, Resource
 from ottla.client import Admin, Batched, ClusterSettings, DeadLetters, Retry, sync
 from ottla.client.admin import ConfigResource, ResourceType
-from ottla.client.errors import LockLost
+from ottla.client.errors import JobNotSaved, LockLost
 from ottla.client.worker.letters.letter_format import ERROR, PROVISIONAL, REPLAYED, letter_id
 from ottla.errors import OutOfSpace
 from ottla.protocol.apis import ApiKey
@@ -486,9 +486,10 @@ async def test_a_silent_topic_holds_up_the_stop_only_briefly_and_is_logged(scrip
     await prepare_last_delivery(script)
     if missing == "letter":
         silence(script, ApiKey.PRODUCE)
-    async with working(Jobs(), on_error=POLICY):
-        silence(script, ApiKey.PRODUCE)
-        began = script.loop.now
+    with pytest.raises(JobNotSaved) if missing == "letter" else nullcontext():
+        async with working(Jobs(), on_error=POLICY):
+            silence(script, ApiKey.PRODUCE)
+            began = script.loop.now
     assert script.loop.now - began < 16
     expected = "job t-0@0 is in its last delivery" if missing == "letter" else "job t-0@0 has finished, but a replay"
     assert script.warnings[0].startswith(expected)
@@ -524,6 +525,17 @@ async def test_a_worker_says_why_it_waits_and_goes_on_when_there_is_room(script)
         make_room()
         await asyncio.sleep(5)
         assert (handler.finished, await lag(), consumer.status().is_healthy) == ([0, 1], 0, True)
+
+
+@staged
+async def test_a_stop_without_room_for_a_letter_raises_and_says_how_to_send_the_job_again(script):
+    await prepare_last_delivery(script)
+    run_out_of_space(script)
+    with pytest.raises(JobNotSaved, match="last delivery of t-0@0;"):
+        async with working(Jobs(), on_error=POLICY):
+            pass
+    command = "ottla consume t --partition 0 --from 0 --count 1 --json | ottla produce t --input json"
+    assert any(command in warning for warning in script.warnings)
 
 
 @staged

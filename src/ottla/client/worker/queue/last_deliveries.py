@@ -40,7 +40,8 @@ If step 3 fails, the worker keeps trying until the letter is stored or the job h
 how long the jobs wait meanwhile: for ever if the broker is unreachable or out of space, but only until the first error
 if the topic is missing or forbidden. For a missing topic, that error takes five seconds (`letters/sender.py`). When the
 standstill ends without a letter, the worker logs an error and runs the job, which a crash would now lose. A stop keeps
-trying for `STOP_STORE_SECONDS`, and then logs each job that has no letter.
+trying for `STOP_STORE_SECONDS`. It cannot save the job after that, because the protocol has no way to give a delivery
+back. So it logs each job that has no letter, with the command that sends the job again, and `process` raises.
 """
 
 from __future__ import annotations
@@ -50,6 +51,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
+from ottla.client.errors import JobNotSaved
 from ottla.client.runtime.logs import client_logger
 from ottla.client.share.locks import RecordLock
 from ottla.client.share.member import ShareGroupMember
@@ -146,12 +148,19 @@ class LastDeliveries:
         self._acknowledge_if_held(AcknowledgeType.RELEASE, others)
 
     async def wait(self) -> None:
-        """Wait for the letters and receipts at a stop, and give up those that take too long."""
+        """Wait for the letters and receipts at a stop, and fail the worker if a job stays without its letter."""
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=STOP_STORE_SECONDS)
+        late = list(self._deliveries.values())
         if self._tasks:
             self._cancel_tasks()
             await asyncio.wait(self._tasks)
+        if unsaved := [place_of(one.record) for one in late if one.needs_letter and one.is_probably_last]:
+            message = (
+                f"the worker has stopped without a dead letter for the last delivery of {', '.join(unsaved)}; "
+                "the log has the command that sends each such job again"
+            )
+            self._worker.fail(JobNotSaved(message))
 
     async def close(self) -> None:
         self._cancel_tasks()
@@ -322,5 +331,15 @@ def _report_unstored(delivery: Delivery) -> None:
     if delivery.ending is Ending.SUCCEEDED:
         _log.warning("job %s has finished, but a replay may run it again, because it has no receipt: %s", place, cause)
     elif delivery.needs_letter:
-        message = "job %s %s its last delivery and cannot be stored as a dead letter, so the broker may give it up: %s"
-        _log.error(message, place, "is in" if delivery.is_known_last else "may be in", cause)
+        message = (
+            "job %s %s its last delivery and cannot be stored as a dead letter, so the broker may give it up: %s; "
+            "to send the job again, run `%s`"
+        )
+        _log.error(message, place, "is in" if delivery.is_known_last else "may be in", cause, _resending(delivery))
+
+
+def _resending(delivery: Delivery) -> str:
+    """Return the command that appends a copy of a job to its topic."""
+    topic, partition, offset = delivery.record[:3]
+    read = f"ottla consume {topic} --partition {partition} --from {offset} --count 1 --json"
+    return f"{read} | ottla produce {topic} --input json"
