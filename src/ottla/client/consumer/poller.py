@@ -38,8 +38,9 @@ YIELD_SECONDS: Final = 0.02
 NO_COMMIT_CHOICE: Final = """\
 a loop in a group must say when its records count as finished, because the group skips what is committed. Choose one:
   consumer.process(handler)                commits each record after its handler has returned
-  Consumer(..., enable_auto_commit=True)   if the loop finishes each record before it reads the next
-  Consumer(..., enable_auto_commit=False)  if it collects records or hands them on; call commit() when they are done"""
+  Consumer(..., enable_auto_commit=True)   if the loop finishes each record before it reads the next or closes
+  Consumer(..., enable_auto_commit=False)  if it collects records, hands them on, or catches exceptions or Ctrl-C;
+                                           call commit() when the records are done"""
 
 
 class Poller:
