@@ -89,10 +89,13 @@ def test_the_examples_pass_under_xdist(run_pytest):
     assert "\n8 passed" in output, output
 
 
-def test_the_manual(run_pytest):
-    tasks = ("faults.md", "settings.md")
-    pages = [ROOT / "README.md", ROOT / "docs/testing/README.md", *(ROOT / "docs/testing" / name for name in tasks)]
-    blocks = [block for page in pages for block in left_to(page, "tests/testing/test_plugin.py::test_the_manual")]
+@pytest.mark.parametrize(
+    "pages", [("README.md", "docs/testing/README.md"), ("docs/testing/faults.md", "docs/testing/settings.md")]
+)
+def test_the_manual(run_pytest, pages):
+    """The first pages run without the `pytest.ini` of the last one, which their reader does not have."""
+    test = "tests/testing/test_plugin.py::test_the_manual"
+    blocks = [block for page in pages for block in left_to(ROOT / page, test)]
     source = "\n".join(block.text for block in blocks if block.language == "python")
     ini = "\n".join(block.text.removeprefix("[pytest]") for block in blocks if block.language == "ini")
     output = run_pytest(source, ini=f"[pytest]{ini}")
