@@ -282,8 +282,8 @@ class _Walk:
     def _apply(self, effect: Effect, operands: list[Node], scope: Scope) -> Origins:
         origins = self._origins_in(operands, scope)
         self._note(origins, effect.treatment)
-        if effect.is_equality:  # only a column's type is known: `cents / 100` comes from integers, but is none
-            columns = [one for one in operands if one["class"] == "COLUMN_REF"]
+        if effect.is_equality:  # a function's type is unknown: `sqrt(area)` comes from integers, but is none
+            columns = [one for one in operands if one["class"] in ("COLUMN_REF", "SUBQUERY")]
             self._note_equality(self._origins_in(columns, scope), origins)
         if effect.passes_on or effect.treatment == ORDERED:
             if sum(one["class"] != "CONSTANT" for one in operands) > 1:
