@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -347,11 +348,11 @@ def test_help_and_version(ottla: Ottla) -> None:
         assert "_OTTLA_COMPLETE" in ottla("completion", shell).out
 
 
-def start(*words: str) -> subprocess.Popen[bytes]:
+def start(*words: str, stdout: int = subprocess.PIPE) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
         [sys.executable, "-m", "ottla.cli.main", *words],
         stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
+        stdout=stdout,
         stderr=subprocess.PIPE,
         env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
     )
@@ -383,6 +384,37 @@ def test_a_group_does_not_commit_what_a_closed_pipe_has_discarded(ottla: Ottla, 
         assert b"has exited, so nothing was committed" in process.stderr.read()
         assert process.wait(TIMEOUT_SECONDS) == 1
     assert ottla(*words, "--count", "1").out == "0\n"
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform == "win32", reason="a socket cannot be standard output")
+def test_a_group_does_not_commit_what_a_reset_connection_has_discarded(ottla: Ottla, address: str) -> None:
+    ottla("topics", "create", "reset", "-p", "1")
+    ottla("produce", "reset", "-q", stdin=b"".join(b"%099d\n" % number for number in range(5000)))
+    words = ("consume", "reset", "--group", "resetting", "-q", "-X", "auto.commit.interval.ms=600000")
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as output:
+        output.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)  # so that the command is still writing
+        with start(*words, "-b", address, stdout=output.fileno()) as process:
+            with server.accept()[0] as reader:
+                assert reader.recv(1000, socket.MSG_WAITALL)
+            assert process.wait(TIMEOUT_SECONDS) == 1
+    assert int(ottla(*words, "--count", "1").out) == 0
+
+
+@pytest.mark.slow
+def test_a_queue_does_not_accept_what_a_closed_pipe_has_discarded(ottla: Ottla, address: str) -> None:
+    ottla("topics", "create", "chores", "-p", "1")
+    ottla("configs", "set", "group", "helpers", "share.auto.offset.reset=earliest")
+    ottla("produce", "chores", "-q", stdin=b"".join(b"%03999d\n" % number for number in range(400)))
+    words = ("consume", "chores", "--share-group", "helpers", "-q")
+    with start(*words, "-b", address) as process:
+        assert process.stdout is not None
+        assert int(process.stdout.readline()) == 0
+        process.stdout.close()
+        assert process.stderr is not None
+        assert b"the program that reads the output has exited" in process.stderr.read()
+        assert process.wait(TIMEOUT_SECONDS) == 1
+    assert int(ottla(*words, "--count", "1").out) == 0
 
 
 @pytest.mark.slow

@@ -11,11 +11,11 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from ottla.cli.commands.consume.outages import Outages, following_settings
-from ottla.cli.commands.consume.printing import PendingBatch, Printer
+from ottla.cli.commands.consume.printing import PendingBatch, Printer, reader_exited
 from ottla.cli.commands.consume.selecting import RecordSelector
 from ottla.cli.commands.consume.standalone import ReadRange
 from ottla.cli.common.formats import Writer
-from ottla.cli.common.output import DONE, Refused, count_text, describe_error, no_topic, say, warn
+from ottla.cli.common.output import DONE, count_text, describe_error, no_topic, say, warn
 from ottla.client.consumer.consumer import Consumer, core_of
 from ottla.client.consumer.fetch_settings import FetchSettings
 from ottla.client.consumer.records import ConsumerBatch
@@ -102,8 +102,6 @@ class GroupReader(RebalanceListener):
         self._committing = asyncio.Lock()
         self._revocation_error: KafkaError | None = None
         self._has_committed = False
-        self._has_lost_reader = False
-        """Whether the program behind the pipe has exited. What it has left in the pipe must not be committed."""
 
     async def run(self, topics: Sequence[str]) -> int:
         """Read until the count or the end is reached, or the task is cancelled; then commit and leave the group."""
@@ -117,9 +115,8 @@ class GroupReader(RebalanceListener):
                 self._printer.report_stop(self._positions)
                 raise
             except BrokenPipeError:
-                self._has_lost_reader = True
                 if self._printer.count and self._group.enable_auto_commit:
-                    raise self._reader_error() from None
+                    raise reader_exited(self._describe_commits()) from None
                 raise
             finally:
                 await self._commit_last()
@@ -128,13 +125,10 @@ class GroupReader(RebalanceListener):
             say(f"{count_text(self._printer.count, 'record')} read{committed}{self._selector.summary}")
         return DONE
 
-    def _reader_error(self) -> Refused:
-        outcome = (
-            "the group keeps its last commit, which may include records that the program has not handled"
-            if self._has_committed
-            else "nothing was committed"
-        )
-        return Refused(f"the program that reads the output has exited, so {outcome}; to read only some, use --count")
+    def _describe_commits(self) -> str:
+        if self._has_committed:
+            return "the group keeps its last commit, which may include records that the program has not handled"
+        return "nothing was committed"
 
     async def _check_topic(self, topic: str) -> None:
         """Fail early: a group member would wait silently for a missing topic."""
@@ -225,7 +219,7 @@ class GroupReader(RebalanceListener):
             for partition in self._drained():
                 self._advance(partition, self._consumer.known_position(partition))
             offsets = dict(self._uncommitted)
-            if offsets and self._group.enable_auto_commit and not self._has_lost_reader:
+            if offsets and self._group.enable_auto_commit and not self._printer.has_lost_reader:
                 self._has_committed = True  # a commit may take effect although it fails
                 await self._consumer.commit(offsets)
                 self._uncommitted = dict(self._uncommitted.items() - offsets.items())

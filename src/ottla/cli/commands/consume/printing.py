@@ -15,7 +15,7 @@ from itertools import accumulate
 from typing import Final
 
 from ottla.cli.common.formats import Writer
-from ottla.cli.common.output import say_stopped
+from ottla.cli.common.output import Refused, say_stopped
 from ottla.cli.common.pipes import blocking_descriptor, call_on_thread, wait_ready
 from ottla.model import TopicPartition
 from ottla.records.record import Record
@@ -31,6 +31,11 @@ SHOWN_POSITIONS: Final = 20
 
 WINDOWS_PIECE_BYTES: Final = 4096
 """The default capacity of a pipe. A larger write could be aborted halfway."""
+
+
+def reader_exited(outcome: str) -> Refused:
+    """Return the error for a group whose output was cut off. `outcome` says what that means for its records."""
+    return Refused(f"the program that reads the output has exited, so {outcome}; to read only some, use --count")
 
 
 class PendingBatch:
@@ -77,10 +82,13 @@ class Printer:
 
     Attributes:
         count: The number of records written completely.
+        has_lost_reader: Whether the pipe, socket or terminal has failed. It has then discarded the records that were
+            written but not yet read, so no further progress may be committed.
     """
 
     def __init__(self) -> None:
         self.count = 0
+        self.has_lost_reader = False
         self._stream = sys.stdout.buffer
         self._descriptor = blocking_descriptor(self._stream)
         self._yield_at = 0.0
@@ -111,12 +119,20 @@ class Printer:
             written = self._stream.write(batch.data[batch.written_bytes :])
             self._stream.flush()
             batch.written_bytes += written
-        elif IS_WINDOWS:
+            return
+        try:
+            await self._write_to_reader(self._descriptor, batch)
+        except OSError:
+            self.has_lost_reader = True
+            raise
+
+    async def _write_to_reader(self, descriptor: int, batch: PendingBatch) -> None:
+        if IS_WINDOWS:
             write = getattr(self._stream, "raw", self._stream).write  # for a console, it converts UTF-8
-            await call_on_thread(self._descriptor, partial(write, batch.next_piece(WINDOWS_PIECE_BYTES)), batch.advance)
-        elif await wait_ready(self._descriptor, for_writing=True):
+            await call_on_thread(descriptor, partial(write, batch.next_piece(WINDOWS_PIECE_BYTES)), batch.advance)
+        elif await wait_ready(descriptor, for_writing=True):
             with suppress(BlockingIOError):
-                batch.written_bytes += os.write(self._descriptor, batch.next_piece(writable_bytes(self._descriptor)))
+                batch.written_bytes += os.write(descriptor, batch.next_piece(writable_bytes(descriptor)))
 
     def left_of(self, limit: int | None) -> int | None:
         """Return how many more records may be written."""
@@ -128,6 +144,7 @@ class Printer:
             poller = select.poll()
             poller.register(self._descriptor, select.POLLOUT)
             if any(events & (select.POLLERR | select.POLLHUP) for _, events in poller.poll(0)):
+                self.has_lost_reader = True
                 raise BrokenPipeError
 
     def report_stop(self, positions: Mapping[TopicPartition, int]) -> None:

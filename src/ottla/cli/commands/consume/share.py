@@ -8,7 +8,7 @@ from contextlib import suppress
 from itertools import groupby
 from typing import Final
 
-from ottla.cli.commands.consume.printing import PendingBatch, Printer
+from ottla.cli.commands.consume.printing import PendingBatch, Printer, reader_exited
 from ottla.cli.commands.consume.selecting import RecordSelector
 from ottla.cli.common.formats import Writer
 from ottla.cli.common.options import cluster_settings
@@ -56,6 +56,10 @@ class ShareReader:
             except asyncio.CancelledError:
                 self._printer.report_stop({})
                 raise
+            except BrokenPipeError:
+                if self._printer.count:
+                    raise reader_exited("it may not have handled all records that were accepted") from None
+                raise
         if not self._is_quiet:
             say(f"{count_text(self._printer.count, 'record')} read")
         return DONE
@@ -80,8 +84,9 @@ class ShareReader:
                 self._printer.check_reader()
                 await self._print(records)
             except BaseException:
-                with suppress(LockLost):
-                    await self._consumer.accept(*records[: self._printer.count - before])
+                if not self._printer.has_lost_reader:
+                    with suppress(LockLost):
+                        await self._consumer.accept(*records[: self._printer.count - before])
                 raise
 
     async def _print(self, records: Sequence[ShareRecord]) -> None:
