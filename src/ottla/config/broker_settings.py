@@ -971,7 +971,8 @@ OTTLA_SETTINGS: Final = table(
     Setting("ottla.topics", STRING, None, None, MEDIUM, READ_ONLY,
             doc="Topics to create at startup, each as `NAME[:PARTITIONS][:REPLICAS][:POLICY][:KEY=VALUE]...`, such as "
                 "`orders:3,prices:1:1:compact`. `--topic` and `KAFKA_CREATE_TOPICS` add to it. Write a list of "
-                "`ottla.required.groups` without spaces, and put a space before the next topic."),
+                "`ottla.required.groups` without spaces, and put a space before the next topic. Give all brokers of "
+                "a cluster the same list."),
 )  # fmt: skip
 """Ottla's settings. DescribeConfigs returns them only when they are set dynamically or requested by name."""
 
