@@ -43,6 +43,7 @@ from ottla.protocol.messages.join_group import JoinGroupRequest, JoinGroupRespon
 from ottla.protocol.messages.leave_group import LeaveGroupRequest
 from ottla.protocol.messages.metadata import MetadataRequest, MetadataResponseTopic
 from ottla.protocol.messages.offset_commit import OffsetCommitRequest
+from ottla.protocol.messages.offset_fetch import OffsetFetchRequest
 from ottla.protocol.messages.sync_group import SyncGroupResponse
 from tests.client.scripted import BOOTSTRAP, T0, TOPIC, TOPIC_ID, ScriptedLog, hang_up, settings, silence
 from tests.client.scripted_consumer import values
@@ -646,6 +647,14 @@ def test_an_empty_assignment_is_announced_once_in_each_membership(cluster):
     assert events.seen == [("assigned", []), ("assigned", [])]
 
 
+def test_a_repeated_assignment_does_not_interrupt_a_slow_lookup_of_its_offsets(cluster):
+    cluster.reply(ApiKey.CONSUMER_GROUP_HEARTBEAT, *[assigning(0)] * 20)
+    cluster.reply(ApiKey.OFFSET_FETCH, *[silence] * 20)
+    as_member(cluster, lambda consumer: consumer.next_record(10_000), group_protocol="consumer")
+    assert len(heartbeats(cluster)) > 3
+    assert len(cluster.sent(OffsetFetchRequest)) == 1
+
+
 def test_a_member_revokes_before_it_takes_other_partitions(cluster):
     async def work(consumer):
         await values(consumer, 3)
@@ -689,7 +698,7 @@ def test_an_assignment_that_preceded_a_removal_is_not_applied_after_it(cluster):
         return broker.usual(request)
 
     events = Slow()
-    cluster.reply(ApiKey.CONSUMER_GROUP_HEARTBEAT, assigning(0), assigning(0), forget, *[loading] * 100)
+    cluster.reply(ApiKey.CONSUMER_GROUP_HEARTBEAT, assigning(0), assigning(), forget, *[loading] * 100)
     cluster.logs[0].batches.clear()
     as_member(cluster, lambda consumer: consumer.next_record(30_000), events, group_protocol="consumer")
     assert events.seen == [("assigned", [0]), ("lost", [0])]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 from uuid import uuid4
@@ -43,6 +43,9 @@ DEFAULT_SESSION_MS: Final = 45_000
 """Assumed if the group's configuration cannot be read. By default, brokers allow no shorter session."""
 SESSION_SETTING: Final = "consumer.session.timeout.ms"
 GROUP_RESOURCE: Final = 32
+
+Target = frozenset[tuple[TopicId, int]]
+"""An assignment as the coordinator gives it: the topic id and number of each partition."""
 
 
 @contextmanager
@@ -87,7 +90,8 @@ class ConsumerMembership(GroupMembership):
         self._needs_full_request = True
         self._owned: Partitions = {}
         self._reported: Partitions | None = None
-        self._target: Sequence[TopicPartitions] = ()
+        self._target: Target = frozenset()
+        self._has_target = False
         self._is_announced = False
         """Whether the listener has had its first assignment, which it gets even if that is empty."""
         self._has_new_target = asyncio.Event()
@@ -95,6 +99,7 @@ class ConsumerMembership(GroupMembership):
 
     def _reset(self, removal: KafkaError) -> None:
         self._epoch, self._needs_full_request, self._owned, self._is_announced = JOIN_EPOCH, True, {}, False
+        self._has_target = False
         self._has_new_target.clear()
 
     async def _send_leave(self, *, is_closing: bool) -> None:
@@ -187,15 +192,24 @@ class ConsumerMembership(GroupMembership):
             self._epoch = response.member_epoch
             self._assigner.identity = MemberIdentity(self._member_id, self._epoch, self._settings.group_instance_id)
         if response.assignment is not None:
-            self._target = response.assignment.topic_partitions
-            self._has_new_target.set()
+            self._set_target(response.assignment.topic_partitions)
             self._reported = None  # the coordinator may be waiting for a partition that was never taken
-        target = {(row.topic_id, number) for row in self._target for number in row.partitions}
-        is_revoking = any((topic_id, one.partition) not in target for one, topic_id in owned.items())
+        is_revoking = any((topic_id, one.partition) not in self._target for one, topic_id in owned.items())
         self._set_lease_timeouts()
         self._lease.renew(sent_at, is_rebalancing=is_revoking)
 
     # ---- reconciliation
+
+    def _set_target(self, rows: Sequence[TopicPartitions]) -> None:
+        """Start to apply an assignment, unless it is the one that the member already has.
+
+        The coordinator may repeat an assignment in every response until the member has applied it. If each repetition
+        started the work again, a lookup of offsets that takes longer than the heartbeat interval would never end.
+        """
+        target = frozenset((TopicId(row.topic_id), number) for row in rows for number in row.partitions)
+        if not self._has_target or target != self._target:
+            self._target, self._has_target = target, True
+            self._has_new_target.set()
 
     async def _follow_assignments(self) -> None:
         while True:
@@ -204,30 +218,25 @@ class ConsumerMembership(GroupMembership):
             self._has_new_target.clear()
             await race(self._reconcile(self._target), self._has_new_target.wait())
 
-    async def _reconcile(self, target: Sequence[TopicPartitions]) -> None:
+    async def _reconcile(self, target: Target) -> None:
         """Apply an assignment, and again whenever the metadata reveals more of its topics."""
         cluster = self._link.cluster
         await self._look_up(target)
         while True:
-            names = {TopicId(row.topic_id): cluster.topic_name(TopicId(row.topic_id)) for row in target}
+            names = {topic_id: cluster.topic_name(topic_id) for topic_id, _ in target}
             cluster.want(filter(None, names.values()))
             await self._apply(
-                {
-                    TopicPartition(name, number): TopicId(row.topic_id)
-                    for row in target
-                    if (name := names[TopicId(row.topic_id)]) is not None
-                    for number in row.partitions
-                }
+                {TopicPartition(name, number): topic_id for topic_id, number in target if (name := names[topic_id])}
             )
             if all(names.values()):
                 return
             await asyncio.sleep(self._interval_ms / 1000)
             await self._look_up(target)
 
-    async def _look_up(self, target: Iterable[TopicPartitions]) -> None:
+    async def _look_up(self, target: Target) -> None:
         """Fetch the metadata of all topics if an id is unknown."""
         cluster = self._link.cluster
-        if any(cluster.topic_name(TopicId(row.topic_id)) is None for row in target):
+        if any(cluster.topic_name(topic_id) is None for topic_id, _ in target):
             try:
                 cluster.update(await cluster.ask_metadata(None))
             except KafkaError as error:
