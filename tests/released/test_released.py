@@ -27,6 +27,9 @@ from tests.support.web import serve_with_http
 
 pytestmark = pytest.mark.slow
 
+# A broker does not start without the retention settings that the data records for its last run.
+RETENTION = (KEEP_RECORDS, f"offsets.retention.minutes={SETTINGS['offsets.retention.minutes']}")
+
 since_0_3 = oldest_and_latest(releases_since("0.3.0"))
 since_0_11 = oldest_and_latest(releases_since("0.11.0"))
 
@@ -67,7 +70,7 @@ def test_the_journal_restores_what_a_power_cut_took_from_the_segments(release, d
     directory, recorded = data / "power-cut", facts_of(release)["extras"]["journaled"]
     last_value = recorded[-1][2].encode()
     assert last_value not in b"".join(path.read_bytes() for path in directory.glob("journaled-*/*.log"))
-    with started(directory, KEEP_RECORDS) as broker:
+    with started(directory, *RETENTION) as broker:
         assert records(broker.address, "journaled") == recorded
     assert not list(directory.glob("*.unapplied"))
 
@@ -83,7 +86,7 @@ def test_recovery_from_resume_points_restores_indexes_transactions_and_producers
 @since_0_3
 def test_a_registry_keeps_its_schemas_and_does_not_reuse_their_ids(release, data):
     recorded = facts_of(release)["extras"]["registry"]
-    with serve_with_registry(data / "power-cut") as broker:
+    with serve_with_registry(data / "power-cut", *(f"-o{setting}" for setting in RETENTION)) as broker:
         assert without_new_fields(registry_contents(broker.api), recorded) == recorded
         last_id = max(recorded[subject]["id"] for subject in recorded["/subjects"])
         assert broker.api.register("new-value", avro("Address", CITY)) > last_id
@@ -92,7 +95,7 @@ def test_a_registry_keeps_its_schemas_and_does_not_reuse_their_ids(release, data
 @since_0_3
 def test_a_mirror_stays_read_only_until_it_is_promoted(release, data):
     recorded = facts_of(release)["extras"]["mirror"]
-    with started(data / "mirror", KEEP_RECORDS) as broker, sync.Producer(broker.address) as producer:
+    with started(data / "mirror", *RETENTION) as broker, sync.Producer(broker.address) as producer:
         with pytest.raises(PolicyViolation):
             producer.send("atomic", b"refused", partition=1)
         with socket.socket() as lost_source:
@@ -106,8 +109,7 @@ def test_a_mirror_stays_read_only_until_it_is_promoted(release, data):
 @since_0_11
 def test_repeating_an_interrupted_erasure_restores_the_segment_jitter(release, data):
     recorded = facts_of(release)["extras"]["erasure"]
-    keep_offsets = f"offsets.retention.minutes={SETTINGS['offsets.retention.minutes']}"  # as the last run had it
-    with started(data / "erasure", KEEP_RECORDS, keep_offsets, "log.cleaner.backoff.ms=100") as broker:
+    with started(data / "erasure", *RETENTION, "log.cleaner.backoff.ms=100") as broker:
         assert described(broker.address, "people")["configs"]["segment.jitter.ms"] != recorded["segment.jitter.ms"]
         ottla("topics", "erase", "people", "--key", "ann", "-b", broker.address)
         assert described(broker.address, "people")["configs"] == recorded
