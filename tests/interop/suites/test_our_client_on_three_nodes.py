@@ -77,12 +77,12 @@ def parse(text):
     return [(int(partition), int(offset), value) for partition, offset, value in lines]
 
 
-async def ottla(cluster, *words, stdin="", seconds=150):
+async def ottla(cluster, *words, stdin="", seconds=150, status=0):
     arguments = [OTTLA, *words, "-b", cluster.address]
     done = await asyncio.to_thread(
         subprocess.run, arguments, input=stdin, capture_output=True, text=True, timeout=seconds
     )
-    assert done.returncode == 0, (words, done.stderr)
+    assert done.returncode == status, (words, done.stderr)
     return done
 
 
@@ -314,8 +314,8 @@ def test_no_record_is_skipped_after_an_unclean_election(cluster, caplog):
 
             await asyncio.to_thread(cluster.nodes[2].stop)
             await wait_for_topic(admin, "unclean", lambda row: row.leader < 0, "the partition goes offline")
-            for verb in ("describe", "offsets"):
-                done = await ottla(cluster, "topics", verb, "unclean", "--json", seconds=45)
+            for verb, status in (("describe", 0), ("offsets", 1)):
+                done = await ottla(cluster, "topics", verb, "unclean", "--json", seconds=45, status=status)
                 assert json.loads(done.stdout)
                 assert "without a leader: unclean-0" in done.stderr
 
