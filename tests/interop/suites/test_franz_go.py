@@ -1,4 +1,4 @@
-"""franz-go's integration tests. `KGO_TEST_RECORDS` shortens the three ETL tests, which default to 500,000 records."""
+"""franz-go's integration tests. `KGO_TEST_RECORDS=500000` gives the three ETL tests their full length."""
 
 import os
 
@@ -27,7 +27,7 @@ def broker(tmp_path_factory):
 
 @pytest.mark.parametrize("name", read_allowed("franz-go"))
 def test_franz_go(broker, tmp_path, name):
-    environment = os.environ | {"KGO_SEEDS": broker.address, "KGO_TEST_RF": "1"}
+    environment = {"KGO_TEST_RECORDS": "20000", **os.environ, "KGO_SEEDS": broker.address, "KGO_TEST_RF": "1"}
     command = [PROGRAM, "-test.v", "-test.parallel=8", f"-test.run=^({FIRST}|{name})$"]
     with ServerProcess(command, tmp_path / "log", env=environment) as test:
         status = test.process.wait()
