@@ -235,9 +235,9 @@ def test_a_reboot_keeps_the_records_and_starts_everything(production):
 
 def test_a_warning_and_an_outage_show_in_systemd(production):
     host = production
-    host.run(f"cp {SETTINGS} /tmp/settings; echo log.retention.hourz=1 >> {SETTINGS}; systemctl restart ottla")
+    host.run(f"cp {SETTINGS} /tmp/settings; echo my.plugin.colour=red >> {SETTINGS}; systemctl restart ottla")
     host.run(f"cp /tmp/settings {SETTINGS}")
-    wait_until(lambda: "hourz" in host.run("journalctl -u ottla -p warning"), "the warning")
+    wait_until(lambda: "my.plugin.colour" in host.run("journalctl -u ottla -p warning"), "the warning")
     assert " INFO " not in host.run("journalctl -u ottla -p warning")
 
     host.run(f"{OTTLA} topics create doomed {ADMIN}; echo one | {OTTLA} produce doomed {ADMIN}")
@@ -490,9 +490,10 @@ def test_a_host_of_the_previous_release_is_upgraded_rolled_back_and_restored(tmp
         produce(host, "old")
         host.run("systemctl start ottla-backup")
 
-        host.run("contrib/install")
+        make_a_new_release(host, "99.0.0")  # until the next release, the tree has the previous one's number
+        assert "a size cap now deletes nothing" in host.run("contrib/install 2>&1")
         produce(host, "new")
-        assert (version(host), orders(host)) == (__version__, {"old", "new"})
+        assert (version(host), orders(host)) == ("99.0.0", {"old", "new"})
         check_that_a_bad_renewal_is_refused(host)
 
         host.run("contrib/install --rollback")
@@ -500,4 +501,4 @@ def test_a_host_of_the_previous_release_is_upgraded_rolled_back_and_restored(tmp
 
         host.run("contrib/install; systemctl stop ottla; rm -r /var/lib/ottla")
         host.run("ottla host restore; systemctl start ottla")
-        assert (version(host), orders(host)) == (__version__, {"old"})
+        assert (version(host), orders(host)) == ("99.0.0", {"old"})
