@@ -490,12 +490,15 @@ def test_a_host_of_the_previous_release_is_upgraded_rolled_back_and_restored(tmp
         produce(host, "old")
         host.run("systemctl start ottla-backup")
 
-        make_a_new_release(host, "99.0.0")  # until the next release, the tree has the previous one's number
+        make_a_new_release(host, "99.0.0")  # the tree may still have the previous release's number
         assert "a size cap now deletes nothing" in host.run("contrib/install 2>&1")
         produce(host, "new")
         assert (version(host), orders(host)) == ("99.0.0", {"old", "new"})
         check_that_a_bad_renewal_is_refused(host)
 
+        host.run(f"ottla configs set broker default log.retention.bytes=1000000000 {ADMIN}")
+        assert "retention.bytes=-1 on these topics: orders" in host.attempt("contrib/install --rollback").stderr
+        host.run(f"ottla topics alter orders --config retention.bytes=-1 {ADMIN}")
         host.run("contrib/install --rollback")
         assert (version(host).removesuffix(".dev0"), orders(host)) == (LATEST, {"old", "new"})
 
