@@ -277,6 +277,45 @@ async def test_leaving_the_block_delivers_the_buffer_even_across_an_outage(scrip
     assert await handled() == [0, 1]
 
 
+@pytest.mark.parametrize("delay", [None, 0, 5])
+@staged
+async def test_a_first_cancellation_at_the_end_of_the_block_does_not_discard_the_buffer(script, delay):
+    """A loop over `enqueue` seldom waits, so a Ctrl-C during that loop takes effect only at the end of the block."""
+
+    async def load():
+        async with new_producer(script) as producer:
+            await producer.send("t", b"stored")
+            await script.world.machine.stop()
+            await producer.enqueue("t", b"buffered")
+            loading.cancel() if delay is None else script.loop.call_later(delay, loading.cancel)
+
+    await script.fill("t", 0)
+    loading = asyncio.create_task(load())
+    await asyncio.sleep(40)
+    assert await script.world.machine.start() is None
+    await asyncio.wait([loading])
+    assert (loading.cancelled(), await handled()) == (True, [0, 1])
+
+
+@staged
+async def test_a_second_cancellation_ends_the_wait_for_the_buffer(script):
+    async def load():
+        async with new_producer(script) as producer:
+            await producer.send("t", b"stored")
+            await script.world.machine.stop()
+            await producer.enqueue("t", b"buffered")
+
+    await script.fill("t", 0)
+    loading = asyncio.create_task(load())
+    for _ in range(2):
+        await asyncio.sleep(10)
+        assert loading.cancel()
+    await asyncio.wait([loading], timeout=1)
+    assert loading.cancelled()
+    assert any("1 record failed" in warning for warning in script.warnings), script.warnings
+    assert await script.world.machine.start() is None
+
+
 @staged
 async def test_a_cancellation_aborts_an_open_transaction(script):
     await script.fill("t", 0)

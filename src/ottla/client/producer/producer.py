@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from types import MappingProxyType, TracebackType
@@ -287,13 +287,26 @@ class Producer(Generic[SentKeyT, SentValueT]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        if error is None:
-            await self.close()
+        if error is not None:
+            await self._finish_close(self.close(), error)
             return
+        # A loop over `enqueue` seldom waits, so a Ctrl-C during that loop cancels only the wait below. The close has a
+        # task of its own, so that it outlives this first cancellation and delivers the buffer. A second one ends it.
+        closing = asyncio.create_task(self.close())
+        try:
+            with self._wait_notice.after(sys.exception()):
+                await asyncio.wait([closing])
+        except asyncio.CancelledError as cancellation:
+            await self._finish_close(closing, cancellation)
+            raise
+        closing.result()
+
+    async def _finish_close(self, closing: Awaitable[None], error: BaseException) -> None:
+        """Wait for the close of a block that ends with `error`, and note any loss on that exception."""
         failed_before = self.failed_count
         try:
             with self._wait_notice.in_cleanup(error):
-                await self.close()
+                await closing
         except KafkaError as failure:  # it must not replace the exception that has ended the block
             _log.warning("not all records were delivered: %s", failure)
         if self.failed_count > failed_before:
