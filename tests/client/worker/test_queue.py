@@ -2,15 +2,26 @@
 
 import asyncio
 from collections import Counter
+from contextlib import asynccontextmanager
 from unittest.mock import patch
 
 import pytest
 from prometheus_client import CollectorRegistry
 
-from ottla.client import Admin, Batched, ClusterSettings, ConsumerCollector, DeadLetters, Producer, Retry, sync
+from ottla.client import (
+    Admin,
+    Batched,
+    ClusterSettings,
+    ConsumerCollector,
+    DeadLetters,
+    Producer,
+    ProducerSettings,
+    Retry,
+    sync,
+)
 from ottla.client.admin import ConfigResource, ResourceType
 from ottla.client.admin.share_groups import ShareGroups, ShareOffset
-from ottla.client.errors import NotAssigned
+from ottla.client.errors import BlockedByTransaction, NotAssigned
 from ottla.client.registry.errors import RegistryUnavailable
 from ottla.client.worker.queue.source import WAITING_JOBS
 from ottla.errors import CorruptMessage, OffsetNotAvailable, RequestTimedOut, UnsupportedVersion
@@ -315,6 +326,58 @@ async def test_until_end_does_not_wait_for_a_deleted_topic(script, is_created_ag
     async with asyncio.timeout(20):
         await work(delete_topic)
     assert "topic t was deleted, so `until_end` no longer waits for its jobs" in script.warnings
+
+
+@asynccontextmanager
+async def open_transaction(script):
+    settings = ProducerSettings(transactional_id="s", transaction_timeout_ms=600_000)
+    async with Producer(PLAIN_ADDRESS, settings=settings, clock=script.loop) as producer:
+        await producer.begin_transaction()
+        await producer.send("t", b"in a transaction")
+        yield producer
+
+
+def impatient_worker():
+    return worker(cluster=ClusterSettings(api_timeout_ms=10_000))
+
+
+@pytest.mark.parametrize("earlier", [0, 1])
+@staged
+async def test_until_end_raises_at_a_lasting_transaction_once_the_jobs_before_it_are_done(script, earlier):
+    async def keep_appending():
+        while True:
+            await script.append("t", 1)
+            await asyncio.sleep(0.5)
+
+    await prepare(script, earlier)
+    handler = Jobs(default=50)
+    async with open_transaction(script), asyncio.timeout(90):
+        appending = asyncio.create_task(keep_appending())
+        with pytest.raises(BlockedByTransaction, match=f"t-0 has an open transaction at offset {earlier}"):
+            await work(handler, impatient_worker())
+        appending.cancel()
+    assert handler.finished == list(range(earlier))
+
+
+@staged
+async def test_until_end_runs_the_jobs_of_a_transaction_that_ends_in_time(script):
+    await prepare(script, 1)
+    async with open_transaction(script) as producer:
+        running = asyncio.create_task(work(handler := Jobs(), impatient_worker()))
+        await asyncio.sleep(9)
+        await producer.commit_transaction()
+        await running
+    assert handler.finished == [0, 1]
+
+
+@staged
+async def test_until_end_waits_for_another_worker_that_runs_an_uncommitted_job(script):
+    await prepare(script, 0)
+    async with Admin(PLAIN_ADDRESS) as admin:
+        await admin.alter_configs({ConfigResource.group("g"): {"share.isolation.level": "read_uncommitted"}})
+    async with open_transaction(script), working(other := Jobs(default=25)):
+        await work(Jobs(), impatient_worker())
+        assert (other.finished, script.warnings) == ([0], [])
 
 
 @staged

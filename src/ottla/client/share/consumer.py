@@ -216,6 +216,7 @@ class ShareConsumer(Generic[ReadKeyT, ReadValueT]):
         Raises:
             Exception: The first error of a handler, a deserializer or `on_error`. Its job is released, and no job
                 starts after it.
+            BlockedByTransaction: With `until_end`, an open transaction has hidden jobs for `api_timeout_ms`.
             JobNotSaved: At a stop, the dead-letter topic has not taken a job that was in its last delivery.
             KafkaError: The broker refused the member or a partition, or a batch is corrupt.
             NotAssigned: The consumer has not subscribed.
