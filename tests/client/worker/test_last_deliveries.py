@@ -534,7 +534,8 @@ async def test_a_stop_without_room_for_a_letter_raises_and_says_how_to_send_the_
     with pytest.raises(JobNotSaved, match="last delivery of t-0@0;"):
         async with working(Jobs(), on_error=POLICY):
             pass
-    command = "ottla consume t --partition 0 --from 0 --count 1 --json | ottla produce t --input json"
+    read = f"ottla consume t -b {PLAIN_ADDRESS} --partition 0 --from 0 --count 1 --json"
+    command = f"{read} | ottla produce t -b {PLAIN_ADDRESS} --input json"
     assert any(command in warning for warning in script.warnings)
 
 

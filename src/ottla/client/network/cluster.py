@@ -138,6 +138,11 @@ class Cluster:
         return self._lifetime.generation
 
     @property
+    def entrance(self) -> str:
+        """The bootstrap address that responded last."""
+        return self._pool.entrance
+
+    @property
     def is_connected(self) -> bool:
         return self._pool.is_connected
 

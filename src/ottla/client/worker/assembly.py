@@ -128,9 +128,7 @@ def assemble_for_queue(
     end = partial(wait_for_end, host.cluster, member) if options.until_end else None
     acknowledgements = Acknowledgements(member)
     limit = DeliveryLimit(host.cluster, member.group_id, throttle)
-    last_deliveries = LastDeliveries(
-        worker, letters, member, acknowledgements, limit, host.cluster.api_timeout_ms / 1000
-    )
+    last_deliveries = LastDeliveries(worker, letters, member, acknowledgements, limit, host.cluster)
     return QueueSource(worker, ledger, member, acknowledgements, last_deliveries, deserializers, end)
 
 

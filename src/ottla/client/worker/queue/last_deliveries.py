@@ -47,11 +47,13 @@ back. So it logs each job that has no letter, with the command that sends the jo
 from __future__ import annotations
 
 import asyncio
+import shlex
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
 from ottla.client.errors import JobNotSaved
+from ottla.client.network.cluster import Cluster
 from ottla.client.runtime.logs import client_logger
 from ottla.client.share.locks import RecordLock
 from ottla.client.share.member import ShareGroupMember
@@ -77,10 +79,7 @@ NO_ANSWER: Final = "the topic has not answered before the end of the stop"
 
 
 class LastDeliveries:
-    """Follows each delivery that may be the last with a task, from `add` until its letter or receipt is stored.
-
-    `patience_seconds` is that of `Standstills`.
-    """
+    """Follows each delivery that may be the last with a task, from `add` until its letter or receipt is stored."""
 
     def __init__(
         self,
@@ -89,7 +88,7 @@ class LastDeliveries:
         member: ShareGroupMember,
         acknowledgements: Acknowledgements,
         limit: DeliveryLimit,
-        patience_seconds: float,
+        cluster: Cluster,
     ) -> None:
         self._worker = worker
         self._letters = letters
@@ -98,10 +97,11 @@ class LastDeliveries:
         self._member = member
         self._acknowledgements = acknowledgements
         self._limit = limit
+        self._cluster = cluster
         self._loop = asyncio.get_running_loop()
         self._deliveries: dict[RecordLock, Delivery] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._standstills = Standstills(patience_seconds)
+        self._standstills = Standstills(patience_seconds=cluster.api_timeout_ms / 1000)
         self._review_timer: asyncio.TimerHandle | None = None
 
     # ---- called by the source
@@ -270,7 +270,7 @@ class LastDeliveries:
         del self._deliveries[delivery.lock]
         self._end_standstill(delivery)
         if task.cancelled():
-            _report_unstored(delivery)
+            _report_unstored(delivery, self._cluster.entrance)
         elif (error := task.exception()) is not None:
             self._worker.fail(error)
         if delivery.is_given_back:
@@ -325,7 +325,7 @@ def _report_only_provisional(delivery: Delivery, cause: object) -> None:
     _log.warning(message, place_of(delivery.record), cause)
 
 
-def _report_unstored(delivery: Delivery) -> None:
+def _report_unstored(delivery: Delivery, address: str) -> None:
     """Log what the end of a stop has cut short. This is never throttled, since it may be a job's only trace."""
     place, cause = place_of(delivery.record), delivery.error or NO_ANSWER
     if delivery.ending is Ending.SUCCEEDED:
@@ -335,11 +335,16 @@ def _report_unstored(delivery: Delivery) -> None:
             "job %s %s its last delivery and cannot be stored as a dead letter, so the broker may give it up: %s; "
             "to send the job again, run `%s`"
         )
-        _log.error(message, place, "is in" if delivery.is_known_last else "may be in", cause, _resending(delivery))
+        command = _resending(delivery, address)
+        _log.error(message, place, "is in" if delivery.is_known_last else "may be in", cause, command)
 
 
-def _resending(delivery: Delivery) -> str:
-    """Return the command that appends a copy of a job to its topic."""
+def _resending(delivery: Delivery, address: str) -> str:
+    """Return the command that appends a copy of a job to its topic.
+
+    It names the broker, because a topic of the same name on the default broker would hold another job.
+    """
     topic, partition, offset = delivery.record[:3]
-    read = f"ottla consume {topic} --partition {partition} --from {offset} --count 1 --json"
-    return f"{read} | ottla produce {topic} --input json"
+    where = f"{topic} -b {shlex.quote(address)}"
+    read = f"ottla consume {where} --partition {partition} --from {offset} --count 1 --json"
+    return f"{read} | ottla produce {where} --input json"
