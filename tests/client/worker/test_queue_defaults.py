@@ -108,6 +108,20 @@ def test_restarts_that_stop_at_a_transaction_use_up_no_deliveries(ottla_broker):
 
 
 @with_acls
+def test_a_worker_that_cannot_read_its_groups_settings_claims_nothing_about_them(ottla_broker):
+    configure(ottla_broker, {START: "earliest", ISOLATION: "read_committed"})
+    ottla_broker.create_topic("t")
+    assert work(ottla_broker) == []
+    transact(ottla_broker, b"committed", commits=True)
+    with sync.Admin(ottla_broker.address) as admin:
+        admin.acls.create([Acl("User:ANONYMOUS", Operation.READ, Resource.GROUP, "g")])
+        with pytest.raises(GroupAuthorizationFailed, match=r"cannot tell whether .* run `ottla acls add USER describe"):
+            work(ottla_broker)
+        admin.acls.create([Acl("User:ANONYMOUS", Operation.DESCRIBE_CONFIGS, Resource.GROUP, "g")])
+    assert work(ottla_broker) == [b"committed"]
+
+
+@with_acls
 @pytest.mark.parametrize("commits", [True, False])
 def test_a_running_member_looks_up_the_transaction_of_a_last_delivery(ottla_broker, commits):
     ottla_broker.create_topic("t")

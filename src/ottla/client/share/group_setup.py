@@ -117,6 +117,7 @@ class GroupSetup:
             self._note_refusal(error)
             self._is_readable = False
             return set(SAFE_SETTINGS)
+        self._is_readable = True
         self._missing = SAFE_SETTINGS.keys() - {
             name for name, one in settings.items() if one.source is ConfigSource.GROUP
         }
@@ -148,7 +149,7 @@ class GroupSetup:
         ends = await require_offsets(self._cluster, dict.fromkeys(partitions, LATEST_TIMESTAMP), level)
         for partition in partitions:
             if starts[partition].offset < ends[partition].offset and not await self._is_required_by(partition.topic):
-                raise self._error(f"share group {self._group_id} would skip the jobs that are waiting in {partition}")
+                raise self._error(f"would skip the jobs that are waiting in {partition}")
 
     async def _is_required_by(self, topic: str) -> bool:
         """Return whether a topic is known to require the group, which then starts at the oldest job anyway."""
@@ -195,18 +196,20 @@ class GroupSetup:
         return fetched.partitions.get(partition) or PartitionData()
 
     def transaction_error(self, partition: TopicPartition) -> KafkaError:
-        return self._error(
-            f"{partition} has jobs from transactions, and share group {self._group_id} would also run aborted ones"
-        )
+        return self._error(f"would also run aborted jobs of {partition}, which has jobs from transactions")
 
     def _error(self, harm: str) -> KafkaError:
-        """Return the error that stops the member, with the command for an administrator."""
+        """Return the error that stops the member, with the commands for an administrator."""
         assert self._refusal is not None
         group = shlex.quote(self._group_id)
         settings = " ".join(f"{name}={value}" for name, value in SAFE_SETTINGS.items() if name in self._missing)
-        remedy = f"run `ottla configs set group {group} {settings}`"
-        if not self._is_readable:
-            remedy += (
-                f", and let this user see those settings with `ottla acls add USER describe-configs --group {group}`"
-            )
-        return reworded(self._refusal, f"{harm}, and this client may not change that; {remedy}")
+        change = f"`ottla configs set group {group} {settings}`"
+        risk = f"share group {self._group_id} {harm}"
+        if self._is_readable:
+            return reworded(self._refusal, f"{risk}, and this client may not change that; run {change}")
+        message = (
+            f"this client may not read its group's settings, so it cannot tell whether {risk}; "
+            f"run `ottla acls add USER describe-configs --group {group}`, and if the group lacks these settings, "
+            f"also {change}"
+        )
+        return reworded(self._refusal, message)
