@@ -7,6 +7,7 @@ import pytest
 
 from ottla.client import Admin, Consumer, DeadLetters, Producer, ProducerSettings
 from ottla.client.admin.configs import ConfigResource
+from ottla.client.errors import ClientClosed
 from ottla.client.worker.letters.letter_format import REPLAYED, letter_id
 from ottla.client.worker.replay import Replay
 from ottla.errors import GroupIdNotFound, MessageTooLarge, RequestTimedOut, UnknownTopicOrPartition
@@ -327,6 +328,16 @@ async def test_a_replay_that_is_stopped_before_it_has_counted_does_not_report_th
     await consumer.close()
     assert await task == (0, 1)
     assert await consumer.replay(Handler(), POLICY) == (0, 1)  # a stop signal may also precede the call
+
+
+@staged
+async def test_a_loop_that_replays_until_no_letter_is_left_does_not_spin_after_a_stop(script):
+    consumer = member()
+    await consumer.close()
+    for policy in (POLICY, DeadLetters("other.dead")):
+        assert (await consumer.replay(Handler(), policy)).unfinished
+    with pytest.raises(ClientClosed, match="cannot replay dead"):
+        await consumer.replay(Handler(), POLICY)
 
 
 @staged

@@ -689,6 +689,7 @@ class Consumer(Generic[ReadKeyT, ReadValueT]):
             How many letters this call has finished, and how many are left.
 
         Raises:
+            ClientClosed: A closed consumer is asked for the same replay a second time.
             Exception: The handler has kept failing with an error that shows a bug.
             KafkaError: The topic cannot be read, or a receipt cannot be stored.
             RuntimeError: `replay` is already running on this consumer.

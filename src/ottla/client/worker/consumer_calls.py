@@ -20,8 +20,9 @@ from ottla.client.consumer.backlog import BacklogReader
 from ottla.client.consumer.core import ConsumerCore
 from ottla.client.consumer.health import find_problems
 from ottla.client.consumer.progress import PollTracker
+from ottla.client.errors import ClientClosed
 from ottla.client.producer.producer import Producer, ProducerSettings
-from ottla.client.worker.letters.policy import NOT_COUNTED, ReplayResult
+from ottla.client.worker.letters.policy import NOT_COUNTED, DeadLetters, ReplayResult
 from ottla.client.worker.running_call import RunningCall
 from ottla.model import IsolationLevel
 
@@ -53,6 +54,8 @@ class ConsumerCalls(RunningCall["PartitionSource"]):
         self._consumer = consumer
         self._new_reader = new_reader
         self._replay: Replay | None = None
+        self._skipped_topics: set[str] = set()
+        """The dead-letter topics whose replay was called after the close."""
         self._reader_at_error: object = None
         """The task that had polled last when an error ended the worker. `problems` uses it to notice a later poll."""
 
@@ -114,7 +117,7 @@ class ConsumerCalls(RunningCall["PartitionSource"]):
     async def replay(self, options: ProcessOptions) -> ReplayResult | BaseException:
         """Run a replay, and return its result or the error that has ended it."""
         if not self._may_start("replay", is_running=self._replay is not None):
-            return NOT_COUNTED
+            return self._skip_replay(options)
         from ottla.client.worker.replay import Replay
 
         replay = self._replay = Replay(
@@ -126,6 +129,16 @@ class ConsumerCalls(RunningCall["PartitionSource"]):
             self._replay = None
         await self._wait_for_close()
         return replay.result if error is None else error
+
+    def _skip_replay(self, options: ProcessOptions) -> ReplayResult:
+        """Return the result for a closed consumer, but only once: a loop that waits for `unfinished=0` would spin."""
+        options.check()
+        assert isinstance(options.on_error, DeadLetters)
+        topic = options.on_error.topic
+        if topic in self._skipped_topics:
+            raise ClientClosed(f"the consumer is closed, so it cannot replay {topic}")
+        self._skipped_topics.add(topic)
+        return NOT_COUNTED
 
     @property
     def is_in_replay(self) -> bool:
