@@ -187,6 +187,14 @@ def own_broker(monkeypatch):
     assert "1 passed" in output, output
 
 
+def test_another_host_with_the_test_brokers_port_is_no_test_broker(run_pytest, tmp_path):
+    """With `ottla_port = 9092`, the test broker has the port of most real ones."""
+    conftest = 'import os\nos.environ["BROKERS"] = "real:" + os.environ["BROKERS"].rpartition(":")[2]'
+    (tmp_path / "conftest.py").write_text(conftest)
+    output = run_pytest("def test_it(): ...", ini="[pytest]\nottla_env = BROKERS")
+    assert "the suite has changed BROKERS" in output, output
+
+
 def test_a_broker_that_cannot_start_is_a_usage_error(run_pytest):
     output = run_pytest("", ini="[pytest]\nottla_env = BROKERS\nottla_topics = orders:many")
     assert output.startswith("ERROR: cannot start the broker for ottla_env") and "'orders:many'" in output, output

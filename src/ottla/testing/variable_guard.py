@@ -73,6 +73,12 @@ class VariableGuard:
 
 
 def _names_test_broker(value: str | None) -> bool:
-    """Return whether a value has the port of a test broker, however its template spells the address."""
-    ports = {port for address in list(started_addresses) for port in re.findall(r":(\d+)", address)}
-    return not ports.isdisjoint(re.findall(r"\d+", value or ""))
+    """Return whether a value has the address of a test broker, or its port without a host.
+
+    Another host with the same port does not count, since a test broker may have the usual port 9092.
+    """
+    spellings: set[str] = set()
+    for address in list(started_addresses):
+        for host, port in re.findall(r"([\w.-]*):(\d+)", address):
+            spellings |= {port, f"{host}:{port}", f"localhost:{port}", f"127.0.0.1:{port}"}
+    return not spellings.isdisjoint(re.findall(r"[\w.-]+:\d+|\d+", value or ""))
