@@ -53,6 +53,7 @@ def test_generated_files_and_queries_agree_with_read_csv(ask, warned, tmp_path, 
     for name in CELLS:
         for row in rng.sample(rows, rng.choice([0, 5])):
             row[name] = "" if name in TEXTS else missing
+    rows[0]["amount"] = "2.5E-2"  # so that the column always has three decimal places
     late = rng.choice(list(CELLS))
     rows[20][late] = "unknown"  # outside the sample
     for row in rows:  # in a column of text, `read_csv` would still take the word for null
