@@ -128,7 +128,7 @@ class Machine:
     def check_conflicts(self, files: Sequence[HostFile], remedy: str = f"{MOVE_AWAY}, or edit them yourself") -> None:
         if paths := [file.path for file in files if self.conflicts(file)]:
             raise Refused(
-                f"nothing was changed, because these files exist with other contents: {', '.join(paths)}; {remedy}"
+                f"no file was written, because these files exist with other contents: {', '.join(paths)}; {remedy}"
             )
 
     def write(self, files: Sequence[HostFile]) -> None:
