@@ -5,7 +5,7 @@ import random
 import pytest
 
 from ottla.client import ProducerSettings, sync
-from ottla.errors import UnsupportedVersion
+from ottla.errors import CorruptMessage, UnsupportedVersion
 from ottla.mirror import promotion, side
 from ottla.records.batch import split_batches, stamp
 from ottla.records.builder import empty_batch
@@ -139,6 +139,18 @@ def test_a_loss_ends_when_the_source_deletes_the_record(orders):
     damage(orders, {1: filled})
     trim(orders.source, 2)
     assert status(orders).code == 0
+
+
+def test_a_copy_whose_broker_stops_at_a_missing_segment_has_lost_records(orders, monkeypatch):
+    async def fetch_until_the_gap(self, *arguments):
+        if self.address == orders.target.address:
+            raise CorruptMessage
+        return await fetch(self, *arguments)
+
+    orders.copy()
+    fetch = side.Side.fetch
+    monkeypatch.setattr(side.Side, "fetch", fetch_until_the_gap)
+    assert_lost(orders, 0)
 
 
 def test_a_copy_that_cannot_be_read_is_not_complete(orders, monkeypatch):

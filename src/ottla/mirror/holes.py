@@ -15,7 +15,7 @@ from typing import Final
 
 from ottla.client.requests.chunks import chunks
 from ottla.client.requests.results import or_raise
-from ottla.errors import KafkaError
+from ottla.errors import CorruptMessage, KafkaError
 from ottla.mirror.forward_reader import ForwardReader, is_abort
 from ottla.mirror.model import Selection
 from ottla.mirror.resume import Pair, pairs_of
@@ -76,7 +76,7 @@ class _LossSearch:
         self._target = target
         self._pair = pair
         self._lost_batches: list[int] = []
-        """The offsets of corrupt batches and missing abort markers, which harm consumers whatever else the copy has."""
+        """The offsets of unreadable batches and missing abort markers. They harm consumers, whatever else is there."""
 
     def _original(self, isolation: IsolationLevel) -> ForwardReader:
         return ForwardReader(self._source, self._pair.key, self._pair.source_id, isolation)
@@ -136,7 +136,7 @@ class _LossSearch:
         copy, original = self._copy(isolation), self._original(IsolationLevel.READ_UNCOMMITTED)
         position = batch_end = offsets.start
         in_transaction: set[int] = set()
-        while (batch := await copy.next_batch(offsets)) is not None:
+        while (batch := await self._next_readable(copy, offsets, batch_end)) is not None:
             await self._note_lost_aborts(original, range(batch_end, batch.base_offset), in_transaction)
             batch_end = batch.next_offset
             if batch.is_control:
@@ -151,6 +151,14 @@ class _LossSearch:
         self._lost_batches += copy.corrupt_offsets
         if position < offsets.stop:
             yield range(position, offsets.stop)
+
+    async def _next_readable(self, copy: ForwardReader, offsets: range, position: int) -> RecordBatch | None:
+        """Return the copy's next batch. Its broker stops readers at a missing segment, which is a loss as well."""
+        try:
+            return await copy.next_batch(offsets)
+        except CorruptMessage:
+            self._lost_batches.append(position)
+            return None
 
     async def _note_lost_aborts(self, original: ForwardReader, gap: range, producer_ids: Set[int]) -> None:
         """Without its abort marker, a transaction of the copy stays open or is committed with the producer's next."""
