@@ -38,7 +38,7 @@ async def move(address, partition, replicas):
     async with Admin(address) as admin, asyncio.timeout(60):
         assert await admin.replicas.reassign({partition: replicas}, return_errors=True) == {partition: None}
         while (await admin.describe_topic(partition.topic)).partitions[0].leader != replicas[0]:
-            await admin.replicas.elect_leaders([partition])
+            await admin.replicas.elect_leaders([partition], return_errors=True)  # it may not be in sync yet
             await asyncio.sleep(0.1)
 
 

@@ -94,6 +94,8 @@ async def membership(broker, name, rng):
             it = await queue.heartbeat(member_id, epoch, topics, rack_id=rng.choice((None, None, None, "r", "s", "")))
             epochs[member_id] = known if it.error_code else max(0, it.member_epoch)
             assigned = it.assignment and [row.partitions for row in it.assignment.topic_partitions]
+            if 0 < epoch != known and not topics:
+                assigned = None  # unlike Kafka, Ottla repeats it for a member that has missed a response
             yield member_id, epoch, topics, error_name(it.error_code), it.member_epoch, assigned
         elif chance < 0.85:
             it = await queue.describe()
