@@ -249,7 +249,8 @@ def test_restarts_of_the_broker_lose_no_job_that_waits_for_a_retry(queue, broker
         brokers.restart()
         time.sleep(LOCK_SECONDS)  # the jobs are delivered again meanwhile, unless the broker has given them up
     queue.gate.unlink()
-    wait_until(lambda: queue.lag() == 0, "no job is waiting")
+    offsets = queue.admin.share_groups.offsets  # `queue.lag` would take an unknown lag for 0
+    wait_until(lambda: [one.lag for one in offsets(queue.topic).values()] == [0], "no job is waiting")
     assert worker.stop() == 0
     assert {*queue.done(), *queue.replay()} == set(range(queue.sent))
 
