@@ -115,8 +115,13 @@ def test_recycled_web_workers_deliver_every_record(full_site, command):
         assert recycled
         server.wait_until(lambda: not any(map(Path.exists, recycled)), "the end of the recycled workers")
         if "uwsgi" in command:  # a worker that is still starting misses the signal, and its master then waits forever
-            workers = len(recycled) + (2 if "--processes=2" in command else 1)
-            server.wait_until(lambda: server.output.count("(accepting)") == workers, "their successors")
+            workers = 2 if "--processes=2" in command else 1
+
+            def have_successors():
+                ended = server.output.count("killed successfully")  # uWSGI may recycle more workers than we count
+                return ended >= len(recycled) and server.output.count("(accepting)") == workers + ended
+
+            server.wait_until(have_successors, "their successors")
         stop(server)
     assert stored_orders(address) == ORDERS
 
