@@ -89,11 +89,11 @@ def test_the_examples_pass_under_xdist(run_pytest):
     assert "\n8 passed" in output, output
 
 
-@pytest.mark.parametrize(
-    "pages", [("README.md", "docs/testing/README.md"), ("docs/testing/faults.md", "docs/testing/settings.md")]
-)
-def test_the_manual(run_pytest, pages):
+@pytest.mark.parametrize("has_settings", [False, True])
+def test_the_manual(run_pytest, has_settings):
     """The first pages run without the `pytest.ini` of the last one, which their reader does not have."""
+    first_pages = ("README.md", "docs/testing/README.md")
+    pages = ("docs/testing/faults.md", "docs/testing/settings.md") if has_settings else first_pages
     test = "tests/testing/test_plugin.py::test_the_manual"
     blocks = [block for page in pages for block in left_to(ROOT / page, test)]
     source = "\n".join(block.text for block in blocks if block.language == "python")
