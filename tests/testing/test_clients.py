@@ -111,6 +111,17 @@ def test_a_group_without_members_or_offsets_stays_until_kafkas_periodic_check(br
     assert "Groups: none" in broker.report()
 
 
+@pytest.mark.parametrize("protocol", PROTOCOLS, ids=["classic", "consumer"])
+def test_a_long_jump_keeps_the_group_of_a_running_consumer(broker, new_consumer, protocol):
+    consumer = new_consumer(protocol | {"enable.auto.commit": False})
+    broker.produce("t", "x")
+    receive(consumer, b"x")
+    broker.faults.delay("ConsumerGroupHeartbeat", 1)  # so that it cannot return during the jump
+    broker.faults.delay("JoinGroup", 1)
+    broker.advance(8 * DAY)
+    assert "'g':" in broker.report()
+
+
 @pytest.mark.ottla(settings={"offsets.retention.minutes": 1})
 def test_a_short_jump_expires_offsets(broker):
     with sync.Admin(broker.address) as admin:

@@ -134,11 +134,11 @@ class ControlledServer(Server):
 
     async def jump(self, clock: OffsetClock, seconds: float) -> None:
         clock.offset_seconds += seconds
+        # Offsets must expire before the sessions do. Otherwise the group of a running consumer would be empty for a
+        # moment and be deleted, and librdkafka takes the loss of its group for a fatal error.
+        self.broker.groups.expire_offsets_after_jump(seconds * 1000)
+        await run_steps(self.broker.time_slices, self.broker.coordinators.background.finish())
         self.timers.call_at(-1.0, lambda: None)  # re-arms the loop's timer, which did not jump
-        await self.settle()
-        # A short jump does not reach the periodic check. That check cannot run more often, because it also deletes
-        # each empty group without offsets, which a test may be about to describe or delete.
-        self.broker.groups.expire_offsets()
         await self.settle()
         for _ in range(2):  # the first pass only discovers the compacted logs that are not open
             self._local_engine.run_maintenance()

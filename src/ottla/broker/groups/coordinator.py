@@ -302,13 +302,11 @@ class GroupCoordinator:
         yield from protocols.shard.log.wait_durable()
         return outcomes
 
-    def expire_offsets(self) -> None:
-        """Delete expired offsets in the background, without waiting for the periodic check."""
-        if self._is_read_only:
-            return
-        for protocols in self.shards.loaded():
-            log = protocols.shard.log
-            log.run_in_background(f"delete expired offsets in {log}", protocols.offset_commits.expire_offsets)
+    def expire_offsets_after_jump(self, skipped_ms: float) -> None:
+        """Delete in the background the offsets and groups that have expired because a test has moved the clock."""
+        if not self._is_read_only:
+            for protocols in self.shards.loaded():
+                protocols.offset_commits.check_after_jump(skipped_ms)
 
     def offsets_partition(self, group_id: str) -> TopicPartition:
         """Return the partition that stores a group's offsets. Raises `InvalidGroupId`, or as `ShardSet.get`."""
