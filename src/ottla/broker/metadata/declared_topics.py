@@ -1,8 +1,8 @@
 """Create the topics of `ottla.topics` at startup, and report how existing ones differ from their declarations.
 
 An existing topic keeps its partitions and settings: more partitions would move keys, and other settings could delete
-records. So whoever adds `retention.ms=-1` to the declaration of an existing topic has protected nothing, and the broker
-does not start. But an operator may also lower the retention of a declared topic with a command, and that must not
+records. Adding `retention.ms=-1` to the declaration of an existing topic therefore protects nothing, so the broker
+refuses to start. But an operator may also lower the retention of a declared topic with a command, and that must not
 prevent the next start. To tell the two apart, each start stores the declared settings, and checks only the new ones.
 
 Every broker of a cluster runs this after it has joined, so any of them may be the one that creates a topic. All

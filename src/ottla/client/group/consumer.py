@@ -92,6 +92,7 @@ class ConsumerMembership(GroupMembership):
         self._reported: Partitions | None = None
         self._target: Target = frozenset()
         self._has_target = False
+        """Whether `_target` has arrived since the last join. After a removal, even an equal assignment is new."""
         self._is_announced = False
         """Whether the listener has had its first assignment, which it gets even if that is empty."""
         self._has_new_target = asyncio.Event()
