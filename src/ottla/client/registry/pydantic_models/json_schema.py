@@ -12,7 +12,7 @@ from pydantic import BaseModel, TypeAdapter
 from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
 from pydantic_core import core_schema
 
-from ottla.client.registry.pydantic_models.places import is_custom
+from ottla.client.registry.pydantic_models.places import is_custom, writes_as_any
 
 
 def schema_texts(models: Sequence[type[BaseModel]]) -> Iterator[str]:
@@ -59,7 +59,7 @@ class _ClosedSchemas(GenerateJsonSchema):
 
     def ser_schema(self, schema: Any) -> JsonSchemaValue | None:
         """Allow any value where a serializer does not declare its output. Pydantic would assume the field's type."""
-        if schema["type"] == "any" or (is_custom(schema.get("function")) and "return_schema" not in schema):
+        if "return_schema" not in schema and (writes_as_any(schema) or is_custom(schema.get("function"))):
             return {}
         return super().ser_schema(schema)
 

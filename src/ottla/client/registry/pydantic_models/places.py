@@ -97,7 +97,7 @@ class Place:
         kind, above = part["type"], (*above, id(part))
         serialization = part.get("serialization", {})
         self.has_serializer |= is_custom(serialization.get("function"))
-        self.is_duck_typed |= "any" in (serialization.get("type"), serialization.get("schema", {}).get("type"))
+        self.is_duck_typed |= writes_as_any(serialization)
         if kind in ("union", "tagged-union"):
             self._union_parts.append(part)
             self.is_guarded |= is_guarded
@@ -470,6 +470,11 @@ def _pair(model: Model | None, result: Any) -> tuple[Model | None, Any]:
 def is_custom(function: object) -> bool:
     """Return whether a validator or serializer is the program's. Pydantic uses functions for its own types too."""
     return function is not None and not (getattr(function, "__module__", None) or "").startswith("pydantic.")
+
+
+def writes_as_any(serialization: Part) -> bool:
+    """Return whether a serializer writes each value by its own class. Pydantic 2.11 wraps that in a function."""
+    return "any" in (serialization.get("type"), serialization.get("schema", {}).get("type"))
 
 
 def runs_first(part: Part) -> bool:
