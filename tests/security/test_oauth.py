@@ -3,6 +3,7 @@
 import json
 import threading
 from base64 import b64encode
+from functools import cache
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import jwt
@@ -26,6 +27,11 @@ UNSIGNED = SASL | {
     "sasl.enabled.mechanisms": "OAUTHBEARER",
     "listener.name.sasl_plaintext.oauthbearer.sasl.jaas.config": UNSIGNED_JAAS,
 }
+
+
+@cache
+def signing_key(key, algorithm):
+    return jwt.PyJWK(jwt.get_algorithm_by_name(algorithm).to_jwk(key, as_dict=True), algorithm)
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -64,7 +70,8 @@ class Provider(HTTPServer):
     def token(self, algorithm="RS256", key=None, kid=None, **claims):
         claims = {"sub": "alice", "iss": "idp", "aud": "kafka", "exp": self.clock.wall_ms() // 1000 + 600} | claims
         claims = {name: value for name, value in claims.items() if value is not None}
-        return jwt.encode(claims, key or KEYS.get(algorithm), algorithm, headers={"kid": kid or algorithm})
+        key = key or KEYS.get(algorithm)
+        return jwt.encode(claims, key and signing_key(key, algorithm), algorithm, headers={"kid": kid or algorithm})
 
     def broker(self, changes=None):
         settings = {

@@ -84,7 +84,8 @@ class SecuredBroker(BrokerProcess):
         self.write("untrusted.pem", issue_certificate(other, "admin").pem)
         self.write("odd.pem", issue_certificate(ca, x509.Name.from_rfc4514_string(ODD_SUBJECT)).pem)
         claims = {"sub": "admin", "iss": "idp", "aud": "kafka", "iat": int(time.time()), "exp": int(time.time()) + 7200}
-        self.token = jwt.encode(claims, key, "RS256", headers={"kid": "1"})
+        signing_key = jwt.PyJWK(jwt.get_algorithm_by_name("RS256").to_jwk(key, as_dict=True))
+        self.token = jwt.encode(claims, signing_key, "RS256", headers={"kid": "1"})
         self.write("token", self.token)
         jwk = jwt.get_algorithm_by_name("RS256").to_jwk(key.public_key(), as_dict=True) | {"kid": "1"}
         self.jwks_url = "file://" + self.write("jwks.json", json.dumps({"keys": [jwk]}))

@@ -73,7 +73,7 @@ class SignedTokenValidator:
             try:
                 return jwt.decode(
                     token,
-                    jwt.PyJWK(key, algorithm).key,
+                    jwt.PyJWK(key, algorithm),
                     algorithms=[algorithm],
                     issuer=self._issuer,
                     audience=self._audience,
