@@ -136,10 +136,16 @@ class ControlledServer(Server):
         clock.offset_seconds += seconds
         # Offsets must expire before the sessions do. Otherwise the group of a running consumer would be empty for a
         # moment and be deleted, and librdkafka takes the loss of its group for a fatal error.
-        self.broker.groups.expire_offsets_after_jump(seconds * 1000)
-        await run_steps(self.broker.time_slices, self.broker.coordinators.background.finish())
+        await self._expire_offsets(seconds)
         self.timers.call_at(-1.0, lambda: None)  # re-arms the loop's timer, which did not jump
         await self.settle()
         for _ in range(2):  # the first pass only discovers the compacted logs that are not open
             self._local_engine.run_maintenance()
             await self.settle()
+
+    async def _expire_offsets(self, skipped_seconds: float) -> None:
+        # Kafka would not have checked during a short jump, so a test may still describe or delete a group without
+        # members or offsets.
+        is_short = skipped_seconds * 1000 < self.config.integer("offsets.retention.check.interval.ms")
+        self.broker.groups.expire_offsets(keeps_unused_groups=is_short)
+        await run_steps(self.broker.time_slices, self.broker.coordinators.background.finish())

@@ -302,11 +302,11 @@ class GroupCoordinator:
         yield from protocols.shard.log.wait_durable()
         return outcomes
 
-    def expire_offsets_after_jump(self, skipped_ms: float) -> None:
-        """Delete in the background the offsets and groups that have expired because a test has moved the clock."""
+    def expire_offsets(self, *, keeps_unused_groups: bool) -> None:
+        """Run the periodic check for expired offsets now, as `OffsetCommits.expire` describes."""
         if not self._is_read_only:
             for protocols in self.shards.loaded():
-                protocols.offset_commits.check_after_jump(skipped_ms)
+                protocols.offset_commits.expire(keeps_unused_groups=keeps_unused_groups)
 
     def offsets_partition(self, group_id: str) -> TopicPartition:
         """Return the partition that stores a group's offsets. Raises `InvalidGroupId`, or as `ShardSet.get`."""
