@@ -46,7 +46,7 @@ def test_a_topic_that_differs_only_in_case_is_refused(ottla_broker):
 def test_names_of_one_request_must_differ_in_more_than_case(ottla_broker, others):
     names = ["orders", *(f"other-{number}" for number in range(others)), "Orders", "__CONSUMER_OFFSETS", "a.b", "a_b"]
     with Admin(ottla_broker.address) as admin:
-        results = admin.create_topics([NewTopic(name) for name in names], validate_only=True)
+        results = admin.create_topics([NewTopic(name) for name in names], validate_only=True, return_errors=True)
     refused = [name for name, result in results.items() if isinstance(result, InvalidTopicException)]
     assert refused == ["Orders", "__CONSUMER_OFFSETS"]
 
