@@ -39,7 +39,7 @@ def confluent(address, topic):
 async def _produce(producer, topic):
     async def send(number, sent_at):
         try:
-            await producer.send(topic, value(number), partition=number % PARTITIONS)
+            await producer.send_and_wait(topic, value(number), partition=number % PARTITIONS)
         except Exception as error:
             print("failed", number, repr(error), flush=True)
         else:
