@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from ottla.tables.queries.scopes import (
     COMPUTED,
+    INTEGER,
     ITEM,
     NESTED,
     PRINTED,
@@ -45,6 +46,9 @@ _MEMBER_FUNCTIONS: Final = ("struct_extract", "list_extract", "array_extract", "
 _PICKING_FUNCTIONS: Final = ("arg_max", "arg_min", "argmax", "argmin", "max_by", "min_by")
 """The beginnings of their names. They order by their second argument, and return the first."""
 _STRING_EXTRACTIONS: Final = ("->>", "json_extract_string", "json_extract_path_text")
+_COUNTING_FUNCTIONS: Final = ("count", "count_star", "len", "length", "row_number", "rank", "dense_rank")
+_ARITHMETIC: Final = ("+", "-", "*", "//", "%")
+"""Their result is an integer if all operands are: `cents * 2` is one, but `cents * 0.01` is not."""
 _UNKNOWN: Final = Column(None, COMPUTED)
 """Any number of columns that are no topic's fields."""
 
@@ -87,9 +91,12 @@ class _Walk:
         for origin in origins:
             self.uses.partners[origin].add(partner)
 
+    def _has_integers(self, origins: Origins) -> bool:
+        return origins >= INTEGER or any(map(self._is_integer, origins))
+
     def _note_equality(self, columns: Origins, compared: Origins) -> None:
         """DuckDB converts text to the type of the column that it is compared with, and rounds it for integers."""
-        if any(map(self._is_integer, columns)):
+        if self._has_integers(columns):
             self._note(compared, Treatment.VALUE | Treatment.ROUNDED)
 
     # ---- queries
@@ -162,7 +169,7 @@ class _Walk:
         if node["class"] == "STAR":
             return self._star(node, scope)
         name = node.get("alias") or node.get("column_names", [""])[-1]
-        column = Column(name.lower(), self._expression(node, scope))
+        column = Column(name.lower(), self._operand(node, scope))
         if node.get("function_name") == "unnest" and "alias" not in node:  # a struct becomes a column for each field
             return [Column("unnest", column.origins), Column(None, column.origins)]
         return [column]
@@ -252,6 +259,10 @@ class _Walk:
     def _origins_in(self, part: Any, scope: Scope) -> Origins:
         return united([self._expression(node, scope) for node in _expressions_in(part)])
 
+    def _operand(self, node: Node, scope: Scope) -> Origins:
+        """Like `_expression`, where a constant keeps its type. In `coalesce(price, 0)`, it takes that of `price`."""
+        return INTEGER if literal_of(node, "INTEGER") else self._expression(node, scope)
+
     def _expression(self, node: Node, scope: Scope) -> Origins:
         match node:
             case {"class": "COLUMN_REF", "column_names": names}:
@@ -282,9 +293,8 @@ class _Walk:
     def _apply(self, effect: Effect, operands: list[Node], scope: Scope) -> Origins:
         origins = self._origins_in(operands, scope)
         self._note(origins, effect.treatment)
-        if effect.is_equality:  # a function's type is unknown: `sqrt(area)` comes from integers, but is none
-            columns = [one for one in operands if one["class"] in ("COLUMN_REF", "SUBQUERY")]
-            self._note_equality(self._origins_in(columns, scope), origins)
+        if effect.is_equality:
+            self._note_equality(self._origins_in(list(filter(_has_known_type, operands)), scope), origins)
         if effect.passes_on or effect.treatment == ORDERED:
             if sum(one["class"] != "CONSTANT" for one in operands) > 1:
                 self._note_partner(origins, None)
@@ -321,7 +331,13 @@ class _Walk:
                 bound = {one.lower(): inside(origins, ITEM) for one in first.get("column_names", ())}
                 results = self._expression(body, replace(scope, overrides={**scope.overrides, **bound}))
                 return origins if name.endswith("filter") else results
+            case _ if name in _ARITHMETIC:
+                operands = [self._operand(one, scope) for one in arguments]
+                self._note(united(operands), Treatment.VALUE)
+                return INTEGER if all(map(self._has_integers, operands)) else COMPUTED
         results = self._apply(effect_of_function(name), arguments, scope)
+        if name in _COUNTING_FUNCTIONS:
+            return INTEGER
         return inside(results, ITEM) if name == "unnest" else results
 
 
@@ -330,6 +346,12 @@ def _arguments_of(call: Node) -> list[Node]:
     arguments = list(_expressions_in([call.get("arguments"), call.get("children")]))
     owner = call.get("qualified_name", {}).get("path", [])[:-1]
     return [{"class": "COLUMN_REF", "column_names": owner}, *arguments] if owner else arguments
+
+
+def _has_known_type(node: Node) -> bool:
+    """Return False for most calls, since `sqrt(area)` comes from integers but is none."""
+    name = node.get("function_name", "").lower()
+    return node["class"] in ("COLUMN_REF", "SUBQUERY") or name in (*_COUNTING_FUNCTIONS, *_ARITHMETIC)
 
 
 def _has_call(node: Node) -> bool:

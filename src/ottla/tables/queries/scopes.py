@@ -30,6 +30,8 @@ NESTED: Final = "\0nested"
 PRINTED: Final = "\0printed"
 """A last step that turns a value into text, as `->>` does."""
 COMPUTED: Final[Origins] = frozenset()
+INTEGER: Final[Origins] = frozenset({("\0integer",)})
+"""Stands for a computed value that is known to be an integer, such as `count(*)`. It names no topic."""
 
 
 def inside(origins: Origins, *steps: str) -> Origins:
