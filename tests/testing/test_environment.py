@@ -187,9 +187,15 @@ def own_broker(monkeypatch):
     assert "1 passed" in output, output
 
 
-def test_another_host_with_the_test_brokers_port_is_no_test_broker(run_pytest, tmp_path):
+@pytest.mark.parametrize("value", ["real:{port}", "{address},real:9092"])
+def test_another_host_is_no_test_broker_whatever_its_port_or_neighbours(run_pytest, tmp_path, value):
     """With `ottla_port = 9092`, the test broker has the port of most real ones."""
-    conftest = 'import os\nos.environ["BROKERS"] = "real:" + os.environ["BROKERS"].rpartition(":")[2]'
+    conftest = f"""
+import os
+address = os.environ["BROKERS"]
+port = address.rpartition(":")[2]
+os.environ["BROKERS"] = f"{value}"
+"""
     (tmp_path / "conftest.py").write_text(conftest)
     output = run_pytest("def test_it(): ...", ini="[pytest]\nottla_env = BROKERS")
     assert "the suite has changed BROKERS" in output, output

@@ -73,12 +73,15 @@ class VariableGuard:
 
 
 def _names_test_broker(value: str | None) -> bool:
-    """Return whether a value has the address of a test broker, or its port without a host.
+    """Return whether all addresses in a value are those of test brokers. A value without any may have just the port.
 
     Another host with the same port does not count, since a test broker may have the usual port 9092.
     """
     spellings: set[str] = set()
     for address in list(started_addresses):
-        for host, port in re.findall(r"([\w.-]*):(\d+)", address):
+        for host, port in re.findall(r"([\w.-]*):(\d+)", address.lower()):
             spellings |= {port, f"{host}:{port}", f"localhost:{port}", f"127.0.0.1:{port}"}
-    return not spellings.isdisjoint(re.findall(r"[\w.-]+:\d+|\d+", value or ""))
+    text = (value or "").lower()
+    if addresses := re.findall(r"[\w.-]+:\d+\b", text):
+        return spellings.issuperset(addresses)
+    return not spellings.isdisjoint(re.findall(r"\d+", text))
