@@ -297,6 +297,24 @@ async def test_a_first_cancellation_at_the_end_of_the_block_does_not_discard_the
     assert (loading.cancelled(), await handled()) == (True, [0, 1])
 
 
+@pytest.mark.parametrize("end", ["exception", "close"])
+@staged
+async def test_a_cancellation_from_before_the_close_does_not_discard_the_buffer(script, end):
+    async def load():
+        async with new_producer(script) as producer:
+            await producer.send("t", b"stored")
+            await producer.enqueue("t", b"buffered")
+            loading.cancel()
+            if end == "exception":
+                raise ValueError("bad row")
+            await producer.close()
+
+    await script.fill("t", 0)
+    loading = asyncio.create_task(load())
+    await asyncio.wait([loading])
+    assert (loading.cancelled(), await handled()) == (True, [0, 1])
+
+
 @staged
 async def test_a_second_cancellation_ends_the_wait_for_the_buffer(script):
     async def load():

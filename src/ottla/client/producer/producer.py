@@ -240,6 +240,15 @@ class Producer(Generic[SentKeyT, SentValueT]):
         """
         self._cluster.check_loop()
         self._accumulator.refuse(ClientClosed())
+        try:
+            # A loop over `enqueue` seldom waits, so a Ctrl-C during that loop may still be pending. It was not meant
+            # for the flush, so it must arrive before that.
+            if (task := asyncio.current_task()) is not None and task.cancelling():
+                await asyncio.sleep(0)
+        finally:
+            await self._flush_and_disconnect()
+
+    async def _flush_and_disconnect(self) -> None:
         failure: KafkaError | None = None
         try:
             if self._transactions is None:
@@ -290,8 +299,8 @@ class Producer(Generic[SentKeyT, SentValueT]):
         if error is not None:
             await self._finish_close(self.close(), error)
             return
-        # A loop over `enqueue` seldom waits, so a Ctrl-C during that loop cancels only the wait below. The close has a
-        # task of its own, so that it outlives this first cancellation and delivers the buffer. A second one ends it.
+        # The close has a task of its own, so that it outlives a first cancellation and delivers the buffer. A second
+        # one ends it.
         closing = asyncio.create_task(self.close())
         try:
             with self._wait_notice.after(sys.exception()):
