@@ -26,7 +26,7 @@ pytestmark = [
 
 
 def at_each_operation(crash, *, earlier_declaration, check):
-    """Run `check(world)` after a start that declares `a` and `b` for ever has crashed, once for each moment."""
+    """Run `check(world)` after each possible crash of a start that declares two topics with endless retention."""
 
     async def scenario(world, operation):
         machine, device = world.machine, world.device

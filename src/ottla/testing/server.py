@@ -147,5 +147,5 @@ class ControlledServer(Server):
         # Kafka would not have checked during a short jump, so a test may still describe or delete a group without
         # members or offsets.
         is_short = skipped_seconds * 1000 < self.config.integer("offsets.retention.check.interval.ms")
-        self.broker.groups.expire_offsets(keeps_unused_groups=is_short)
+        self.broker.groups.expire_offsets(keeps_groups_without_offsets=is_short)
         await run_steps(self.broker.time_slices, self.broker.coordinators.background.finish())

@@ -302,11 +302,11 @@ class GroupCoordinator:
         yield from protocols.shard.log.wait_durable()
         return outcomes
 
-    def expire_offsets(self, *, keeps_unused_groups: bool) -> None:
+    def expire_offsets(self, *, keeps_groups_without_offsets: bool) -> None:
         """Run the periodic check for expired offsets now, as `OffsetCommits.expire` describes."""
         if not self._is_read_only:
             for protocols in self.shards.loaded():
-                protocols.offset_commits.expire(keeps_unused_groups=keeps_unused_groups)
+                protocols.offset_commits.expire(keeps_groups_without_offsets=keeps_groups_without_offsets)
 
     def offsets_partition(self, group_id: str) -> TopicPartition:
         """Return the partition that stores a group's offsets. Raises `InvalidGroupId`, or as `ShardSet.get`."""

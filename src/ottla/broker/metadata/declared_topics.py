@@ -85,7 +85,7 @@ def _create(metadata: MetadataController, topics: Sequence[TopicSpec]) -> Steps[
     ]
     if missing:
         # At the first start, no metadata is durable yet. If a power cut kept only the new partitions, the next start
-        # would take the metadata for lost. An empty change waits for the earlier ones.
+        # would take the metadata for lost. So wait until it is durable, by making a change without records.
         yield from durably(metadata.change(lambda: Decision((), None)))
         results = yield from durably(metadata.create_topics_in_steps(missing))
         for name, result in results.items():
