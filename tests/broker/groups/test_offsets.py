@@ -304,7 +304,7 @@ def test_a_group_that_returns_between_two_steps_of_the_expiry_keeps_its_offset(c
         harness.commit(("t", 0, 1), group_id=group_id)
     harness.clock.advance(60 * MINUTE)  # the harness runs no timer, so no check begins by itself
 
-    expiring = shard_of("g").offset_commits._expire_all()
+    expiring = shard_of("g").offset_commits._expire_groups(list(shard_of("g").shard.groups))
     next(expiring)
     assert list(harness.states()) == ["g"]
     if change == "commit":
