@@ -18,6 +18,7 @@ from ottla.errors import KafkaStorageError
 from tests.cluster.control.harness import clustered, until_reported
 from tests.support.batches import batch
 from tests.support.polling import until
+from tests.support.wire import broker_at
 
 pytestmark = pytest.mark.usefixtures("tiny_caps")
 
@@ -70,7 +71,9 @@ async def test_a_block_survives_a_handover_and_leaves_room_for_outputs_until_the
         return (await node.wire.produce(topic, batch(b"small"))).error_code
 
     async def is_writable():
-        return not await error_of(second, "orders")
+        # Until the deleted records are vacuumed, a request can wait too long, which ends its connection.
+        async with broker_at(second.server.address) as wire:
+            return not (await wire.produce("orders", batch(b"small"))).error_code
 
     first, second = await nodes.start_all(2)
     admin = await nodes.admin(first)
