@@ -90,8 +90,9 @@ def test_the_examples_pass_under_xdist(run_pytest):
 
 
 @pytest.mark.parametrize("has_settings", [False, True])
-def test_the_manual(run_pytest, has_settings):
+def test_the_manual(run_pytest, monkeypatch, has_settings):
     """The first pages run without the `pytest.ini` of the last one, which their reader does not have."""
+    monkeypatch.delenv("KAFKA", raising=False)  # one example would connect to that address
     first_pages = ("README.md", "docs/testing/README.md")
     pages = ("docs/testing/faults.md", "docs/testing/settings.md") if has_settings else first_pages
     test = "tests/testing/test_plugin.py::test_the_manual"
