@@ -260,7 +260,11 @@ class _Walk:
         return united([self._expression(node, scope) for node in _expressions_in(part)])
 
     def _operand(self, node: Node, scope: Scope) -> Origins:
-        """Like `_expression`, where a constant keeps its type. In `coalesce(price, 0)`, it takes that of `price`."""
+        """Like `_expression`, but an integer constant counts as an integer.
+
+        That holds in arithmetic and for a selected column. It does not in `coalesce(price, 0)`, where the constant
+        takes the type of `price`.
+        """
         return INTEGER if literal_of(node, "INTEGER") else self._expression(node, scope)
 
     def _expression(self, node: Node, scope: Scope) -> Origins:
