@@ -123,7 +123,7 @@ COMPILED: Final = (
 
 SHARED_LIBRARIES: Final = {"clock": "protocol", "engine": "protocol"}
 """Small modules join another package's library, because each library compiles its own copy of mypyc's C runtime."""
-ARITHMETIC_LIBRARY: Final = "ottla.records__mypyc"
+ARITHMETIC_LIBRARY: Final = "_ottla_records__mypyc"
 """Gets level 2 instead of 1, which makes its loops over each record a sixth faster. The others mostly call Python."""
 
 COMPILER_REQUIREMENTS: Final = ("mypy>=2.4,<2.5", "librt>=0.17,<0.18")
@@ -183,7 +183,8 @@ def libraries(sources: Sequence[str]) -> list[tuple[list[str], str | None]]:
     packages: dict[str, list[str]] = {}
     for source in sources:
         package = Path(source).relative_to(PACKAGE).parts[0].removesuffix(".py")
-        packages.setdefault(f"ottla.{SHARED_LIBRARIES.get(package, package)}", []).append(source)
+        # A library lies beside the package, not in it, because mypyc derives each module's path from the library's.
+        packages.setdefault(f"_ottla_{SHARED_LIBRARIES.get(package, package)}", []).append(source)
     return [(files, name) for name, files in packages.items()]
 
 
@@ -302,7 +303,8 @@ class BuildExtensionsOrNone(build_ext):
         names = [module.name for module in self.extensions if module.name.endswith("__mypyc")]
         if extension.name in names:
             number = names.index(extension.name) + 1
-            announce(f"compiling {extension.name.removesuffix('__mypyc')} ({number} of {len(names)})")
+            package = extension.name.removeprefix("_ottla_").removesuffix("__mypyc")
+            announce(f"compiling ottla.{package} ({number} of {len(names)})")
         super().build_extension(extension)
 
     def run(self) -> None:

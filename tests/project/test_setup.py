@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import importlib
 import re
 import runpy
 import tomllib
@@ -116,3 +117,11 @@ def test_no_compiled_module_has_a_coroutine(setup):
     for path in setup["compiled_sources"](setup["COMPILED"]):
         nodes = ast.walk(ast.parse(Path(path).read_text(encoding="utf-8")))
         assert not any(isinstance(node, ast.AsyncFunctionDef) for node in nodes), path
+
+
+def test_each_compiled_module_knows_its_own_file(setup):
+    """Otherwise Python 3.15 warns when it prints a traceback that passes through the module."""
+    for source in setup["compiled_sources"]():
+        module = importlib.import_module(".".join(Path(source).relative_to("src").with_suffix("").parts))
+        assert Path(module.__file__).is_file(), module
+        assert module.__loader__ == module.__spec__.loader, module
