@@ -135,6 +135,8 @@ class NamedPoint(Point):
     [
         (dict[str, list[tuple[int, Row]]], {"a": [(1, Row()), (2, LongRow())]}, r"row\.a\[1\]\[1\]"),
         (RootModel[list[Row]], RootModel[list[Row]]([LongRow()]), r"row\[0\]"),
+        (SerializeAsAny[RootModel[Row]], RootModel[Row](LongRow()), "row"),
+        (SerializeAsAny[list[RootModel[list[Row]]]], [RootModel[list[Row]]([LongRow()])], r"row\[0\]\[0\]"),
         (Row | LongRow, create_model("Child", __base__=LongRow)(), "row"),
         (Point, NamedPoint(1, "a"), "row"),
     ],
@@ -145,11 +147,24 @@ def test_added_fields_are_found_at_any_depth(annotation, value, place):
         ModelWriter(model).as_json(model(row=value))
 
 
-@pytest.mark.parametrize("annotation", [SerializeAsAny[Row], Any, LongRow | Row, TypeVar("T", bound=Row)])
+@pytest.mark.parametrize("annotation", [SerializeAsAny[Row], Any, Row | Any, LongRow | Row, TypeVar("T", bound=Row)])
 def test_a_subclass_whose_fields_are_written_is_accepted(annotation):
     model = holder(annotation)
     for cls in (LongRow, create_model("Child", __base__=LongRow)):
         assert b'"note":"a"' in ModelWriter(model).as_json(model(row=cls(note="a")))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (list[Row], [LongRow(note="a")]),
+        (dict[str, tuple[int, Row]], {"key": (1, LongRow(note="a"))}),
+        (RootModel[SerializeAsAny[Row]], RootModel[SerializeAsAny[Row]](LongRow(note="a"))),
+    ],
+)
+def test_serialize_as_any_applies_to_all_that_a_collection_holds(annotation, value):
+    model = holder(SerializeAsAny[annotation])
+    assert b'"note":"a"' in ModelWriter(model).as_json(model(row=value))
 
 
 class Salary(Secret[int]):

@@ -69,10 +69,11 @@ class Place:
 
     has_own_schemas = False
 
-    def __init__(self, outline: Outline, schemas: Iterable[tuple[Part, bool]]) -> None:
+    def __init__(self, outline: Outline, schemas: Iterable[tuple[Part, bool]], *, is_duck_typed: bool) -> None:
         self._outline = outline
         self._union_parts: list[Part] = []
-        self.is_guarded = self.has_serializer = self.is_duck_typed = False
+        self.is_guarded = self.has_serializer = False
+        self.is_duck_typed = is_duck_typed
         self._options: list[_Option] = []
         for schema, is_guarded in schemas:
             self.is_guarded |= is_guarded
@@ -102,6 +103,7 @@ class Place:
             self._union_parts.append(part)
             self.is_guarded |= is_guarded
             for member in choices_of(part):
+                self.is_duck_typed |= kind == "union" and member["type"] == "any"  # it writes what fits no other
                 yield from self._flattened(member, member, is_guarded, above)
         elif kind == "definition-ref":
             yield from self._flattened(self._outline.definitions[part["schema_ref"]], choice, is_guarded, above)
@@ -247,7 +249,7 @@ class Place:
         """A place for each position of the longest tuple. The last one also stands for all later items."""
         rows = [(schemas, option.is_guarded) for option in self._options if (schemas := _item_schemas(option.part))]
         return [
-            self._outline.place([(schemas[min(index, len(schemas) - 1)], is_guarded) for schemas, is_guarded in rows])
+            self._place_inside([(schemas[min(index, len(schemas) - 1)], is_guarded) for schemas, is_guarded in rows])
             for index in range(max((len(schemas) for schemas, _ in rows), default=1))
         ]
 
@@ -266,7 +268,11 @@ class Place:
             for field in fields_of(part):
                 for key in field.keys:
                     schemas.setdefault(key, []).append((field.schema, is_guarded))
-        return {key: self._outline.place([*own, *values]) for key, own in schemas.items()}
+        return {key: self._place_inside([*own, *values]) for key, own in schemas.items()}
+
+    def _place_inside(self, schemas: Sequence[tuple[Part, bool]]) -> Place:
+        """Return a place in a collection or dict. `SerializeAsAny` around either applies to all that it holds."""
+        return self._outline.place(schemas, is_duck_typed=self.is_duck_typed)
 
     @cached_property
     def unions(self) -> list[Place]:
@@ -392,7 +398,7 @@ class Outline:
         self.runs_code = self.may_edit_input or bool(kinds) or any(part.get("post_init") for part in parts)
         holders = [part for part in parts if part["type"] == "definitions"]
         self.definitions: dict[str, Part] = {each["ref"]: each for part in holders for each in part["definitions"]}
-        self._places: dict[tuple[tuple[int, bool], ...], Place] = {}
+        self._places: dict[tuple[object, ...], Place] = {}
         self.root = self.place([(schema, is_guarded)])
         self.nowhere = self.place([])
         """The place of a value about which the schema says nothing."""
@@ -406,11 +412,12 @@ class Outline:
         others = [part for part in parts_of(self.schema) if part["type"] == "union" and id(part) not in reached]
         return [place for part in others if len((place := self.place([(part, False)])).models) > 1]
 
-    def place(self, schemas: Sequence[tuple[Part, bool]]) -> Place:
+    def place(self, schemas: Sequence[tuple[Part, bool]], *, is_duck_typed: bool = False) -> Place:
         """Return the place that allows all of these schemas. Each comes with whether a validator runs before it."""
         distinct = {(id(schema), is_guarded): (schema, is_guarded) for schema, is_guarded in schemas}
-        key = tuple(sorted(distinct))
-        return self._places.get(key) or self._places.setdefault(key, Place(self, distinct.values()))
+        key = (is_duck_typed, *sorted(distinct))
+        place = self._places.get(key)
+        return place or self._places.setdefault(key, Place(self, distinct.values(), is_duck_typed=is_duck_typed))
 
 
 def class_part_of(schema: Part) -> Part:
