@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
+from ottla.tables.queries.integers import gives_integers, is_reference
 from ottla.tables.queries.scopes import (
     COMPUTED,
     INTEGER,
@@ -31,7 +32,7 @@ from ottla.tables.queries.scopes import (
     renamed,
     united,
 )
-from ottla.tables.queries.statements import Node
+from ottla.tables.queries.statements import Node, arguments_of, expressions_in
 from ottla.tables.queries.treatments import (
     ORDERED,
     Effect,
@@ -46,9 +47,6 @@ _MEMBER_FUNCTIONS: Final = ("struct_extract", "list_extract", "array_extract", "
 _PICKING_FUNCTIONS: Final = ("arg_max", "arg_min", "argmax", "argmin", "max_by", "min_by")
 """The beginnings of their names. They order by their second argument, and return the first."""
 _STRING_EXTRACTIONS: Final = ("->>", "json_extract_string", "json_extract_path_text")
-_COUNTING_FUNCTIONS: Final = ("count", "count_star", "len", "length", "row_number", "rank", "dense_rank")
-_ARITHMETIC: Final = ("+", "-", "*", "//", "%")
-"""Their result is an integer if all operands are: `cents * 2` is one, but `cents * 0.01` is not."""
 _UNKNOWN: Final = Column(None, COMPUTED)
 """Any number of columns that are no topic's fields."""
 
@@ -91,13 +89,11 @@ class _Walk:
         for origin in origins:
             self.uses.partners[origin].add(partner)
 
-    def _has_integers(self, origins: Origins) -> bool:
-        return origins >= INTEGER or any(map(self._is_integer, origins))
+    def _are_integers(self, origins: Origins) -> bool:
+        return bool(origins) and all(origin in INTEGER or self._is_integer(origin) for origin in origins)
 
-    def _note_equality(self, columns: Origins, compared: Origins) -> None:
-        """DuckDB converts text to the type of the column that it is compared with, and rounds it for integers."""
-        if self._has_integers(columns):
-            self._note(compared, Treatment.VALUE | Treatment.ROUNDED)
+    def _gives_integers(self, node: Node, scope: Scope) -> bool:
+        return gives_integers(node, lambda reference: self._are_integers(self._expression(reference, scope)))
 
     # ---- queries
 
@@ -115,7 +111,7 @@ class _Walk:
         scope = replace(scope, overrides={one.name: named(results, one.name) for one in results if one.name})
         for modifier in node.get("modifiers", ()):
             for clause, treatment in (("orders", ORDERED), ("distinct_on_targets", Treatment.VALUE)):
-                for expression in _expressions_in(modifier.get(clause)):
+                for expression in expressions_in(modifier.get(clause)):
                     self._note(self._sort_key(expression, results, scope), treatment)
         return results
 
@@ -169,10 +165,19 @@ class _Walk:
         if node["class"] == "STAR":
             return self._star(node, scope)
         name = node.get("alias") or node.get("column_names", [""])[-1]
-        column = Column(name.lower(), self._operand(node, scope))
+        column = Column(name.lower(), self._column_origins(node, scope))
         if node.get("function_name") == "unnest" and "alias" not in node:  # a struct becomes a column for each field
             return [Column("unnest", column.origins), Column(None, column.origins)]
         return [column]
+
+    def _column_origins(self, node: Node, scope: Scope) -> Origins:
+        """Like `_expression`, but the origins also say whether the result is an integer. `sqrt(area)` is none."""
+        origins = self._expression(node, scope)
+        if is_reference(node):
+            return origins
+        if self._gives_integers(node, scope):
+            return INTEGER
+        return frozenset(origin for origin in origins - INTEGER if not self._is_integer(origin))
 
     def _star(self, node: Node, scope: Scope) -> list[Column]:
         columns = scope.columns
@@ -182,7 +187,7 @@ class _Walk:
             with suppress(re.error):
                 columns = [one for one in columns if one.name is None or re.search(pattern, one.name, re.IGNORECASE)]
         changes = {
-            one["key"].lower(): Column(one["key"].lower(), self._expression(one["value"], scope))
+            one["key"].lower(): Column(one["key"].lower(), self._column_origins(one["value"], scope))
             for one in node.get("replace_list", ())
         }
         for one in node.get("rename_list", ()):
@@ -221,7 +226,8 @@ class _Walk:
             self._note(compared, ORDERED)
             self._note_partner(compared, None)
         for name in shared:
-            self._note_equality(named(both.columns, name), named(both.columns, name))
+            if any(self._are_integers(named(side, name)) for side in (left.columns, added)):
+                self._note(named(both.columns, name), Treatment.VALUE | Treatment.ROUNDED)
         if node.get("join_type") in ("SEMI", "ANTI"):
             return replace(both, columns=left.columns)
         columns = [
@@ -239,6 +245,12 @@ class _Walk:
                 return self.query(query, scope)
             case {"type": "TABLE_FUNCTION", "function": function}:
                 return [*self._result(function, scope), _UNKNOWN]
+            case {"type": "EXPRESSION_LIST", "values": rows}:  # VALUES
+                self._note(self._origins_in(rows, scope), Treatment.VALUE)
+                are_integers = [
+                    all(self._gives_integers(one, scope) for one in cells) for cells in zip(*rows, strict=False)
+                ]
+                return [Column(f"col{at}", INTEGER if one else COMPUTED) for at, one in enumerate(are_integers)]
             case {"type": "SHOW_REF", "query": query}:
                 columns = self.query(query, scope)
                 if node.get("show_type") == "SUMMARY":
@@ -257,15 +269,7 @@ class _Walk:
     # ---- expressions
 
     def _origins_in(self, part: Any, scope: Scope) -> Origins:
-        return united([self._expression(node, scope) for node in _expressions_in(part)])
-
-    def _operand(self, node: Node, scope: Scope) -> Origins:
-        """Like `_expression`, but an integer constant counts as an integer.
-
-        That holds in arithmetic and for a selected column. It does not in `coalesce(price, 0)`, where the constant
-        takes the type of `price`.
-        """
-        return INTEGER if literal_of(node, "INTEGER") else self._expression(node, scope)
+        return united([self._expression(node, scope) for node in expressions_in(part)])
 
     def _expression(self, node: Node, scope: Scope) -> Origins:
         match node:
@@ -292,13 +296,13 @@ class _Walk:
                 return results if node.get("subquery_type") == "SCALAR" else COMPUTED
             case {"function_name": name}:
                 return self._call(name.lower(), node, scope)
-        return self._apply(effect_of_operator(node), list(_expressions_in(list(node.values()))), scope)
+        return self._apply(effect_of_operator(node), list(expressions_in(list(node.values()))), scope)
 
     def _apply(self, effect: Effect, operands: list[Node], scope: Scope) -> Origins:
         origins = self._origins_in(operands, scope)
         self._note(origins, effect.treatment)
-        if effect.is_equality:
-            self._note_equality(self._origins_in(list(filter(_has_known_type, operands)), scope), origins)
+        if effect.is_equality and origins and any(self._gives_integers(one, scope) for one in operands):
+            self._note(origins, Treatment.ROUNDED)
         if effect.passes_on or effect.treatment == ORDERED:
             if sum(one["class"] != "CONSTANT" for one in operands) > 1:
                 self._note_partner(origins, None)
@@ -314,7 +318,7 @@ class _Walk:
         self._note(self._origins_in([node.get(key) for key in ("order_bys", "orders", "arg_orders")], scope), ORDERED)
         conditions = [node.get(key) for key in ("filter", "filter_expr", "partitions")]
         self._note(self._origins_in(conditions, scope), Treatment.VALUE)
-        arguments = _arguments_of(node)
+        arguments = arguments_of(node)
         match arguments:
             case [owner, key] if name in _MEMBER_FUNCTIONS:
                 return self._member(owner, key, scope)
@@ -331,42 +335,14 @@ class _Walk:
                 return inside(member, PRINTED)
             case [owner, {"syntax_type": "LAMBDA_KEYWORD", "lhs": parameters, "expr": body}, *_]:
                 origins = self._expression(owner, scope)
-                first = (_arguments_of(parameters) or [parameters])[0]
+                first = (arguments_of(parameters) or [parameters])[0]
                 bound = {one.lower(): inside(origins, ITEM) for one in first.get("column_names", ())}
                 results = self._expression(body, replace(scope, overrides={**scope.overrides, **bound}))
                 return origins if name.endswith("filter") else results
-            case _ if name in _ARITHMETIC:
-                operands = [self._operand(one, scope) for one in arguments]
-                self._note(united(operands), Treatment.VALUE)
-                return INTEGER if all(map(self._has_integers, operands)) else COMPUTED
         results = self._apply(effect_of_function(name), arguments, scope)
-        if name in _COUNTING_FUNCTIONS:
-            return INTEGER
         return inside(results, ITEM) if name == "unnest" else results
-
-
-def _arguments_of(call: Node) -> list[Node]:
-    """The parser takes the `x` of `x.trim()` for a schema, but it is the first argument."""
-    arguments = list(_expressions_in([call.get("arguments"), call.get("children")]))
-    owner = call.get("qualified_name", {}).get("path", [])[:-1]
-    return [{"class": "COLUMN_REF", "column_names": owner}, *arguments] if owner else arguments
-
-
-def _has_known_type(node: Node) -> bool:
-    """Return False for most calls, since `sqrt(area)` comes from integers but is none."""
-    name = node.get("function_name", "").lower()
-    return node["class"] in ("COLUMN_REF", "SUBQUERY") or name in (*_COUNTING_FUNCTIONS, *_ARITHMETIC)
 
 
 def _has_call(node: Node) -> bool:
     """Return whether an expression has a function or a subquery, either of which may aggregate."""
-    return "function_name" in node or "subquery" in node or any(map(_has_call, _expressions_in(list(node.values()))))
-
-
-def _expressions_in(part: Any) -> Iterator[Node]:
-    """Yield the outermost expressions in any part of the tree."""
-    if isinstance(part, dict) and "class" in part:
-        yield part
-    elif isinstance(part, dict | list):
-        for child in part.values() if isinstance(part, dict) else part:
-            yield from _expressions_in(child)
+    return "function_name" in node or "subquery" in node or any(map(_has_call, expressions_in(list(node.values()))))

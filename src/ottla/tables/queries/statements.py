@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Iterator
 from typing import Any, Final, TypeAlias
 
 import duckdb
@@ -76,6 +77,22 @@ def _on_clause(tokens: list[tuple[str, int]]) -> range | None:
         if depth < 0:
             break
     return None
+
+
+def arguments_of(call: Node) -> list[Node]:
+    """Return the arguments of a call. The parser takes the `x` of `x.trim()` for a schema, but it is the first."""
+    arguments = list(expressions_in([call.get("arguments"), call.get("children")]))
+    owner = call.get("qualified_name", {}).get("path", [])[:-1]
+    return [{"class": "COLUMN_REF", "column_names": owner}, *arguments] if owner else arguments
+
+
+def expressions_in(part: Any) -> Iterator[Node]:
+    """Yield the outermost expressions in any part of the tree."""
+    if isinstance(part, dict) and "class" in part:
+        yield part
+    elif isinstance(part, dict | list):
+        for child in part.values() if isinstance(part, dict) else part:
+            yield from expressions_in(child)
 
 
 def mentions(text: str, name: str) -> bool:

@@ -46,8 +46,7 @@ _TEXT_FUNCTIONS: Final = frozenset(
 )
 """Their result is something else than an operand. The parser turns LIKE and GLOB into `~~` and `~~~`."""
 _TEXT_FAMILIES: Final = ("regexp_", "split", "str_split", "string_split")
-_DIVIDING_FUNCTIONS: Final = frozenset({"/", "avg"})
-"""Their result may have a fraction although their fields are integers."""
+_ARITHMETIC: Final = frozenset({"+", "-", "*", "/", "//", "%", "avg"})
 _ORDERING_FUNCTIONS: Final = re.compile(r"(^|_)(min|max|greatest|least|median|quantile|percentile|sort|grade|aggr)")
 """Such as `max`, `list_sort` and `quantile_disc`."""
 _EQUALITIES: Final = frozenset(
@@ -62,7 +61,7 @@ def effect_of_function(name: str) -> Effect:
         return Effect(Treatment.TEXT | Treatment.JSON)
     if name in _TEXT_FUNCTIONS or name.startswith(_TEXT_FAMILIES):
         return Effect(Treatment.TEXT)
-    if name in _DIVIDING_FUNCTIONS:
+    if name in _ARITHMETIC:
         return Effect(Treatment.VALUE)
     return Effect(ORDERED if _ORDERING_FUNCTIONS.search(name) else Treatment.VALUE, passes_on=True)
 

@@ -62,7 +62,8 @@ class UsedNames:
 def leads_to_integers(columns: pa.DataType, steps: Reference) -> bool:
     """Return whether the steps into a topic's columns end at a field of integers."""
     leaves = dict(leaves_of(columns))
-    return any(types.is_integer(leaves.get(path, JSON)) for path, _ in _fields_at(columns, steps, ()))
+    fields = () if PRINTED in steps else _fields_at(columns, steps, ())
+    return any(types.is_integer(leaves.get(path, JSON)) for path, _ in fields)
 
 
 def _fields_at(kind: pa.DataType, steps: Reference, path: Path) -> Iterator[tuple[Path, bool]]:
