@@ -315,6 +315,26 @@ async def test_a_cancellation_from_before_the_close_does_not_discard_the_buffer(
     assert (loading.cancelled(), await handled()) == (True, [0, 1])
 
 
+@pytest.mark.parametrize("depth", [1, 3])
+@staged
+async def test_a_cancellation_on_its_way_through_task_groups_does_not_discard_the_buffer(script, depth):
+    async def load(levels):
+        if levels:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(load(levels - 1))
+            return
+        async with new_producer(script) as producer:
+            await producer.send("t", b"stored")
+            await producer.enqueue("t", b"buffered")
+            main.cancel()
+            await producer.close()
+
+    await script.fill("t", 0)
+    main = asyncio.create_task(load(depth))
+    await asyncio.wait([main])
+    assert (main.cancelled(), await handled()) == (True, [0, 1])
+
+
 @staged
 async def test_a_second_cancellation_ends_the_wait_for_the_buffer(script):
     async def load():

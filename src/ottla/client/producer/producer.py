@@ -62,6 +62,8 @@ MAX_IDEMPOTENT_IN_FLIGHT: Final = 5
 """Brokers detect duplicates only among a producer's last five batches."""
 MIN_LOOKUP_SECONDS: Final = 5.0
 """How long a lookup may wait for a silent broker if `max_block_ms` is shorter, so that a first send can succeed."""
+TURNS_FOR_A_CANCELLATION: Final = 16
+"""Turns of the event loop. A cancellation takes one or two to pass through each task group or `wait_for`."""
 ACKS: Final = {"all": -1, "-1": -1, "0": 0, "1": 1, -1: -1, 0: 0, 1: 1}
 
 _log = client_logger(__name__)
@@ -241,10 +243,11 @@ class Producer(Generic[SentKeyT, SentValueT]):
         self._cluster.check_loop()
         self._accumulator.refuse(ClientClosed())
         try:
-            # A loop over `enqueue` seldom waits, so a Ctrl-C during that loop may still be pending. It was not meant
-            # for the flush, so it must arrive before that.
-            if (task := asyncio.current_task()) is not None and task.cancelling():
-                await asyncio.sleep(0)
+            # A loop over `enqueue` seldom waits, so a Ctrl-C during that loop may still be on its way from the main
+            # task to this one. It was not meant for the flush, so it must arrive before that.
+            if any(task.cancelling() for task in asyncio.all_tasks()):
+                for _ in range(TURNS_FOR_A_CANCELLATION):
+                    await asyncio.sleep(0)
         finally:
             await self._flush_and_disconnect()
 
