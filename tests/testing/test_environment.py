@@ -178,16 +178,17 @@ def own_broker(monkeypatch):
     with EmbeddedBroker(secure=True) as broker:
         monkeypatch.setenv("BROKERS", broker.address)
         monkeypatch.setenv("REGISTRY", broker.registry_url)
+        monkeypatch.setenv("URL", f"kafka://user:1234@{broker.address}")
         monkeypatch.setenv("CA", broker.client_config()["ssl.ca.location"])
         yield
 """
     (tmp_path / "conftest.py").write_text(conftest)
-    ini = "[pytest]\nottla_env =\n  BROKERS\n  REGISTRY={registry_url}\n  CA={ca_file}"
+    ini = "[pytest]\nottla_env =\n  BROKERS\n  REGISTRY={registry_url}\n  URL\n  CA={ca_file}"
     output = run_pytest("def test_it(): ...", ini=ini)
     assert "1 passed" in output, output
 
 
-@pytest.mark.parametrize("value", ["real:{port}", "{address},real:9092"])
+@pytest.mark.parametrize("value", ["real:{port}", "{address},real:9092", "{address}, real", "{address},[::1]:9092"])
 def test_another_host_is_no_test_broker_whatever_its_port_or_neighbours(run_pytest, tmp_path, value):
     """With `ottla_port = 9092`, the test broker has the port of most real ones."""
     conftest = f"""

@@ -10,11 +10,15 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Generator, Mapping
-from typing import Any
+from typing import Any, Final
 
 import pytest
 
 from ottla.testing.embedded import started_addresses
+
+_ADDRESS: Final = re.compile(r"(?:[\w.-]+|\[[\da-f:]+\]):\d+\b")
+_CREDENTIALS: Final = re.compile(r"[^\s,/]*@")
+_HOST: Final = re.compile(r"[\w.-]+")
 
 
 class VariableGuard:
@@ -78,10 +82,11 @@ def _names_test_broker(value: str | None) -> bool:
     Another host with the same port does not count, since a test broker may have the usual port 9092.
     """
     spellings: set[str] = set()
-    for address in list(started_addresses):
-        for host, port in re.findall(r"([\w.-]*):(\d+)", address.lower()):
-            spellings |= {port, f"{host}:{port}", f"localhost:{port}", f"127.0.0.1:{port}"}
-    text = (value or "").lower()
-    if addresses := re.findall(r"[\w.-]+:\d+\b", text):
-        return spellings.issuperset(addresses)
+    for address in _ADDRESS.findall(" ".join(started_addresses.copy()).lower()):
+        port = address.rpartition(":")[2]
+        spellings |= {address, port, f"localhost:{port}", f"127.0.0.1:{port}"}
+    text = _CREDENTIALS.sub("", (value or "").lower())
+    if addresses := _ADDRESS.findall(text):
+        without_port = filter(_HOST.fullmatch, map(str.strip, text.split(",")))  # most clients add 9092
+        return spellings.issuperset([*addresses, *without_port])
     return not spellings.isdisjoint(re.findall(r"\d+", text))
