@@ -86,7 +86,10 @@ def test_a_zip_file_that_is_replaced_does_not_fail_the_probes(tmp_path, monkeypa
 @pytest.mark.skipif(sys.platform == "win32", reason="cannot remove a library that is in use")
 def test_a_broker_without_its_release_is_not_ready_and_closes_its_storage(tmp_path):
     release = tmp_path / "release"
-    shutil.copytree(Path(ottla.__file__).parent, release / "ottla")
+    package = Path(ottla.__file__).parent
+    shutil.copytree(package, release / "ottla")
+    for library in package.parent.glob("_ottla_*"):  # of the compiled build
+        shutil.copy(library, release)
     launch = f"import sys; sys.path.insert(0, {str(release)!r}); from ottla.cli.main import main; main()"
     with serving([*command(tmp_path / "data", program=[sys.executable, "-c", launch]), "--http", FREE]) as broker:
         broker.url = broker.wait_for_output(r"console on (\S+)\n")[1]
