@@ -311,6 +311,12 @@ def test_strings_that_are_written_alike_may_be_compared_as_text(ask, warned, tex
         ("from t where price = case when code = '10' then whole end", True),
         ("from t join (values ('a', 10), ('b', 3)) v(name, number) on price = number", True),
         ("from t join range(11) r(number) on price = number", True),
+        ("with recursive r(n) as (select 9 union select n + 1 from r where n < 10) from t join r on price = n", True),
+        ("from t, unnest(wholes) items(number) where price = number", True),
+        ("from t join (select mod(list_max(wholes), 11) as rest from t) on price = rest", True),
+        ("from t where price = (select whole from t union select fraction::int from t)", True),
+        ("from t join (select fraction::int as n from t union select avg(fraction) from t) on price = n", False),
+        ("from t where price = (select stddev_pop(whole) from t)", False),
         ("from t a join t b on a.code = b.whole", False),
         ("from t where price = coalesce(fraction, whole) * 1", False),
         ("from t where price = sqrt(whole * whole) - 0", False),
@@ -337,7 +343,7 @@ def test_strings_that_are_written_alike_may_be_compared_as_text(ask, warned, tex
 )
 def test_text_with_a_fraction_is_not_rounded_to_match_a_column_of_integers(ask, warned, query, is_wrong):
     row = {"price": "9.50", "code": "10", "whole": 10, "fraction": 9.5, "cents": 950, "order_": {"whole": 10}}
-    ask(Topic([json.dumps(row)]), query)
+    ask(Topic([json.dumps({**row, "wholes": [10]})]), query)
     assert ["uses 'price' of 't' as text; add --infer-types" in one for one in warned] == [True] * is_wrong
 
 

@@ -1,8 +1,8 @@
-"""Which expressions of a query certainly give integers.
+"""Which expressions of a query give integers.
 
 DuckDB rounds text that is compared with an integer, so that '9.50' equals 10. It cannot be asked for the type of an
 inner expression, because it does not export the plan of a query that reads a stream or a file. So the common
-expressions are listed here. Any other counts as no integer, which never stops a correct query.
+expressions are listed here. Any other function is taken to give an integer if all its arguments are integers.
 """
 
 from __future__ import annotations
@@ -12,21 +12,25 @@ from collections.abc import Callable
 from typing import Final
 
 from ottla.tables.queries.statements import Node, arguments_of
-from ottla.tables.queries.treatments import literal_of
+from ottla.tables.queries.treatments import MEMBER_FUNCTIONS, Treatment, effect_of_function, literal_of
 
 _COUNTING: Final = frozenset({"count", "count_star", "len", "length", "row_number", "rank", "dense_rank"})
 _PARTS_OF_TIMES: Final = frozenset({"year", "quarter", "month", "week", "day", "hour", "minute", "second"})
-_LIKE_ALL_ARGUMENTS: Final = frozenset({"+", "-", "*", "//", "%", "greatest", "least", "range", "generate_series"})
-"""`cents * 2` is an integer, but `cents * 0.01` is not."""
+_FRACTIONAL: Final = frozenset(
+    {"/", "**", "^", "sqrt", "cbrt", "pow", "power", "exp", "ln", "log", "log2", "log10", "floor", "ceil", "ceiling"}
+    | {"sin", "cos", "tan", "asin", "acos", "atan", "atan2", "degrees", "radians", "product", "entropy", "skewness"}
+    | {"avg", "mean", "geomean", "weighted_avg", "median", "mad", "sem", "corr", "quantile_cont", "percentile_cont"}
+)
+"""These give floating-point numbers even for integers, and their `list_` forms do too."""
+_FRACTIONAL_FAMILIES: Final = ("stddev", "var", "covar", "regr_", "kurtosis")
 _LIKE_FIRST_ARGUMENT: Final = frozenset(
-    {"abs", "round", "nullif", "sum", "min", "max", "mode", "arg_min", "arg_max", "min_by", "max_by"}
-    | {"any_value", "first", "last", "first_value", "last_value", "lag", "lead"}
+    {"round", "nullif", "arg_min", "arg_max", "argmin", "argmax", "min_by", "max_by", "quantile_disc", "lag", "lead"}
 )
 _INTEGER_TYPE: Final = re.compile(r"u?(tiny|small|big|huge)?int(eger|\d*)", re.IGNORECASE)
 
 
 def gives_integers(node: Node, refers_to_integers: Callable[[Node], bool]) -> bool:
-    """`refers_to_integers` answers for the parts that compute nothing, such as a column's name."""
+    """Return whether an expression gives integers. `refers_to_integers` answers for each reference in it."""
 
     def are_integers(*parts: Node) -> bool:
         values = [part for part in parts if literal_of(part, "NULL_LITERAL") is None]
@@ -39,21 +43,28 @@ def gives_integers(node: Node, refers_to_integers: Callable[[Node], bool]) -> bo
             return bool(_INTEGER_TYPE.fullmatch(name))
         case {"class": "CASE", "case_checks": checks, "else_expr": otherwise}:
             return are_integers(*(check["then_expr"] for check in checks), otherwise)
-        case {"type": "OPERATOR_COALESCE", "children": choices}:
+        case {"type": "OPERATOR_COALESCE" | "OPERATOR_TRY", "children": choices}:
             return are_integers(*choices)
-        case {"function_name": name} if name.lower() in _LIKE_ALL_ARGUMENTS:
-            return are_integers(*arguments_of(node))
-        case {"function_name": name} if name.lower() in _LIKE_FIRST_ARGUMENT:
-            return are_integers(*arguments_of(node)[:1])
         case {"function_name": name}:
-            return name.lower() in _COUNTING | _PARTS_OF_TIMES
+            name, arguments = name.lower(), arguments_of(node)
+            if name in _COUNTING | _PARTS_OF_TIMES:
+                return True
+            if name in _LIKE_FIRST_ARGUMENT:
+                return are_integers(*arguments[:1])
+            return _keeps_integers(name) and are_integers(*(arguments[1:] if name == "if" else arguments))
     return literal_of(node, "INTEGER") is not None
 
 
 def is_reference(node: Node) -> bool:
     """Return whether an expression gives a column, a member of one, or the result of a subquery, unchanged."""
     return (
-        node["class"] in ("COLUMN_REF", "POSITIONAL_REFERENCE", "SUBQUERY")
+        node["class"] in ("COLUMN_REF", "POSITIONAL_REFERENCE", "STAR", "SUBQUERY")
         or node["type"] in ("ARRAY_EXTRACT", "STRUCT_EXTRACT")
-        or node.get("function_name") == "unnest"
+        or node.get("function_name", "").lower() in ("unnest", *MEMBER_FUNCTIONS)
     )
+
+
+def _keeps_integers(function: str) -> bool:
+    name = function.removeprefix("list_")
+    is_fractional = name in _FRACTIONAL or name.startswith(_FRACTIONAL_FAMILIES)
+    return not is_fractional and Treatment.TEXT not in effect_of_function(function).treatment

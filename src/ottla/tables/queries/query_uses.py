@@ -34,6 +34,7 @@ from ottla.tables.queries.scopes import (
 )
 from ottla.tables.queries.statements import Node, arguments_of, expressions_in
 from ottla.tables.queries.treatments import (
+    MEMBER_FUNCTIONS,
     ORDERED,
     Effect,
     Treatment,
@@ -43,7 +44,6 @@ from ottla.tables.queries.treatments import (
     treatment_in_comparison,
 )
 
-_MEMBER_FUNCTIONS: Final = ("struct_extract", "list_extract", "array_extract", "map_extract_value")
 _PICKING_FUNCTIONS: Final = ("arg_max", "arg_min", "argmax", "argmin", "max_by", "min_by")
 """The beginnings of their names. They order by their second argument, and return the first."""
 _STRING_EXTRACTIONS: Final = ("->>", "json_extract_string", "json_extract_path_text")
@@ -80,6 +80,7 @@ class _Walk:
         self.uses = Uses(defaultdict(lambda: Treatment.NONE), defaultdict(set))
         self._topics = topics
         self._is_integer = is_integer
+        self._subqueries: dict[int, Origins] = {}
 
     def _note(self, origins: Origins, treatment: Treatment) -> None:
         for origin in origins:
@@ -90,7 +91,10 @@ class _Walk:
             self.uses.partners[origin].add(partner)
 
     def _are_integers(self, origins: Origins) -> bool:
-        return bool(origins) and all(origin in INTEGER or self._is_integer(origin) for origin in origins)
+        return origins >= INTEGER or any(map(self._is_integer, origins))
+
+    def _without_integers(self, origins: Origins) -> Origins:
+        return frozenset(origin for origin in origins - INTEGER if not self._is_integer(origin))
 
     def _gives_integers(self, node: Node, scope: Scope) -> bool:
         return gives_integers(node, lambda reference: self._are_integers(self._expression(reference, scope)))
@@ -149,11 +153,20 @@ class _Walk:
             has_positions = len(columns) == len(results) and all(one.name is not None for one in results + columns)
             if has_positions and node.get("setop_type") != "UNION_BY_NAME":
                 pairs = zip(results, columns, strict=True)
-                results = [Column(first.name, first.origins | other.origins) for first, other in pairs]
+                results = [
+                    Column(first.name, self._combined(first.origins, other.origins, node)) for first, other in pairs
+                ]
             else:
                 results += [one for one in columns if one not in results]
         self._note_partner(all_of(results), None)
         return results
+
+    def _combined(self, first: Origins, other: Origins, union: Node) -> Origins:
+        """A UNION's column holds integers only if both parts do. In a recursive WITH, the first part decides."""
+        are_integers = self._are_integers(first) and (
+            self._are_integers(other) or union["type"] == "RECURSIVE_CTE_NODE"
+        )
+        return first | other if are_integers else self._without_integers(first | other)
 
     def _sort_key(self, node: Node, results: Sequence[Column], scope: Scope) -> Origins:
         if node["class"] == "STAR":  # ORDER BY ALL
@@ -171,13 +184,11 @@ class _Walk:
         return [column]
 
     def _column_origins(self, node: Node, scope: Scope) -> Origins:
-        """Like `_expression`, but the origins also say whether the result is an integer. `sqrt(area)` is none."""
+        """Like `_expression`, but with integers among the origins only if the result is one, unlike `sqrt(area)`."""
         origins = self._expression(node, scope)
         if is_reference(node):
             return origins
-        if self._gives_integers(node, scope):
-            return INTEGER
-        return frozenset(origin for origin in origins - INTEGER if not self._is_integer(origin))
+        return origins | INTEGER if self._gives_integers(node, scope) else self._without_integers(origins)
 
     def _star(self, node: Node, scope: Scope) -> list[Column]:
         columns = scope.columns
@@ -292,8 +303,9 @@ class _Walk:
                     self._note_partner(compared, None)
                 return COMPUTED
             case {"subquery": {"node": query}}:
-                results = all_of(self.query(query, scope))
-                return results if node.get("subquery_type") == "SCALAR" else COMPUTED
+                if id(node) not in self._subqueries:  # `_gives_integers` asks again, at each level of nesting
+                    self._subqueries[id(node)] = all_of(self.query(query, scope))
+                return self._subqueries[id(node)] if node.get("subquery_type") == "SCALAR" else COMPUTED
             case {"function_name": name}:
                 return self._call(name.lower(), node, scope)
         return self._apply(effect_of_operator(node), list(expressions_in(list(node.values()))), scope)
@@ -320,7 +332,7 @@ class _Walk:
         self._note(self._origins_in(conditions, scope), Treatment.VALUE)
         arguments = arguments_of(node)
         match arguments:
-            case [owner, key] if name in _MEMBER_FUNCTIONS:
+            case [owner, key] if name in MEMBER_FUNCTIONS:
                 return self._member(owner, key, scope)
             case [value, key, *_] if name.startswith(_PICKING_FUNCTIONS):
                 self._note(self._expression(key, scope), ORDERED)

@@ -36,6 +36,7 @@ class Effect(NamedTuple):
     is_equality: bool = False
 
 
+MEMBER_FUNCTIONS: Final = ("struct_extract", "list_extract", "array_extract", "map_extract_value")
 _TEXT_FUNCTIONS: Final = frozenset(
     {"~~", "!~~", "~~*", "!~~*", "~~~", "^@", "||", "like_escape", "ilike_escape", "not_like_escape"}
     | {"not_ilike_escape", "contains", "starts_with", "ends_with", "prefix", "suffix", "instr", "strpos", "position"}
