@@ -355,6 +355,29 @@ async def test_a_second_cancellation_ends_the_wait_for_the_buffer(script):
 
 
 @staged
+async def test_a_timeout_ends_a_close_while_another_task_is_being_cancelled(script):
+    async def expire(limit):
+        for _ in range(4):  # on a busy loop, these turns may take longer than the timeout
+            await asyncio.sleep(0)
+        limit.reschedule(0)
+
+    await script.fill("t", 0)
+    producer = new_producer(script)
+    await producer.start()
+    await producer.send("t", b"stored")
+    await script.world.machine.stop()
+    await producer.enqueue("t", b"buffered")
+    asyncio.create_task(asyncio.sleep(10)).cancel()
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(None) as limit:
+            expiry = asyncio.create_task(expire(limit))
+            await producer.close()
+    await expiry
+    assert any("1 record failed" in warning for warning in script.warnings), script.warnings
+    assert await script.world.machine.start() is None
+
+
+@staged
 async def test_a_cancellation_aborts_an_open_transaction(script):
     await script.fill("t", 0)
     with suppress(asyncio.CancelledError):

@@ -62,8 +62,6 @@ MAX_IDEMPOTENT_IN_FLIGHT: Final = 5
 """Brokers detect duplicates only among a producer's last five batches."""
 MIN_LOOKUP_SECONDS: Final = 5.0
 """How long a lookup may wait for a silent broker if `max_block_ms` is shorter, so that a first send can succeed."""
-TURNS_FOR_A_CANCELLATION: Final = 16
-"""Turns of the event loop. A cancellation takes one or two to pass through each task group or `wait_for`."""
 ACKS: Final = {"all": -1, "-1": -1, "0": 0, "1": 1, -1: -1, 0: 0, 1: 1}
 
 _log = client_logger(__name__)
@@ -245,9 +243,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
         try:
             # A loop over `enqueue` seldom waits, so a Ctrl-C during that loop may still be on its way from the main
             # task to this one. It was not meant for the flush, so it must arrive before that.
-            if any(task.cancelling() for task in asyncio.all_tasks()):
-                for _ in range(TURNS_FOR_A_CANCELLATION):
-                    await asyncio.sleep(0)
+            await _wait_while_cancellations_spread()
         finally:
             await self._flush_and_disconnect()
 
@@ -723,3 +719,11 @@ def _codec(name: str, level: int | None) -> Codec:
         except Exception as error:  # each library has its own limits and exception
             raise ValueError(f"compression_level is {level}, which {name} does not support: {error}") from None
     return codec
+
+
+async def _wait_while_cancellations_spread() -> None:
+    """A cancellation takes one turn of the event loop to pass through each task group or `wait_for`."""
+    cancelled: set[asyncio.Task[Any]] = set()
+    while newly_cancelled := {task for task in asyncio.all_tasks() if task.cancelling()} - cancelled:
+        cancelled |= newly_cancelled
+        await asyncio.sleep(0)
