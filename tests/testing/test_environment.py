@@ -178,7 +178,7 @@ def own_broker(monkeypatch):
     with EmbeddedBroker(secure=True) as broker:
         monkeypatch.setenv("BROKERS", broker.address)
         monkeypatch.setenv("REGISTRY", broker.registry_url)
-        monkeypatch.setenv("URL", f"kafka://user:1234@{broker.address}")
+        monkeypatch.setenv("URL", f"kafka://user:1234@{broker.address}/a,b?owner=c@d")
         monkeypatch.setenv("CA", broker.client_config()["ssl.ca.location"])
         yield
 """

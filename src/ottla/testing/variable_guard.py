@@ -17,8 +17,8 @@ import pytest
 from ottla.testing.embedded import started_addresses
 
 _ADDRESS: Final = re.compile(r"(?:[\w.-]+|\[[\da-f:]+\]):\d+\b")
-_CREDENTIALS: Final = re.compile(r"[^\s,/]*@")
-_HOST: Final = re.compile(r"[\w.-]+")
+_CREDENTIALS: Final = re.compile(r"://[^\s,;/?]*@")
+_LIST_OF_HOSTS: Final = re.compile(r"[\w.:\[\]-]+(, *[\w.:\[\]-]+)+")
 
 
 class VariableGuard:
@@ -85,8 +85,9 @@ def _names_test_broker(value: str | None) -> bool:
     for address in _ADDRESS.findall(" ".join(started_addresses.copy()).lower()):
         port = address.rpartition(":")[2]
         spellings |= {address, port, f"localhost:{port}", f"127.0.0.1:{port}"}
-    text = _CREDENTIALS.sub("", (value or "").lower())
+    text = _CREDENTIALS.sub("://", (value or "").lower())
     if addresses := _ADDRESS.findall(text):
-        without_port = filter(_HOST.fullmatch, map(str.strip, text.split(",")))  # most clients add 9092
-        return spellings.issuperset([*addresses, *without_port])
+        if _LIST_OF_HOSTS.fullmatch(text):  # a host without a port is an address too, since most clients add 9092
+            addresses = text.replace(",", " ").split()
+        return spellings.issuperset(addresses)
     return not spellings.isdisjoint(re.findall(r"\d+", text))
