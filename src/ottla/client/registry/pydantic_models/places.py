@@ -103,7 +103,8 @@ class Place:
             self._union_parts.append(part)
             self.is_guarded |= is_guarded
             for member in choices_of(part):
-                self.is_duck_typed |= kind == "union" and member["type"] == "any"  # it writes what fits no other
+                # In `Row | Any`, Pydantic leaves a subclass of `Row` to `Any`, which writes all of its fields.
+                self.is_duck_typed |= kind == "union" and member["type"] == "any"
                 yield from self._flattened(member, member, is_guarded, above)
         elif kind == "definition-ref":
             yield from self._flattened(self._outline.definitions[part["schema_ref"]], choice, is_guarded, above)
@@ -271,7 +272,7 @@ class Place:
         return {key: self._place_inside([*own, *values]) for key, own in schemas.items()}
 
     def _place_inside(self, schemas: Sequence[tuple[Part, bool]]) -> Place:
-        """Return a place in a collection or dict. `SerializeAsAny` around either applies to all that it holds."""
+        """Return the place of a collection's items or a dict's values. They inherit a `SerializeAsAny` around it."""
         return self._outline.place(schemas, is_duck_typed=self.is_duck_typed)
 
     @cached_property
