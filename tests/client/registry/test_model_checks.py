@@ -135,6 +135,7 @@ class NamedPoint(Point):
     [
         (dict[str, list[tuple[int, Row]]], {"a": [(1, Row()), (2, LongRow())]}, r"row\.a\[1\]\[1\]"),
         (RootModel[list[Row]], RootModel[list[Row]]([LongRow()]), r"row\[0\]"),
+        (Iterable[Row] | Any, [LongRow()], r"row\[0\]"),
         (SerializeAsAny[RootModel[Row]], RootModel[Row](LongRow()), "row"),
         (SerializeAsAny[list[RootModel[list[Row]]]], [RootModel[list[Row]]([LongRow()])], r"row\[0\]\[0\]"),
         (Row | LongRow, create_model("Child", __base__=LongRow)(), "row"),

@@ -273,7 +273,8 @@ class Place:
 
     def _place_inside(self, schemas: Sequence[tuple[Part, bool]]) -> Place:
         """Return the place of a collection's items or a dict's values. They inherit a `SerializeAsAny` around it."""
-        return self._outline.place(schemas, is_duck_typed=self.is_duck_typed)
+        # In `Iterable[Row] | Any`, Pydantic tries no other type for an iterator, and so writes its items as declared.
+        return self._outline.place(schemas, is_duck_typed=self.is_duck_typed and not self.allows_iterator)
 
     @cached_property
     def unions(self) -> list[Place]:
