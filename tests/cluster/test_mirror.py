@@ -16,6 +16,7 @@ from tests.mirror.crashes import check_copy_through_crashes
 from tests.mirror.harness import Pair
 from tests.security.support import asynchronous
 from tests.support.batches import batch
+from tests.support.polling import until
 from tests.support.wire import broker_at
 
 ORDERS = TopicPartition("orders", 0)
@@ -69,8 +70,9 @@ async def test_every_broker_discards_its_block_of_producer_ids(tmp_path, cluster
         assert await other.admin.acquire_producer_id() == 2**40
 
 
+@pytest.mark.parametrize("waits_for_sealing", [False, True])
 @asynchronous
-async def test_gaps_that_roll_segments_survive_the_loss_of_the_cache(tmp_path, cluster_settings):
+async def test_gaps_that_roll_segments_survive_the_loss_of_the_cache(tmp_path, cluster_settings, waits_for_sealing):
     start, later = 5_000_000_000, 8_000_000_000
     async with monitored(tmp_path / "1", cluster_settings) as broker, aclosing(Side(broker.address)) as side:
         await side.raise_producer_ids(0)
@@ -78,6 +80,9 @@ async def test_gaps_that_roll_segments_survive_the_loss_of_the_cache(tmp_path, c
         records = memoryview(batch(b"a", base_offset=start) + batch(b"b", base_offset=later))
         copy = Copy(topic.topic_id, CopiedPartition(expected_end=0, source_start=start), records)
         assert (await side.send({ORDERS: copy}, deadline=None))[ORDERS].log_start == start
+        if waits_for_sealing:  # otherwise the records are usually still in the WAL
+            await until(lambda: broker._engine.log.led(ORDERS).sealed)
     async with monitored(tmp_path / "2", cluster_settings) as broker, broker_at(broker.address) as wire:
         assert (await wire.list_offset("orders", EARLIEST_TIMESTAMP)).offset == start
+        await wire.fetch("orders", start, max_wait_ms=30_000)  # until a sealed segment has come from the store
         assert await wire.read_all("orders", start=start) == [(start, b"a"), (later, b"b")]
