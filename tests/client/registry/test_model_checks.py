@@ -17,11 +17,13 @@ from pydantic import (
     BaseModel,
     Field,
     PlainSerializer,
+    PlainValidator,
     RootModel,
     Secret,
     SecretBytes,
     SecretStr,
     SerializeAsAny,
+    SkipValidation,
     WithJsonSchema,
     create_model,
     model_serializer,
@@ -140,6 +142,10 @@ class NamedPoint(Point):
         (SerializeAsAny[list[RootModel[list[Row]]]], [RootModel[list[Row]]([LongRow()])], r"row\[0\]\[0\]"),
         (Row | LongRow, create_model("Child", __base__=LongRow)(), "row"),
         (Point, NamedPoint(1, "a"), "row"),
+        (SkipValidation[Row], LongRow(), "row"),
+        (SkipValidation[list[Row]], [Row(), LongRow()], r"row\[1\]"),
+        (Row | SkipValidation[Line], LongRow(), "row"),
+        (Annotated[Row, PlainValidator(lambda value: value)], LongRow(), "row"),
     ],
 )
 def test_added_fields_are_found_at_any_depth(annotation, value, place):
@@ -148,7 +154,17 @@ def test_added_fields_are_found_at_any_depth(annotation, value, place):
         ModelWriter(model).as_json(model(row=value))
 
 
-@pytest.mark.parametrize("annotation", [SerializeAsAny[Row], Any, Row | Any, LongRow | Row, TypeVar("T", bound=Row)])
+@pytest.mark.parametrize(
+    "annotation",
+    [
+        SerializeAsAny[Row],
+        SkipValidation[SerializeAsAny[Row]],
+        Any,
+        Row | Any,
+        LongRow | Row,
+        TypeVar("T", bound=Row),
+    ],
+)
 def test_a_subclass_whose_fields_are_written_is_accepted(annotation):
     model = holder(annotation)
     for cls in (LongRow, create_model("Child", __base__=LongRow)):

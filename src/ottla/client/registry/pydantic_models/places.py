@@ -104,8 +104,10 @@ class Place:
             self.is_guarded |= is_guarded
             for member in choices_of(part):
                 # In `Row | Any`, Pydantic leaves a subclass of `Row` to `Any`, which writes all of its fields.
-                self.is_duck_typed |= kind == "union" and member["type"] == "any"
+                self.is_duck_typed |= kind == "union" and member["type"] == "any" and "serialization" not in member
                 yield from self._flattened(member, member, is_guarded, above)
+        elif self._outline.is_as_written and (written := _written_as(part)) is not None:
+            yield from self._flattened(written, written, is_guarded, above)
         elif kind == "definition-ref":
             yield from self._flattened(self._outline.definitions[part["schema_ref"]], choice, is_guarded, above)
         elif kind == "chain":
@@ -389,10 +391,12 @@ class Outline:
         may_edit_input: Whether some of the program's code gets the input before Pydantic has validated it.
         runs_code: Whether a validation runs any of the program's code.
         is_tagged: Whether each union has a discriminator or requires tags, so that Pydantic's choice is right.
+        is_as_written: Whether the places have the types that Pydantic writes, where it validates others.
     """
 
-    def __init__(self, schema: Part, *, is_guarded: bool = False) -> None:
+    def __init__(self, schema: Part, *, is_guarded: bool = False, is_as_written: bool = False) -> None:
         self.schema = schema
+        self.is_as_written = is_as_written
         parts = list(parts_of(schema))
         validators = [part for part in parts if isinstance(part.get("function"), dict)]  # as opposed to serializers
         kinds = {part["type"] for part in validators if is_custom(part["function"]["function"])}
@@ -484,6 +488,11 @@ def is_custom(function: object) -> bool:
 def writes_as_any(serialization: Part) -> bool:
     """Return whether a serializer writes each value by its own class. Pydantic 2.11 wraps that in a function."""
     return "any" in (serialization.get("type"), serialization.get("schema", {}).get("type"))
+
+
+def _written_as(part: Part) -> Part | None:
+    """Return the type that is still written under `SkipValidation` or a `PlainValidator`, and None for other parts."""
+    return part.get("serialization", {}).get("schema") if part["type"] in ("any", "function-plain") else None
 
 
 def runs_first(part: Part) -> bool:
