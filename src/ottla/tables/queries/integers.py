@@ -15,7 +15,11 @@ from ottla.tables.queries.statements import Node, arguments_of
 from ottla.tables.queries.treatments import MEMBER_FUNCTIONS, Treatment, effect_of_function, literal_of
 
 _COUNTING: Final = frozenset({"count", "count_star", "len", "length", "row_number", "rank", "dense_rank"})
-_PARTS_OF_TIMES: Final = frozenset({"year", "quarter", "month", "week", "day", "hour", "minute", "second"})
+_PARTS_OF_TIMES: Final = frozenset(
+    {"year", "isoyear", "quarter", "month", "week", "weekofyear", "hour", "minute", "second"}
+    | {"day", "dayofmonth", "dayofweek", "dayofyear", "weekday", "isodow"}
+    | {"date_diff", "datediff", "date_sub", "datesub"}
+)
 _FRACTIONAL: Final = frozenset(
     {"/", "**", "^", "sqrt", "cbrt", "pow", "power", "exp", "ln", "log", "log2", "log10", "floor", "ceil", "ceiling"}
     | {"sin", "cos", "tan", "asin", "acos", "atan", "atan2", "degrees", "radians", "product", "entropy", "skewness"}
@@ -37,7 +41,9 @@ def gives_integers(node: Node, refers_to_integers: Callable[[Node], bool]) -> bo
         return bool(values) and all(gives_integers(part, refers_to_integers) for part in values)
 
     match node:
-        case _ if is_reference(node):
+        case {"function_name": "unnest"} if are_integers(*arguments_of(node)):  # as in `unnest([10, 11])`
+            return True
+        case _ if _is_reference(node):
             return refers_to_integers(node)
         case {"class": "CAST", "type_expr": {"type_name": name}}:
             return bool(_INTEGER_TYPE.fullmatch(name))
@@ -49,13 +55,15 @@ def gives_integers(node: Node, refers_to_integers: Callable[[Node], bool]) -> bo
             name, arguments = name.lower(), arguments_of(node)
             if name in _COUNTING | _PARTS_OF_TIMES:
                 return True
+            if name in ("date_part", "datepart"):  # also `extract(day from ...)`
+                return all((literal_of(one, "STRING") or "").lower() not in ("epoch", "julian") for one in arguments)
             if name in _LIKE_FIRST_ARGUMENT:
                 return are_integers(*arguments[:1])
             return _keeps_integers(name) and are_integers(*(arguments[1:] if name == "if" else arguments))
     return literal_of(node, "INTEGER") is not None
 
 
-def is_reference(node: Node) -> bool:
+def _is_reference(node: Node) -> bool:
     """Return whether an expression gives a column, a member of one, or the result of a subquery, unchanged."""
     return (
         node["class"] in ("COLUMN_REF", "POSITIONAL_REFERENCE", "STAR", "SUBQUERY")

@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
-from ottla.tables.queries.integers import gives_integers, is_reference
+from ottla.tables.queries.integers import gives_integers
 from ottla.tables.queries.scopes import (
     COMPUTED,
     INTEGER,
@@ -186,9 +186,9 @@ class _Walk:
     def _column_origins(self, node: Node, scope: Scope) -> Origins:
         """Like `_expression`, but with integers among the origins only if the result is one, unlike `sqrt(area)`."""
         origins = self._expression(node, scope)
-        if is_reference(node):
-            return origins
-        return origins | INTEGER if self._gives_integers(node, scope) else self._without_integers(origins)
+        if self._gives_integers(node, scope):
+            return origins | INTEGER
+        return self._without_integers(origins)
 
     def _star(self, node: Node, scope: Scope) -> list[Column]:
         columns = scope.columns
