@@ -335,6 +335,30 @@ async def test_a_cancellation_on_its_way_through_task_groups_does_not_discard_th
     assert (main.cancelled(), await handled()) == (True, [0, 1])
 
 
+@pytest.mark.parametrize("end", ["block", "close"])
+@staged
+async def test_repeated_cancellations_do_not_discard_a_buffer_that_is_being_delivered(script, end):
+    """After one Ctrl-C, `gather` cancels its tasks, and then `asyncio.run` cancels those that are still running."""
+
+    async def load():
+        async with new_producer(script) as producer:
+            await producer.send("t", b"stored")
+            await producer.enqueue("t", b"buffered")
+            loading.cancel()
+            script.loop.call_soon(cancel_again, 10)
+            if end == "close":
+                await producer.close()
+
+    def cancel_again(times):
+        if times and loading.cancel():
+            script.loop.call_soon(cancel_again, times - 1)
+
+    await script.fill("t", 0)
+    loading = asyncio.create_task(load())
+    await asyncio.wait([loading])
+    assert (loading.cancelled(), await handled()) == (True, [0, 1])
+
+
 @staged
 async def test_a_second_cancellation_ends_the_wait_for_the_buffer(script):
     async def load():
@@ -354,25 +378,20 @@ async def test_a_second_cancellation_ends_the_wait_for_the_buffer(script):
     assert await script.world.machine.start() is None
 
 
+@pytest.mark.parametrize(("timeout", "duration"), [(0, 2), (0.5, 2), (5, 5)])
 @staged
-async def test_a_timeout_ends_a_close_while_another_task_is_being_cancelled(script):
-    async def expire(limit):
-        for _ in range(4):  # on a busy loop, these turns may take longer than the timeout
-            await asyncio.sleep(0)
-        limit.reschedule(0)
-
+async def test_a_timeout_ends_a_close_once_the_delivery_has_stalled(script, timeout, duration):
     await script.fill("t", 0)
     producer = new_producer(script)
     await producer.start()
     await producer.send("t", b"stored")
     await script.world.machine.stop()
     await producer.enqueue("t", b"buffered")
-    asyncio.create_task(asyncio.sleep(10)).cancel()
+    began = script.loop.now
     with pytest.raises(TimeoutError):
-        async with asyncio.timeout(None) as limit:
-            expiry = asyncio.create_task(expire(limit))
+        async with asyncio.timeout(timeout):
             await producer.close()
-    await expiry
+    assert script.loop.now - began == pytest.approx(duration, abs=0.1)
     assert any("1 record failed" in warning for warning in script.warnings), script.warnings
     assert await script.world.machine.start() is None
 

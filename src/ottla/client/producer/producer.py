@@ -38,7 +38,8 @@ from ottla.client.partitioner import DEFAULT_PLACEMENT, KEY_PLACEMENTS, Partitio
 from ottla.client.producer.accumulator import Accumulator, AccumulatorSettings
 from ottla.client.producer.batching import ProducerBatch
 from ottla.client.producer.delivery import Delivery, RecordMetadata, Written
-from ottla.client.producer.failures import MAX_FAILED_BATCHES, Failures, first_unreported  # noqa: F401
+from ottla.client.producer.failures import Failures
+from ottla.client.producer.flushing import CLOSE_PATIENCE_SECONDS, wait_until_settled
 from ottla.client.producer.idempotence import Sequencing
 from ottla.client.producer.router import LAST_TIMESTAMP_MS, OutgoingRecord, RecordRouter, TopicQueues  # noqa: F401
 from ottla.client.producer.sender import Sender, SenderSettings
@@ -235,23 +236,17 @@ class Producer(Generic[SentKeyT, SentValueT]):
     async def close(self) -> None:
         """Stop accepting records, flush and disconnect. An open transaction is aborted with a warning.
 
+        A cancellation ends the flush only if no record has been delivered for 2 s. `abandon` does not wait.
+
         Raises:
             KafkaError: As for `flush`. The producer is closed regardless.
         """
         self._cluster.check_loop()
         self._accumulator.refuse(ClientClosed())
-        try:
-            # A loop over `enqueue` seldom waits, so a Ctrl-C during that loop may still be on its way from the main
-            # task to this one. It was not meant for the flush, so it must arrive before that.
-            await _wait_while_cancellations_spread()
-        finally:
-            await self._flush_and_disconnect()
-
-    async def _flush_and_disconnect(self) -> None:
         failure: KafkaError | None = None
         try:
             if self._transactions is None:
-                await self.flush()
+                await self._flush(CLOSE_PATIENCE_SECONDS)
             else:
                 if self._transactions.is_forgotten:
                     _log.warning(
@@ -456,15 +451,13 @@ class Producer(Generic[SentKeyT, SentValueT]):
         Raises:
             KafkaError: The first error of a record whose `Delivery` was not awaited.
         """
+        await self._flush(patience_seconds=0)
+
+    async def _flush(self, patience_seconds: float) -> None:
         self.send_buffered()
-        error: KafkaError | None = None
-        unsettled = list(self._accumulator.unsettled)
         with self._wait_notice.after(sys.exception()):
-            while unsettled:
-                await asyncio.wait([batch.done for batch in unsettled])
-                error = error or first_unreported(unsettled)  # a concurrent flush may have taken it
-                unsettled = [part for batch in unsettled for part in batch.parts]
-        error = self._failures.take_error() or error
+            error = await wait_until_settled(self._accumulator.unsettled, patience_seconds)
+        error = self._failures.take_error() or error  # a concurrent flush may have taken it
         if error is None and self._transactions is not None:
             error = self._transactions.error
         if error is not None:
@@ -719,11 +712,3 @@ def _codec(name: str, level: int | None) -> Codec:
         except Exception as error:  # each library has its own limits and exception
             raise ValueError(f"compression_level is {level}, which {name} does not support: {error}") from None
     return codec
-
-
-async def _wait_while_cancellations_spread() -> None:
-    """A cancellation takes one turn of the event loop to pass through each task group or `wait_for`."""
-    cancelled: set[asyncio.Task[Any]] = set()
-    while newly_cancelled := {task for task in asyncio.all_tasks() if task.cancelling()} - cancelled:
-        cancelled |= newly_cancelled
-        await asyncio.sleep(0)
