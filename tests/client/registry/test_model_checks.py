@@ -15,6 +15,7 @@ from jsonschema import Draft202012Validator
 from pydantic import (
     AliasPath,
     BaseModel,
+    ConfigDict,
     Field,
     PlainSerializer,
     PlainValidator,
@@ -182,6 +183,42 @@ def test_a_subclass_whose_fields_are_written_is_accepted(annotation):
 def test_serialize_as_any_applies_to_all_that_a_collection_holds(annotation, value):
     model = holder(SerializeAsAny[annotation])
     assert b'"note":"a"' in ModelWriter(model).as_json(model(row=value))
+
+
+def test_serialize_as_any_on_a_recursive_model_does_not_apply_to_the_whole_record():
+    class Tree(BaseModel):
+        children: list[SerializeAsAny["Tree"]] = []
+
+    class NotedTree(Tree):
+        note: str = "a"
+
+    assert b'"note":"a"' in ModelWriter(Tree).as_json(Tree(children=[NotedTree()]))
+    with pytest.raises(InvalidValue, match="schema of Tree lacks: note"):
+        ModelWriter(Tree).as_json(NotedTree())
+
+
+def test_a_subclass_under_serialize_as_any_is_checked_by_its_own_fields():
+    class Box(BaseModel):
+        row: Row
+
+    class LongBox(Box):
+        row: LongRow
+        spare: Row | None = None
+
+    model = holder(SerializeAsAny[Box])
+    assert b'"note":"a"' in ModelWriter(model).as_json(model(row=LongBox(row=LongRow(note="a"))))
+    with pytest.raises(InvalidValue, match=r"row\.spare"):
+        ModelWriter(model).as_json(model(row=LongBox(row=LongRow(), spare=LongRow())))
+
+
+def test_a_root_model_under_serialize_as_any_need_not_be_built_yet():
+    class Rows(RootModel):
+        model_config = ConfigDict(defer_build=True)
+        root: list[Row]
+
+    model = holder(SerializeAsAny[Rows])
+    with pytest.raises(InvalidValue, match="lacks: note"):
+        ModelWriter(model).as_json(model(row=[LongRow()]))
 
 
 class Salary(Secret[int]):

@@ -274,8 +274,8 @@ class Place:
         return {key: self._place_inside([*own, *values]) for key, own in schemas.items()}
 
     def _place_inside(self, schemas: Sequence[tuple[Part, bool]]) -> Place:
-        """Return the place of a collection's items or a dict's values. They inherit a `SerializeAsAny` around it."""
-        # In `Iterable[Row] | Any`, Pydantic tries no other type for an iterator, and so writes its items as declared.
+        """Return the place of a collection's items. `SerializeAsAny[list[Row]]` applies to each `Row` too."""
+        # An iterator's items are checked as declared, because Pydantic writes them so in `Iterable[Row] | Any`.
         return self._outline.place(schemas, is_duck_typed=self.is_duck_typed and not self.allows_iterator)
 
     @cached_property
@@ -391,7 +391,7 @@ class Outline:
         may_edit_input: Whether some of the program's code gets the input before Pydantic has validated it.
         runs_code: Whether a validation runs any of the program's code.
         is_tagged: Whether each union has a discriminator or requires tags, so that Pydantic's choice is right.
-        is_as_written: Whether the places have the types that Pydantic writes, where it validates others.
+        is_as_written: Whether the places look through `SkipValidation` and `PlainValidator`, as writing does.
     """
 
     def __init__(self, schema: Part, *, is_guarded: bool = False, is_as_written: bool = False) -> None:
@@ -491,7 +491,7 @@ def writes_as_any(serialization: Part) -> bool:
 
 
 def _written_as(part: Part) -> Part | None:
-    """Return the type that is still written under `SkipValidation` or a `PlainValidator`, and None for other parts."""
+    """Return the declared type under `SkipValidation` or a `PlainValidator`, and None for any other part."""
     return part.get("serialization", {}).get("schema") if part["type"] in ("any", "function-plain") else None
 
 
