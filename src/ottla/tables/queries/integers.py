@@ -24,11 +24,13 @@ _FRACTIONAL: Final = frozenset(
     {"/", "**", "^", "sqrt", "cbrt", "pow", "power", "exp", "ln", "log", "log2", "log10", "floor", "ceil", "ceiling"}
     | {"sin", "cos", "tan", "asin", "acos", "atan", "atan2", "degrees", "radians", "product", "entropy", "skewness"}
     | {"avg", "mean", "geomean", "weighted_avg", "median", "mad", "sem", "corr", "quantile_cont", "percentile_cont"}
+    | {"fdiv", "fmod", "favg", "fsum", "epoch"}
 )
 """These give floating-point numbers even for integers, and their `list_` forms do too."""
 _FRACTIONAL_FAMILIES: Final = ("stddev", "var", "covar", "regr_", "kurtosis")
-_LIKE_FIRST_ARGUMENT: Final = frozenset(
-    {"round", "nullif", "arg_min", "arg_max", "argmin", "argmax", "min_by", "max_by", "quantile_disc", "lag", "lead"}
+_TYPED_BY_FIRST_ARGUMENT: Final = frozenset(
+    {"round", "nullif", "arg_min", "arg_max", "argmin", "argmax", "min_by", "max_by", "lag", "lead"}
+    | {"quantile", "quantile_disc", "approx_quantile"}
 )
 _INTEGER_TYPE: Final = re.compile(r"u?(tiny|small|big|huge)?int(eger|\d*)", re.IGNORECASE)
 
@@ -57,7 +59,7 @@ def gives_integers(node: Node, refers_to_integers: Callable[[Node], bool]) -> bo
                 return True
             if name in ("date_part", "datepart"):  # also `extract(day from ...)`
                 return all((literal_of(one, "STRING") or "").lower() not in ("epoch", "julian") for one in arguments)
-            if name in _LIKE_FIRST_ARGUMENT:
+            if name in _TYPED_BY_FIRST_ARGUMENT:
                 return are_integers(*arguments[:1])
             return _keeps_integers(name) and are_integers(*(arguments[1:] if name == "if" else arguments))
     return literal_of(node, "INTEGER") is not None
@@ -73,6 +75,7 @@ def _is_reference(node: Node) -> bool:
 
 
 def _keeps_integers(function: str) -> bool:
+    """Return whether a function gives an integer when all its arguments are integers."""
     name = function.removeprefix("list_")
     is_fractional = name in _FRACTIONAL or name.startswith(_FRACTIONAL_FAMILIES)
     return not is_fractional and Treatment.TEXT not in effect_of_function(function).treatment

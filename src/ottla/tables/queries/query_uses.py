@@ -162,10 +162,12 @@ class _Walk:
         return results
 
     def _combined(self, first: Origins, other: Origins, union: Node) -> Origins:
-        """A UNION's column holds integers only if both parts do. In a recursive WITH, the first part decides."""
-        are_integers = self._are_integers(first) and (
-            self._are_integers(other) or union["type"] == "RECURSIVE_CTE_NODE"
-        )
+        """A UNION's column holds no integers if one part is a field of another type.
+
+        A part of unknown type, such as NULL, changes nothing. In a recursive WITH, the first part decides.
+        """
+        parts = [first] if union["type"] == "RECURSIVE_CTE_NODE" else [first, other]
+        are_integers = all(self._are_integers(part) for part in parts if part != COMPUTED)
         return first | other if are_integers else self._without_integers(first | other)
 
     def _sort_key(self, node: Node, results: Sequence[Column], scope: Scope) -> Origins:
@@ -184,7 +186,7 @@ class _Walk:
         return [column]
 
     def _column_origins(self, node: Node, scope: Scope) -> Origins:
-        """Like `_expression`, but with integers among the origins only if the result is one, unlike `sqrt(area)`."""
+        """Return the origins of a selected column. `sqrt(area)` is no integer, so it does not count as `area`."""
         origins = self._expression(node, scope)
         if self._gives_integers(node, scope):
             return origins | INTEGER
