@@ -176,7 +176,7 @@ from ottla.testing import EmbeddedBroker
 @pytest.fixture(autouse=True)
 def own_broker(monkeypatch):
     with EmbeddedBroker(secure=True) as broker:
-        monkeypatch.setenv("BROKERS", broker.address)
+        monkeypatch.setenv("BROKERS", f"[{broker.address},{broker.address}]")
         monkeypatch.setenv("REGISTRY", broker.registry_url)
         monkeypatch.setenv("URL", f"kafka://user:1234@{broker.address}/a,b?owner=c@d")
         monkeypatch.setenv("CA", broker.client_config()["ssl.ca.location"])

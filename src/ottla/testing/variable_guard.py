@@ -18,7 +18,8 @@ from ottla.testing.embedded import started_addresses
 
 _ADDRESS: Final = re.compile(r"(?:[\w.-]+|\[[\da-f:]+\]):\d+\b")
 _CREDENTIALS: Final = re.compile(r"://[^\s,;/?]*@")
-_LIST_OF_HOSTS: Final = re.compile(r"[\w.:\[\]-]+(, *[\w.:\[\]-]+)+")
+_HOST: Final = r"(?:[\w.-]+|\[[\da-f:]+\])(?::\d+)?"
+_LIST_OF_HOSTS: Final = re.compile(rf"{_HOST}(, *{_HOST})+")
 
 
 class VariableGuard:
