@@ -186,7 +186,7 @@ class _Walk:
         return [column]
 
     def _column_origins(self, node: Node, scope: Scope) -> Origins:
-        """Return the origins of a selected column. `sqrt(area)` is no integer, so it does not count as `area`."""
+        """Return the origins of a selected column. `sqrt(area)` omits the integer `area`, since it is no integer."""
         origins = self._expression(node, scope)
         if self._gives_integers(node, scope):
             return origins | INTEGER

@@ -275,7 +275,7 @@ class Place:
 
     def _place_inside(self, schemas: Sequence[tuple[Part, bool]]) -> Place:
         """Return the place of a collection's items. `SerializeAsAny[list[Row]]` applies to each `Row` too."""
-        # An iterator's items are checked as declared, because Pydantic writes them so in `Iterable[Row] | Any`.
+        # An iterator is the exception: in `Iterable[Row] | Any`, Pydantic writes each item as a plain `Row`.
         return self._outline.place(schemas, is_duck_typed=self.is_duck_typed and not self.allows_iterator)
 
     @cached_property
