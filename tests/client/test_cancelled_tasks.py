@@ -47,6 +47,24 @@ def test_a_producer_sends_on():
         filled().run(work)
 
 
+def test_a_producer_delivers_its_buffer_if_its_close_is_cancelled_before_it_starts():
+    async def load(buffered):
+        async with a_producer(linger_ms=5000) as producer:
+            await producer.send(TOPIC, b"first")
+            buffered.set_result(await producer.enqueue(TOPIC, b"second"))
+
+    async def work():
+        buffered = asyncio.get_running_loop().create_future()
+        loading = asyncio.create_task(load(buffered))
+        delivery = await buffered
+        for task in asyncio.all_tasks() - {asyncio.current_task()}:
+            task.cancel()
+        await asyncio.wait([loading])
+        assert delivery.result().offset > 0
+
+    filled().run(work)
+
+
 @staged
 async def test_a_share_consumer_raises(script):
     async with ShareConsumer(PLAIN_ADDRESS, group="g") as consumer:

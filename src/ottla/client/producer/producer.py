@@ -128,7 +128,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
     """Sends records to any Kafka-compatible cluster. Tasks on one event loop may share it.
 
     Leaving an `async with` block calls `close`, also after an exception or a cancellation. In an outage that can take
-    `delivery_timeout_ms`; a further cancellation ends the wait.
+    `delivery_timeout_ms`; a further cancellation ends the wait within 2 s.
 
     Type checkers infer the types of keys and values from the serializers, as in `Producer[str, Order]`.
 
@@ -236,7 +236,7 @@ class Producer(Generic[SentKeyT, SentValueT]):
     async def close(self) -> None:
         """Stop accepting records, flush and disconnect. An open transaction is aborted with a warning.
 
-        A cancellation ends the flush only if no record has been delivered for 2 s. `abandon` does not wait.
+        If the close is cancelled in its first 2 s, it still goes on for as long as records are being delivered.
 
         Raises:
             KafkaError: As for `flush`. The producer is closed regardless.
@@ -300,7 +300,8 @@ class Producer(Generic[SentKeyT, SentValueT]):
             with self._wait_notice.after(sys.exception()):
                 await asyncio.wait([closing])
         except asyncio.CancelledError as cancellation:
-            await self._finish_close(closing, cancellation)
+            # `asyncio.run` cancels every task at its end, so the close may never have started.
+            await self._finish_close(self.close() if closing.cancelled() else closing, cancellation)
             raise
         closing.result()
 
@@ -456,8 +457,8 @@ class Producer(Generic[SentKeyT, SentValueT]):
     async def _flush(self, patience_seconds: float) -> None:
         self.send_buffered()
         with self._wait_notice.after(sys.exception()):
-            error = await wait_until_settled(self._accumulator.unsettled, patience_seconds)
-        error = self._failures.take_error() or error  # a concurrent flush may have taken it
+            error = await wait_until_settled(self._accumulator, patience_seconds)
+        error = self._failures.take_error() or error  # a concurrent flush may have taken the failures
         if error is None and self._transactions is not None:
             error = self._transactions.error
         if error is not None:
