@@ -303,6 +303,7 @@ async def test_a_cancellation_from_before_the_close_does_not_discard_the_buffer(
     async def load():
         async with new_producer(script) as producer:
             await producer.send("t", b"stored")
+            await script.world.machine.stop()
             await producer.enqueue("t", b"buffered")
             loading.cancel()
             if end == "exception":
@@ -311,6 +312,8 @@ async def test_a_cancellation_from_before_the_close_does_not_discard_the_buffer(
 
     await script.fill("t", 0)
     loading = asyncio.create_task(load())
+    await asyncio.sleep(40)
+    assert await script.world.machine.start() is None
     await asyncio.wait([loading])
     assert (loading.cancelled(), await handled()) == (True, [0, 1])
 

@@ -1,8 +1,9 @@
 """The wait of `flush` and `close` for their batches.
 
 Cancelling a close discards the buffer, and a single Ctrl-C often cancels the close as well as the program's work.
-It may arrive only then, because a loop over `enqueue` seldom waits. It may also arrive twice: `asyncio.gather` cancels
-its tasks and returns, and `asyncio.run` then cancels those that are left. So a close puts off an early cancellation.
+It may arrive late, because each task group takes a turn of the loop to pass it on. It may also arrive twice:
+`asyncio.gather` cancels its tasks and returns, and `asyncio.run` then cancels those that are left. So a close puts off
+an early cancellation.
 """
 
 from __future__ import annotations

@@ -243,6 +243,15 @@ class Producer(Generic[SentKeyT, SentValueT]):
         """
         self._cluster.check_loop()
         self._accumulator.refuse(ClientClosed())
+        try:
+            # A loop over `enqueue` seldom waits, so a Ctrl-C during that loop may still be pending. It was not meant
+            # for the flush, so it must arrive before that.
+            if (task := asyncio.current_task()) is not None and task.cancelling():
+                await asyncio.sleep(0)
+        finally:
+            await self._flush_and_disconnect()
+
+    async def _flush_and_disconnect(self) -> None:
         failure: KafkaError | None = None
         try:
             if self._transactions is None:
