@@ -211,6 +211,26 @@ def test_a_subclass_under_serialize_as_any_is_checked_by_its_own_fields():
         ModelWriter(model).as_json(model(row=LongBox(row=LongRow(), spare=LongRow())))
 
 
+@pytest.mark.parametrize(
+    ("annotation", "wrap", "place"),
+    [
+        (Any, lambda box: box, r"row\.row"),
+        (TypeVar("T"), lambda box: box, r"row\.row"),
+        (Any | None, lambda box: {"a": [1, box]}, r"row\.a\[1\]\.row"),
+        (dict[str, Any], lambda box: {"a": box}, r"row\.a\.row"),
+        (int | list, lambda box: [box], r"row\[0\]\.row"),
+    ],
+)
+def test_a_model_in_a_field_of_any_type_is_checked_by_its_own_fields(annotation, wrap, place):
+    model, box = holder(annotation), holder(Row)
+    writer = ModelWriter(model)
+    assert b'"name"' in writer.as_json(model(row=wrap(box(row=Row()))))
+    with pytest.raises(InvalidValue, match=f"{place}.*lacks: note"):
+        writer.as_json(model(row=wrap(box(row=LongRow()))))
+    with pytest.raises(InvalidValue, match="has lost these fields"):
+        writer.as_json(model(row=wrap(without(Row(), "id"))))
+
+
 def test_a_root_model_under_serialize_as_any_need_not_be_built_yet():
     class Rows(RootModel):
         model_config = ConfigDict(defer_build=True)

@@ -60,7 +60,7 @@ class Place:
         has_discriminator: Whether a declared discriminator chooses among them.
         is_guarded: Whether one of the program's validators runs first, and so may choose among them.
         has_serializer: Whether one of the program's serializers may decide what is written here.
-        is_duck_typed: Whether a subclass is written with its own fields here, as under `SerializeAsAny`.
+        is_duck_typed: Whether an instance is written by its own class here, as under `Any` or `SerializeAsAny`.
         has_inner_discriminator: Whether a discriminator chooses among only some of the types, as in `Tagged | dict`.
         allows_dict: Whether an object may also become something other than one of the models.
         is_ordered: Whether the program has asked for the first type that fits, with `union_mode="left_to_right"`.
@@ -78,6 +78,7 @@ class Place:
         for schema, is_guarded in schemas:
             self.is_guarded |= is_guarded
             self._options += self._flattened(schema, schema, is_guarded, ())
+        self.is_duck_typed |= bool(self._options) and all(_is_bare_any(option.part) for option in self._options)
         classes = {option.part["cls"]: option for option in self._of_type("model", "dataclass")}
         self.models = [Model(outline, option) for option in classes.values()]
         self.by_class: dict[object, Model] = {model.cls: model for model in self.models}
@@ -104,7 +105,7 @@ class Place:
             self.is_guarded |= is_guarded
             for member in choices_of(part):
                 # In `Row | Any`, Pydantic leaves a subclass of `Row` to `Any`, which writes all of its fields.
-                self.is_duck_typed |= kind == "union" and member["type"] == "any" and "serialization" not in member
+                self.is_duck_typed |= kind == "union" and _is_bare_any(member)
                 yield from self._flattened(member, member, is_guarded, above)
         elif self._outline.is_as_written and (written := _written_as(part)) is not None:
             yield from self._flattened(written, written, is_guarded, above)
@@ -240,8 +241,8 @@ class Place:
 
     @cached_property
     def has_models_or_iterators(self) -> bool:
-        """Whether a model or an iterator may stand here, or at any depth inside."""
-        return any(place.models or place.allows_iterator for place in self.with_inner_places())
+        """Whether a model, declared or not, or an iterator may stand here, or at any depth inside."""
+        return any(place.models or place.is_duck_typed or place.allows_iterator for place in self.with_inner_places())
 
     def item(self, index: int) -> Place:
         """Return the place of a collection's item."""
@@ -488,6 +489,11 @@ def is_custom(function: object) -> bool:
 def writes_as_any(serialization: Part) -> bool:
     """Return whether a serializer writes each value by its own class. Pydantic 2.11 wraps that in a function."""
     return "any" in (serialization.get("type"), serialization.get("schema", {}).get("type"))
+
+
+def _is_bare_any(part: Part) -> bool:
+    """Return whether a part is `Any`, without a serializer."""
+    return part["type"] == "any" and "serialization" not in part
 
 
 def _written_as(part: Part) -> Part | None:
