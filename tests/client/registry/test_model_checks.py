@@ -2,6 +2,7 @@
 
 import json
 import math
+import weakref
 from collections.abc import Iterable
 from dataclasses import dataclass
 from decimal import Decimal
@@ -10,6 +11,7 @@ from functools import partial, reduce
 from typing import Annotated, Any, Literal, TypeVar
 from uuid import UUID
 
+import pydantic.dataclasses
 import pytest
 from jsonschema import Draft202012Validator
 from pydantic import (
@@ -229,6 +231,51 @@ def test_a_model_in_a_field_of_any_type_is_checked_by_its_own_fields(annotation,
         writer.as_json(model(row=wrap(box(row=LongRow()))))
     with pytest.raises(InvalidValue, match="has lost these fields"):
         writer.as_json(model(row=wrap(without(Row(), "id"))))
+
+
+@pytest.mark.parametrize("decorate", [dataclass, pydantic.dataclasses.dataclass])
+def test_a_dataclass_in_a_field_of_any_type_is_checked_too(decorate):
+    box = holder(Row)
+
+    @decorate
+    class Parcel:
+        content: box
+
+    model = holder(Any)
+    assert b'"name"' in ModelWriter(model).as_json(model(row=Parcel(box(row=Row()))))
+    with pytest.raises(InvalidValue, match=r"row\.content\.row.*lacks: note"):
+        ModelWriter(model).as_json(model(row=Parcel(box(row=LongRow()))))
+
+
+def test_a_proxy_in_a_field_of_any_type_is_written():
+    model, row = holder(Any), Row()
+    assert ModelWriter(model).as_json(model(row=[weakref.proxy(row)])) == b'{"row":[{"id":0,"name":""}]}'
+
+
+@pytest.mark.parametrize("annotation", [Row, Any])
+def test_a_deprecated_field_is_written_without_a_warning(encoder, annotation):
+    model = create_model("Old", row=(annotation, Field(deprecated="use another")))
+    current = holder(annotation)
+    assert encoder(model)(model(row=Namesake())) == encoder(current)(current(row=Row()))
+
+
+class PolymorphicRow(Row):
+    model_config = ConfigDict(polymorphic_serialization=True)
+
+
+class LongPolymorphicRow(PolymorphicRow):
+    note: str = "a"
+    spare: Row | None = None
+
+
+@pytest.mark.skipif("polymorphic_serialization" not in ConfigDict.__annotations__, reason="an older Pydantic")
+def test_a_subclass_of_a_polymorphic_model_is_written_where_the_schema_allows_it():
+    model, box = holder(Any), holder(PolymorphicRow | None)
+    assert b'"note":"a"' in ModelWriter(model).as_json(model(row=box(row=LongPolymorphicRow())))
+    with pytest.raises(InvalidValue, match=r"row\.spare"):
+        ModelWriter(model).as_json(model(row=box(row=LongPolymorphicRow(spare=LongRow()))))
+    with pytest.raises(InvalidValue, match=r"row\.note"):
+        ModelWriter(box).as_json(box(row=LongPolymorphicRow()))
 
 
 def test_a_root_model_under_serialize_as_any_need_not_be_built_yet():

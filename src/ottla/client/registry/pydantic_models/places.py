@@ -78,6 +78,7 @@ class Place:
         for schema, is_guarded in schemas:
             self.is_guarded |= is_guarded
             self._options += self._flattened(schema, schema, is_guarded, ())
+        # Every type must be `Any`, because the items of `list[Row] | tuple[Any, ...]` share a place too.
         self.is_duck_typed |= bool(self._options) and all(_is_bare_any(option.part) for option in self._options)
         classes = {option.part["cls"]: option for option in self._of_type("model", "dataclass")}
         self.models = [Model(outline, option) for option in classes.values()]
@@ -241,7 +242,7 @@ class Place:
 
     @cached_property
     def has_models_or_iterators(self) -> bool:
-        """Whether a model, declared or not, or an iterator may stand here, or at any depth inside."""
+        """Whether a model or an iterator may stand here, or at any depth inside. An `Any` may hold a model too."""
         return any(place.models or place.is_duck_typed or place.allows_iterator for place in self.with_inner_places())
 
     def item(self, index: int) -> Place:
@@ -310,6 +311,7 @@ class Model:
         attributes: The names of its fields in Python.
         sets_extra: Whether its configuration says what becomes of keys that it does not declare.
         is_guarded: Whether one of the program's validators runs before its fields are validated.
+        is_polymorphic: Whether its configuration has each subclass written by its own class.
     """
 
     def __init__(self, outline: Outline, option: _Option) -> None:
@@ -318,6 +320,7 @@ class Model:
         self.cls: type = part["cls"]
         self.names = names_of(self.cls)
         self.sets_extra = "extra_fields_behavior" in part.get("config", {})
+        self.is_polymorphic = bool(part.get("config", {}).get("polymorphic_serialization"))
         self._has_custom_init = bool(part.get("custom_init"))
         while "schema" in part:
             self.is_guarded |= runs_first(part)

@@ -22,6 +22,7 @@ from ottla.client.registry.pydantic_models.places import (
     Outline,
     Part,
     Place,
+    field_value,
     is_custom,
     names_of,
     parts_of,
@@ -107,7 +108,7 @@ class RecordMaker:
             if type(item) in _UNCHANGED:
                 continue
             if model is not None and name in model.fields:
-                origin, inner = getattr(source, model.fields[name].attribute, None), model.places[name]
+                origin, inner = field_value(source, model.fields[name].attribute), model.places[name]
             else:  # an extra or computed field, or one of a subclass
                 origin, inner = getattr(source, str(name), None), self._nowhere
             record[name] = self.convert(item, origin, inner)
