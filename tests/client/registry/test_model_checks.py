@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 from enum import IntEnum
 from functools import partial, reduce
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Generic, Literal, TypeVar
 from uuid import UUID
 
 import pydantic.dataclasses
@@ -268,7 +268,12 @@ class LongPolymorphicRow(PolymorphicRow):
     spare: Row | None = None
 
 
-@pytest.mark.skipif("polymorphic_serialization" not in ConfigDict.__annotations__, reason="an older Pydantic")
+needs_polymorphism = pytest.mark.skipif(
+    "polymorphic_serialization" not in ConfigDict.__annotations__, reason="an older Pydantic"
+)
+
+
+@needs_polymorphism
 def test_a_subclass_of_a_polymorphic_model_is_written_where_the_schema_allows_it():
     model, box = holder(Any), holder(PolymorphicRow | None)
     assert b'"note":"a"' in ModelWriter(model).as_json(model(row=box(row=LongPolymorphicRow())))
@@ -276,6 +281,26 @@ def test_a_subclass_of_a_polymorphic_model_is_written_where_the_schema_allows_it
         ModelWriter(model).as_json(model(row=box(row=LongPolymorphicRow(spare=LongRow()))))
     with pytest.raises(InvalidValue, match=r"row\.note"):
         ModelWriter(box).as_json(box(row=LongPolymorphicRow()))
+
+
+@needs_polymorphism
+def test_nan_in_a_field_that_a_polymorphic_subclass_adds_is_refused():
+    value = create_model("Measured", __base__=PolymorphicRow, weight=(float, math.nan))()
+    with pytest.raises(InvalidValue, match="NaN"):
+        ModelWriter(PolymorphicRow).with_schema(SchemaType.JSON, parse(Source(SchemaType.JSON, "{}")), None, value)
+
+
+@needs_polymorphism
+def test_a_generic_polymorphic_dataclass_is_checked_by_its_declared_arguments():
+    T = TypeVar("T")
+
+    @pydantic.dataclasses.dataclass(config=ConfigDict(polymorphic_serialization=True))
+    class Parcel(Generic[T]):
+        content: T
+
+    model = holder(Parcel[Row])
+    with pytest.raises(InvalidValue, match="lacks: note"):
+        ModelWriter(model).as_json(model(row=Parcel(LongRow())))
 
 
 def test_a_root_model_under_serialize_as_any_need_not_be_built_yet():

@@ -78,7 +78,7 @@ class Place:
         for schema, is_guarded in schemas:
             self.is_guarded |= is_guarded
             self._options += self._flattened(schema, schema, is_guarded, ())
-        # Every type must be `Any`, because the items of `list[Row] | tuple[Any, ...]` share a place too.
+        # One `Any` is not enough. The items of `list[Row] | tuple[Any, ...]` share a place, and `Row` needs its check.
         self.is_duck_typed |= bool(self._options) and all(_is_bare_any(option.part) for option in self._options)
         classes = {option.part["cls"]: option for option in self._of_type("model", "dataclass")}
         self.models = [Model(outline, option) for option in classes.values()]
