@@ -4,8 +4,6 @@ import asyncio
 import gzip
 import io
 import json
-import os
-import tracemalloc
 import uuid
 
 import pytest
@@ -14,6 +12,7 @@ from ottla.cli.common import input_lines
 from ottla.cli.main import main
 from ottla.errors import MessageTooLarge
 from ottla.records.builder import BatchBuilder
+from tests.support.memory import allocated_by
 
 BOM = b"\xef\xbb\xbf"
 
@@ -129,20 +128,19 @@ def test_a_long_line_is_refused_without_reading_it_all():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("flags", [(), ("--json",)])
-def test_decode_streams(ottla, tmp_path, monkeypatch, flags):
+def test_decode_streams(tmp_path, monkeypatch, flags):
     builder = BatchBuilder()
     builder.append(0, None, b"x" * 20_000, ())
     batch = bytes(builder.build())
     (tmp_path / "log").write_bytes(b"".join(offset.to_bytes(8, "big") + batch[8:] for offset in range(400)))
-    ottla("decode", os.devnull)  # exclude imports from the measurement
-    with (tmp_path / "out").open("w") as out, monkeypatch.context() as patch:
-        patch.setattr("sys.stdout", out)
-        tracemalloc.start()
-        with pytest.raises(SystemExit):
-            main(["decode", str(tmp_path / "log"), *flags])
-        peak = tracemalloc.get_traced_memory()[1]
-        tracemalloc.stop()
-    assert peak < 2_000_000 < 8_000_000 < (tmp_path / "out").stat().st_size
+
+    def decode():
+        with (tmp_path / "out").open("w") as out, monkeypatch.context() as patch:
+            patch.setattr("sys.stdout", out)
+            with pytest.raises(SystemExit):
+                main(["decode", str(tmp_path / "log"), *flags])
+
+    assert allocated_by(decode).peak_bytes < 2_000_000 < 8_000_000 < (tmp_path / "out").stat().st_size
 
 
 def test_a_format_after_f_is_told_of_the_format_option(ottla):
