@@ -84,5 +84,4 @@ async def test_gaps_that_roll_segments_survive_the_loss_of_the_cache(tmp_path, c
             await until(lambda: broker._engine.log.led(ORDERS).sealed)
     async with monitored(tmp_path / "2", cluster_settings) as broker, broker_at(broker.address) as wire:
         assert (await wire.list_offset("orders", EARLIEST_TIMESTAMP)).offset == start
-        await wire.fetch("orders", start, max_wait_ms=30_000)  # until a sealed segment has come from the store
         assert await wire.read_all("orders", start=start) == [(start, b"a"), (later, b"b")]

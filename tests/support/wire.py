@@ -221,6 +221,8 @@ class WireBroker:
         position = start
         while True:
             row = await self.fetch(topic, position, partition=partition)
+            if not row.records and position < row.high_watermark:  # a cluster's broker is downloading the segment
+                row = await self.fetch(topic, position, partition=partition, max_wait_ms=30_000)
             assert row.error_code == NONE, row.error_code
             batches = batches_of(row)
             if not batches:
