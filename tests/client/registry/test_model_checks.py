@@ -269,7 +269,8 @@ class LongPolymorphicRow(PolymorphicRow):
 
 
 needs_polymorphism = pytest.mark.skipif(
-    "polymorphic_serialization" not in ConfigDict.__annotations__, reason="an older Pydantic"
+    "polymorphic_serialization" not in ConfigDict.__annotations__,
+    reason="the lowest supported Pydantic, which the soak tests, lacks this setting; the locked one has it",
 )
 
 

@@ -37,7 +37,7 @@ _Origins = dict[int, tuple[str, BranchRecord]]
 """The record of each key object, by the key's `id`. Holding the key keeps its `id` from being reused."""
 
 _DICTS: Final = (dict, BranchRecord, EditedRecord)
-_SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
+SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 
 
 def edited(fields: dict[str, Any], source: BranchRecord, *, is_traced: bool = True) -> EditedRecord:
@@ -57,7 +57,7 @@ def copied(value: Any, *, with_instances: bool = False, origins: _Origins | None
 
     def visit(item: Any) -> Any:
         kind = type(item)
-        if kind in _SCALARS:
+        if kind in SCALARS:
             return item
         if kind is dict:
             return {key: visit(each) for key, each in item.items()}

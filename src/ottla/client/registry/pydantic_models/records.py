@@ -11,12 +11,12 @@ from dataclasses import is_dataclass
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from types import NoneType
 from typing import Any, Final
 
 from pydantic import BaseModel
 from pydantic_core import PydanticSerializationError, to_jsonable_python
 
+from ottla.client.registry.pydantic_models.inputs import SCALARS
 from ottla.client.registry.pydantic_models.places import (
     Model,
     Outline,
@@ -33,7 +33,6 @@ from ottla.schemas.named import ModelRecord
 
 MAX_EXPONENT: Final = 1000
 """The largest exponent that is written out as digits. `1E+700000000` would take 700 MB, and fits no Avro decimal."""
-_UNCHANGED: Final = frozenset({NoneType, bool, int, float, str, bytes})
 
 
 class RecordMaker:
@@ -105,7 +104,7 @@ class RecordMaker:
         record = ModelRecord(dumped)
         vars(record).update(attributes)
         for name, item in dumped.items():
-            if type(item) in _UNCHANGED:
+            if type(item) in SCALARS:
                 continue
             if model is not None and name in model.fields:
                 origin, inner = field_value(source, model.fields[name].attribute), model.places[name]
