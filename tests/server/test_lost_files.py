@@ -13,7 +13,7 @@ from ottla.cli.registry import cli
 from ottla.client import TopicPartition, sync
 from ottla.errors import CorruptMessage
 from ottla.storage.fs.file_names import INVENTORY
-from tests.released.history import LATEST, MissingHistory, extract
+from tests.released.history import MissingHistory, extract
 from tests.support.polling import wait_until
 from tests.support.process import command, serving, started
 
@@ -145,11 +145,11 @@ def test_a_repair_of_one_segment_does_not_accept_the_loss_of_another(data):
 
 
 @pytest.fixture(scope="module")
-def previous_release(tmp_path_factory):
-    """The command `ottla` of the latest release."""
+def old_release(tmp_path_factory):
+    """The command `ottla` of the last release that kept no inventories."""
     root = tmp_path_factory.mktemp("release")
     try:
-        extract(LATEST, root, "src")
+        extract("0.14.0", root, "src")
     except MissingHistory as error:
         pytest.skip(str(error))
     return ["env", f"PYTHONPATH={root}/src", sys.executable, "-m", "ottla"]
@@ -161,15 +161,15 @@ def previous_release(tmp_path_factory):
     [("retention.bytes=1",), ("cleanup.policy=compact", "min.cleanable.dirty.ratio=0")],
     ids=["retention", "compaction"],
 )
-def test_what_the_previous_release_has_deleted_since_is_no_loss(data, previous_release, settings, end):
+def test_what_a_release_without_inventories_has_deleted_since_is_no_loss(data, old_release, settings, end):
     inventory = (data / "b/t-1" / INVENTORY).read_bytes()
     first_segments = [data / f"{log}/{0:020}.log" for log in ("a/t-0", "b/t-1")]
     sizes = [path.stat().st_size for path in first_segments]
-    with serving(command("a,b", *EAGER, program=previous_release)) as broker:
+    with serving(command("a,b", *EAGER, program=old_release)) as broker:
         assert ottla("configs", "set", "topic", "t", *settings, "--force", "-b", broker.address).exit_code == 0
         wait_until(lambda: all(offsets_of(broker.address, one)[0] for one in (FIRST, SECOND)))
         wait_until(lambda: sizes != [path.stat().st_size if path.exists() else 0 for path in first_segments])
-        subprocess.run([*previous_release, "backup", "create", "theirs", "--data", "a,b"], check=True)
+        subprocess.run([*old_release, "backup", "create", "theirs", "--data", "a,b"], check=True)
         kept = offsets_of(broker.address, SECOND)
         getattr(broker, end)()
     assert (data / "b/t-1" / INVENTORY).read_bytes() == inventory
@@ -184,11 +184,11 @@ def test_what_the_previous_release_has_deleted_since_is_no_loss(data, previous_r
     assert ottla("storage", "verify", "b").exit_code == 0
 
 
-def test_the_previous_release_repairs_and_restores_data_that_has_inventories(data, previous_release):
+def test_a_release_without_inventories_repairs_and_restores_data_that_has_them(data, old_release):
     assert ottla("backup", "create", "nightly", "--data", "a,b").exit_code == 0
-    subprocess.run([*previous_release, "backup", "restore", "nightly", "--data", "c,d"], check=True)
+    subprocess.run([*old_release, "backup", "restore", "nightly", "--data", "c,d"], check=True)
     (data / f"d/t-1/{2:020}.log").unlink()
-    subprocess.run([*previous_release, "storage", "repair", "d", "--give-up-missing"], check=False)
+    subprocess.run([*old_release, "storage", "repair", "d", "--give-up-missing"], check=False)
     with started("c,d") as broker:
         assert offsets_of(broker.address, SECOND) == [0, 1, 4]
 
