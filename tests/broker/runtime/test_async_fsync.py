@@ -11,6 +11,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
@@ -146,54 +147,28 @@ def test_a_callback_that_raises_does_not_strand_the_others(files: list[Opened]) 
     assert asyncio.run(run()) == ["LookupError"] * 3
 
 
-def test_a_failed_fsync_is_reported_with_its_errno(files: list[Opened]) -> None:
-    """The kernel reports it as a negative number, which arrives without its sign."""
+def test_a_failure_that_the_kernel_reports_reaches_the_caller_with_its_errno(files: list[Opened]) -> None:
+    """An fsync fails only on a broken device. A write past the size limit is accepted too, and fails afterwards."""
+    caio = load_extension("caio", "linux_aio")
+    operations = SimpleNamespace(fdsync=lambda descriptor: caio.Operation.write(b"x", descriptor, 1 << 41))
+    module = SimpleNamespace(Context=caio.Context, Operation=operations)
 
-    class Failing:
-        def __init__(self, broker: int) -> None:
-            self._module = load_extension("caio", "linux_aio")
-            self._context = self._module.Context(broker)
-            self.fileno = self._context.fileno
-            self._callbacks: list[Callable[[int], None]] = []
-
-        def submit(self, *operations: Any) -> int:
-            self._callbacks += [operation.callback for operation in operations]
-            return len(operations)
-
-        def process_events(self, *_: int) -> int:
-            callbacks, self._callbacks = self._callbacks, []
-            for callback in callbacks:
-                callback((1 << 64) - errno.EIO)
-            return len(callbacks)
-
-    class Operation:
-        def __init__(self, descriptor: int) -> None:
-            self.descriptor = descriptor
-
-        @classmethod
-        def fdsync(cls, descriptor: int) -> Operation:
-            return cls(descriptor)
-
-        def set_callback(self, callback: Callable[[int], None]) -> None:
-            self.callback = callback
-
-    class Module:
-        Context = Failing
-
-    Module.Operation = Operation  # type: ignore[attr-defined]
-
-    async def run() -> None:
-        syncs = AsyncFsync(asyncio.get_running_loop(), lambda package, name: Module)
-        ends = SyncResults()
+    async def run() -> BaseException | None:
+        syncs, ends = AsyncFsync(asyncio.get_running_loop(), lambda package, name: module), SyncResults()
+        limits = resource.getrlimit(resource.RLIMIT_FSIZE)
         assert syncs.open()
-        assert syncs.begin([(files[0], ends.note(0))]) == 1
-        syncs.close()
-        await ends.wait(1)
-        error = ends.errors[0]
-        assert isinstance(error, OSError)
-        assert error.errno == errno.EIO
+        resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 40, limits[1]))
+        try:
+            assert syncs.begin([(files[0], ends.note(0))]) == 1
+            await ends.wait(1)
+        finally:
+            resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+            syncs.close()
+        return ends.errors[0]
 
-    asyncio.run(run())
+    error = asyncio.run(run())
+    assert isinstance(error, OSError)
+    assert error.errno == errno.EFBIG
 
 
 def test_threads_sync_the_first_files_and_the_kernel_the_others(files: list[Opened]) -> None:

@@ -21,8 +21,8 @@ from ottla.system.system import HAS_KERNEL_AIO, has_free_descriptor
 
 QUEUE_DEPTH: Final = 256
 """The maximum number of fsyncs in flight."""
-_NEGATIVE: Final = 1 << 63
-"""Unsigned results from this value up are negated error numbers."""
+_ERROR_NUMBERS: Final = 4096
+"""Linux's error numbers are below this."""
 Done = Callable[[BaseException | None], None]
 
 
@@ -126,7 +126,9 @@ class AsyncFsync:
         """Queue the callback. This runs inside `process_events`, which would swallow its exceptions."""
         self._running -= 1
         error = None
-        if result >= _NEGATIVE:
-            number = 2 * _NEGATIVE - result
+        if result != 0:
+            # The kernel returns a negated error number. caio 1.0 keeps the sign, and earlier releases pass the same
+            # 64 bits as an unsigned number. Both give the same remainder.
+            number = -result % _ERROR_NUMBERS
             error = OSError(number, os.strerror(number))
         self._completed.append((done, error))
