@@ -1,4 +1,4 @@
-# Development commands; `make` lists them. Needs Python 3.11 or newer, and a C compiler for the compiled build.
+# Development commands; `make` lists them. Needs Python 3.15 or newer, and a C compiler for the compiled build and for the tests' lz4.
 # OTTLA_PURE=1 skips compilation and OTTLA_OPT_LEVEL=0 shortens it (see setup.py).
 
 SHELL := bash
@@ -7,9 +7,6 @@ SHELL := bash
 unexport PYTHONDONTWRITEBYTECODE
 
 PYTHON ?= python3
-# .ci/run tests the oldest and the newest supported Python, and `make soak` these.
-PYTHONS_BETWEEN := 3.12 3.13 3.14
-NEWEST_PYTHON := 3.15
 VENV := .venv
 # `make test` and `make coverage` do not wait for a compiler, unless another target has already installed the compiled build.
 OTTLA_COMPILE ?= $(if $(filter-out test coverage,$(MAKECMDGOALS))$(wildcard $(VENV)/.built-auto-* $(VENV)/.built-1-*),auto,0)
@@ -67,7 +64,7 @@ FILES ?=
 SAMPLE ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help serve cluster build test test-all test-pure test-install test-pins test-lowest test-newest test-free-threaded test-arm64 test-image test-host test-cluster windows test-windows clients interop interop-ottla interop-kafka suites fuzz simulate simulate-client coverage mutate lint lint-platforms docs site site-serve golden bench gate crash soak lock clean
+.PHONY: help serve cluster build test test-all test-pure test-pure-build test-install test-lowest test-newest test-free-threaded test-arm64 test-image test-host test-cluster windows test-windows clients interop interop-ottla interop-kafka suites fuzz simulate simulate-client coverage mutate lint lint-platforms docs site site-serve golden bench gate crash soak lock clean
 
 EVERYDAY := serve|test|test-pure|lint|docs|site-serve
 DESCRIBED = grep -hE '^[a-z0-9-]+:.*\#\# ' $(MAKEFILE_LIST) | sed -E 's/^/  /; s/:.*\#\# /\t/' | expand -t 22
@@ -76,10 +73,15 @@ help: ## list the commands
 	@echo "Every day:" && $(DESCRIBED) | grep -E '^  ($(EVERYDAY)) '
 	@echo && echo "Now and then:" && $(DESCRIBED) | grep -vE '^  ($(EVERYDAY)) '
 
+IS_NEW_ENOUGH := -c 'import sys; sys.exit(sys.version_info < (3, 15))'
+# An environment that an older Python has made is replaced.
+make_environment = test -x $(1)/bin/pip && $(1)/bin/python $(IS_NEW_ENOUGH) || { \
+	$(PYTHON) $(IS_NEW_ENOUGH) || { echo "ottla needs Python 3.15 or newer, but $(PYTHON) is $$($(PYTHON) --version); set PYTHON=..." >&2; exit 1; }; \
+	$(PYTHON) -m venv --clear $(1); }
+
 $(RUNTIME): requirements/schemas.lock
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "ottla needs Python 3.11 or newer; set PYTHON=..." >&2; exit 1; }
 	@echo "ottla: installing the runtime dependencies into $(VENV)"
-	@test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
+	@$(call make_environment,$(VENV))
 	@$(PIP) install -q --no-deps --require-hashes -r $<
 	@touch $@
 
@@ -106,7 +108,7 @@ serve: $(BUILT) ## start a broker on localhost:9092, with its console on port 90
 cluster: $(INSTALLED) $(if $(filter s3,$(STORE)),$(SEAWEEDFS)) ## start PostgreSQL and three brokers from localhost:9092 (PORT), with temporary data; STORE=s3 adds SeaweedFS
 	@$(BIN)/python -m tests.cluster.local --port $(PORT) --store $(STORE)
 
-test: ## run the unit tests on the installed build, except the slow ones unless SLOW=1; needs only Python
+test: ## run the unit tests on the installed build, except the slow ones unless SLOW=1
 test-all: ## compile, and run all unit tests
 test-all: SLOW = 1
 test test-all: $(INSTALLED)
@@ -116,25 +118,14 @@ test test-all: $(INSTALLED)
 test-pure: $(DEPENDENCIES) ## run all unit tests on the source, without building; TESTS selects some
 	@PYTHONPATH=$(CURDIR)/src $(PYTEST) $(or $(TESTS),-m '$(UNIT)')
 
-.PRECIOUS: .cache/python-%/bin/python
-.cache/python-%/bin/python:
-	@micromamba create -q -y -p $(CURDIR)/.cache/python-$* -c conda-forge python=$* 'python_abi=*=*_cp$(subst .,,$*)'
+# `pip install` gives users the pure build, so it is tested too, in an environment of its own.
+ON_PURE_BUILD = $(MAKE) --no-print-directory VENV=.venv-pure WHEELS=build/wheels-pure OTTLA_COMPILE=0
+test-pure-build: ## run `make test` on an installation of the pure build, in .venv-pure
+	@$(ON_PURE_BUILD) test
 
-# `make test-python-3.13` runs the unit tests on that Python, in .venv-3.13. `dependencies-python-3.13` only prepares it.
-PYTHON_TARGET ?= test-all
-ON_PYTHON = $(MAKE) --no-print-directory PYTHON=$(CURDIR)/$< VENV=.venv-$* WHEELS=build/wheels-$*
-dependencies-python-%: .cache/python-%/bin/python
-	@$(ON_PYTHON) .venv-$*/.dependencies
-
-test-python-%: .cache/python-%/bin/python
-	@$(ON_PYTHON) $(PYTHON_TARGET)
-
-test-install: $(INSTALLED) .cache/python-$(NEWEST_PYTHON)/bin/python ## install as users do (sdist, wheel) and use each result
-	@PATH="$$PATH:$(CURDIR)/.cache/python-$(NEWEST_PYTHON)/bin" $(PYTEST) --timeout 900 -m '' tests/install \
+test-install: $(INSTALLED) ## install as users do (sdist, wheel) and use each result
+	@$(PYTEST) --timeout 900 -m '' tests/install \
 		$(addprefix --ignore=tests/install/,test_arm64.py test_image.py test_image_on_docker.py test_host.py test_kubernetes.py)
-
-test-pins: $(DEPENDENCIES) ## check that the pure build can be installed beside pins that are two years old
-	@OTTLA_PURE=1 $(BIN)/python -m uv pip compile -q pyproject.toml --constraints tests/install/old-pins.txt >/dev/null
 
 test-lowest: ## run the tests that use our dependencies on their oldest allowed releases, without uvloop
 test-newest: ## the same on their newest releases
@@ -193,7 +184,7 @@ $(POSTGRESQL_18)/bin/postgres:
 
 # It has its own Python, because it runs as another user if the tests run as root.
 $(PATRONI):
-	@micromamba create -q -y -p $(CURDIR)/.cache/patroni -c conda-forge etcd python=3.13 pip
+	@micromamba create -q -y -p $(CURDIR)/.cache/patroni -c conda-forge etcd python=3.15 pip
 	@$(@D)/python -m pip --disable-pip-version-check install -q 'patroni[etcd3,psycopg2-binary]==4.1.5'
 
 $(SEAWEEDFS):
@@ -260,7 +251,7 @@ docs: $(DEPENDENCIES) ## generate docs/reference/ from the code
 
 $(SITE_TOOLS): requirements/site.lock
 	@echo "ottla: installing the site's generator into $(@D)"
-	@test -x $(@D)/bin/pip || $(PYTHON) -m venv $(@D)
+	@$(call make_environment,$(@D))
 	@$(@D)/bin/python -m pip --disable-pip-version-check install -q --no-compile --no-deps --require-hashes -r $<
 	@touch $@
 
@@ -284,8 +275,8 @@ gate: $(INSTALLED) ## check broker CPU per request and per GB against the C base
 crash: $(INSTALLED) ## kill the broker repeatedly under load (CRASH_SECONDS=120); no acknowledged record may be lost
 	SECONDS=$(CRASH_SECONDS) $(BIN)/python -m benchmarks.crash
 
-soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres $(PATRONI) ## all that CI omits: other Pythons, Wine, installations, the image, a systemd host, tests marked soak, long crash and fuzz runs (MINUTES=10); repeats only the steps whose inputs have changed, or runs STEPS
-	@KAFKA=$(KAFKA) POSTGRESQL_18=$(POSTGRESQL_18) PYTHONS="$(PYTHONS_BETWEEN) $(NEWEST_PYTHON)" MINUTES=$(MINUTES) STEPS="$(STEPS)" .ci/soak
+soak: $(INSTALLED) clients $(CLASS_ARCHIVE) $(KAFKA_PYTHON) $(POSTGRESQL_18)/bin/postgres $(PATRONI) ## all that CI omits: installations, the image, a systemd host, tests marked soak, long crash and fuzz runs (MINUTES=10); repeats only the steps whose inputs have changed, or runs STEPS
+	@KAFKA=$(KAFKA) POSTGRESQL_18=$(POSTGRESQL_18) MINUTES=$(MINUTES) STEPS="$(STEPS)" .ci/soak
 
 lock: ## update the lock files from pyproject.toml; UPGRADE=1 also raises existing pins
 	tools/lock $(if $(UPGRADE),--upgrade)

@@ -126,7 +126,7 @@ SHARED_LIBRARIES: Final = {"clock": "protocol", "engine": "protocol"}
 ARITHMETIC_LIBRARY: Final = "_ottla_records__mypyc"
 """Gets level 2 instead of 1, which makes its loops over each record a sixth faster. The others mostly call Python."""
 
-COMPILER_REQUIREMENTS: Final = ("mypy>=2.4,<2.5", "librt>=0.17,<0.18")
+COMPILER_REQUIREMENTS: Final = ("mypy>=2.5,<2.6", "librt>=0.17,<0.18")
 """Installed into the build environment only for a compiled build. Keep them equal to the ranges in `pyproject.toml`."""
 
 IS_BUILDING: Final = not {"build", "build_ext", "bdist_wheel", "install"}.isdisjoint(sys.argv)

@@ -71,11 +71,11 @@ def test_a_lock_file_has_what_the_compiled_build_requires(setup, lock):
         assert any(name == needed.name and version in needed.specifier for name, version in pins), needed
 
 
-def test_every_python_that_the_package_names_is_tested():
-    classifiers = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["classifiers"]
-    _oldest, *between, newest = re.findall(r"Python :: (3\.\d+)", " ".join(classifiers))
-    assert f"PYTHONS_BETWEEN := {' '.join(between)}\n" in (ROOT / "Makefile").read_text()
-    assert f"newest={newest}\n" in (ROOT / ".ci/run").read_text()
+def test_the_project_names_one_version_of_python():
+    version = (ROOT / ".python-version").read_text().strip()
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    assert project["requires-python"] == f">={version}"
+    assert re.findall(r"Python :: (3\.\d+)", " ".join(project["classifiers"])) == [version]
 
 
 def calls_in_slices(tree: ast.AST) -> list[str]:
