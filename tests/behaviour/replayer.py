@@ -176,7 +176,7 @@ class Run:
         except TimeoutError:
             connection.owed = [owed for owed in connection.owed if owed is not wanted]
             return "none"
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             await self._drop(next((name for name, c in self.connections.items() if c is connection), ""))
             return "closed"
         return wanted.response

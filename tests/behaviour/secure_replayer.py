@@ -88,7 +88,7 @@ class SecureRun(Run):
                 return {"authBytes": b64encode(await self.connections[step["conn"]].read_frame()).decode()}
         except TimeoutError:
             return "none"
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             await self._drop(step["conn"])
             return "closed"
 

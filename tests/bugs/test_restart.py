@@ -111,7 +111,7 @@ def test_a_signal_during_produce_loses_and_duplicates_nothing(tmp_path: Path, nu
                     acknowledged += 1
                     if acknowledged == 5:
                         end(number)
-            except (asyncio.IncompleteReadError, ConnectionError):
+            except asyncio.IncompleteReadError, ConnectionError:
                 pass
         return acknowledged
 

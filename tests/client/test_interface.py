@@ -77,7 +77,7 @@ async def accepted_mistakes(function, **known):
                 await asyncio.wait_for(result, 10)
             elif function.__name__ == "processing":
                 await result.__aenter__() if hasattr(result, "__aenter__") else result.__enter__()
-        except (TypeError, ValueError, NotAssigned):
+        except TypeError, ValueError, NotAssigned:
             continue
         accepted.append((function.__qualname__, arguments, options))
     return accepted

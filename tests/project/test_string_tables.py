@@ -25,7 +25,7 @@ def unresolved(names):
     for name in sorted(names):
         try:
             resolve_name(name)
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             missing.append(name)
     return missing
 

@@ -87,7 +87,7 @@ def test_lz4_blocks_are_read_as_the_reference_library_reads_them():
     def read(decompress, block):
         try:
             return decompress(memoryview(block), 1 << 16)
-        except (lz4.block.LZ4BlockError, InvalidRecord):
+        except lz4.block.LZ4BlockError, InvalidRecord:
             return None
 
     samples = [SIZE_PREFIX_LOOKALIKE[1 << 16 :], bytes(1 << 16), bytes((1 << 16) + 1)]

@@ -29,7 +29,7 @@ def parameters(function):
         return [
             [p.name, p.kind.name, p.default is not p.empty] for p in inspect.signature(function).parameters.values()
         ]
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
 
 

@@ -55,7 +55,7 @@ def test_documented_names_keep_their_parameters():
             continue
         try:
             new = parameters(resolve(name))
-        except (ImportError, AttributeError, KeyError, ValueError):
+        except ImportError, AttributeError, KeyError, ValueError:
             breaks.append(f"{name} is gone")
             continue
         if old is not None and new is not None and not accepts_old_calls(old, new):

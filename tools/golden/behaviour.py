@@ -123,7 +123,7 @@ class Recording(Run):
             for step in scenario.steps:
                 try:
                     response = await self.own_response_to(step)
-                except (ValueError, KeyError):  # a value was not captured, or our codec lacks the message version
+                except ValueError, KeyError:  # a value was not captured, or our codec lacks the message version
                     break
                 noted = dict(step)
                 if "response" in step:

@@ -135,7 +135,7 @@ def run_command(words: Sequence[str]) -> int:
             cli.invoke(context)
     except click.exceptions.Exit as ended:
         return ended.exit_code
-    except (click.Abort, KeyboardInterrupt):
+    except click.Abort, KeyboardInterrupt:
         return INTERRUPTED
     except BrokenPipeError:
         raise

@@ -142,7 +142,7 @@ def deserialize_json(data: bytes) -> Any:
         value, end = _JSON_DECODER.raw_decode(text)
         if end == len(text):
             return value
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         pass
     return json.loads(data)
 

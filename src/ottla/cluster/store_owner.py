@@ -132,7 +132,7 @@ async def read_claim(services: Services, store_seconds: float | None = None) -> 
         return StoreClaim(
             str(fields["writer"]), int(fields["number"]), int(fields["valid_ms"]), Origin(*fields["origin"])
         )
-    except (MissingObject, ValueError, KeyError, TypeError):
+    except MissingObject, ValueError, KeyError, TypeError:
         return None
 
 

@@ -53,7 +53,7 @@ class MirrorMark(NamedTuple):
         try:
             fields = json.loads(text)
             version = fields.pop("version")
-        except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+        except ValueError, TypeError, KeyError, AttributeError, RecursionError:
             raise _invalid() from None
         if version != VERSION:
             raise ConfigError(f"ottla.mirror has version {version!r} (expected {VERSION}); use a newer Ottla")

@@ -148,7 +148,7 @@ def _unescaped(text: str) -> str:
 def _is_json(text: str) -> bool:
     try:
         json.loads(text, parse_int=str)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True
 

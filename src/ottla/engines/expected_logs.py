@@ -27,7 +27,7 @@ def read_metadata(filesystem: FileSystem, path: str) -> MetadataState | None:
             return None
         state = MetadataState(meta.cluster_id, meta.node_id)
         _replay(filesystem, directory.partition_path(METADATA_PARTITION), state)
-    except (FileNotFoundError, DirectoryError, KafkaError, MetadataRefused, DecodeError):
+    except FileNotFoundError, DirectoryError, KafkaError, MetadataRefused, DecodeError:
         return None
     return state
 

@@ -86,9 +86,9 @@ class Installation:
         try:
             loader = vars(_version)["__spec__"].loader  # unlike `open`, it also reads from a zip file
             return bytes(loader.get_data(_version.__file__))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return b""
-        except (OSError, AttributeError):  # for example, no file descriptor is free
+        except OSError, AttributeError:  # for example, no file descriptor is free
             return None
         except Exception as error:  # a replaced zip file no longer matches the directory that Python has cached
             return repr(error).encode()

@@ -74,7 +74,7 @@ class Retries:
         if self.health.is_reported(*key):
             try:
                 retry()
-            except (OSError, KafkaStorageError):
+            except OSError, KafkaStorageError:
                 self._schedule(key, retry, seconds)
 
 

@@ -148,6 +148,6 @@ def format_time(timestamp_ms: int) -> str:
     """Format a timestamp as ISO 8601 in UTC, or as a number if it is outside the calendar's range."""
     try:
         moment = datetime.fromtimestamp(timestamp_ms / 1000, UTC)
-    except (OverflowError, OSError, ValueError):
+    except OverflowError, OSError, ValueError:
         return str(timestamp_ms)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")

@@ -76,7 +76,7 @@ class LagReader:
         search = self._searches.setdefault(key, self._previous.get(key) or _Search(position))
         try:
             timestamp_ms = await self._next_timestamp(partition, search, end)
-        except (KafkaError, OSError):
+        except KafkaError, OSError:
             timestamp_ms = NO_TIMESTAMP_MS
         if timestamp_ms is None:
             return Lag(records, 0.0)

@@ -200,7 +200,7 @@ class Copier:
         if time.monotonic() >= self._surveyed_at + SURVEY_SECONDS:
             try:
                 survey = await take_survey(self._source, self._target, self._selection)
-            except (KafkaError, SourceUnreachable):
+            except KafkaError, SourceUnreachable:
                 if not await self._was_promoted():  # a lost source is the usual reason for a promotion
                     raise
                 self._is_promoted = True

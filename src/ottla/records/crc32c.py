@@ -16,7 +16,7 @@ Checksum: TypeAlias = Callable[[bytes | bytearray | memoryview, int], int]
 def _load() -> Checksum:
     try:
         checksum: Checksum = load_extension("fastcrc", "fastcrc").crc32.iscsi
-    except (ImportError, AttributeError):  # the package has a different layout
+    except ImportError, AttributeError:  # the package has a different layout
         from fastcrc import crc32
 
         checksum = crc32.iscsi

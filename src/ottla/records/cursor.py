@@ -59,7 +59,7 @@ class RecordCursor:
             end: i64 = position + size
             timestamp_delta, position = read_varlong(payload, position + 1)
             offset_delta, position = read_varint(payload, position)
-        except (IndexError, VarintError):
+        except IndexError, VarintError:
             raise InvalidRecord("a record of the batch is truncated or malformed") from None
         if end < position or end > len(payload):
             raise InvalidRecord(f"a record of the batch has the invalid length {size}")
@@ -121,7 +121,7 @@ class RecordCursor:
     def _field_size(self, position: i64) -> tuple[i64, i64]:
         try:
             size, position = read_varint(self._payload, position)
-        except (IndexError, VarintError):
+        except IndexError, VarintError:
             raise InvalidRecord("a record of the batch is truncated or malformed") from None
         if position + size > self.end:
             raise InvalidRecord("a record of the batch has a key or value that is longer than the record")

@@ -120,7 +120,7 @@ def _checked_payload(batch: RecordBatch) -> bytes:
         return b""
     try:
         return inflate(batch.attributes & CODEC_BITS, batch.buffer[HEADER_BYTES:], MAX_PAYLOAD_BYTES)
-    except (InvalidRecord, UnsupportedCompressionType):
+    except InvalidRecord, UnsupportedCompressionType:
         return b""
 
 

@@ -128,5 +128,5 @@ def _if_valid(convert: _Converter, value: Any) -> Any:
     """Leave a value as it is if it is null, out of range, or not of the type that its schema declares."""
     try:
         return convert(value)
-    except (ValueError, TypeError, AttributeError, KeyError, OverflowError):
+    except ValueError, TypeError, AttributeError, KeyError, OverflowError:
         return value

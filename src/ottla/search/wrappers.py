@@ -62,9 +62,9 @@ def message_pack_as_json(data: bytes, *, is_bounded: bool = True) -> bytes | Non
             raise Unexaminable(f"it is MessagePack of more than {MAX_PACKED_BYTES >> 20} MiB; use ottla consume")
         value = msgpack.unpackb(data, strict_map_key=False, timestamp=3, ext_hook=_extension)
         return json.dumps(value, ensure_ascii=False, default=_as_text).encode()
-    except (RecursionError, msgpack.StackError):
+    except RecursionError, msgpack.StackError:
         raise Unexaminable(TOO_DEEP) from None
-    except (ValueError, TypeError, OverflowError, msgpack.UnpackException):
+    except ValueError, TypeError, OverflowError, msgpack.UnpackException:
         return None
 
 

@@ -80,7 +80,7 @@ class LiveBatches:
                 if not self._take_batch(data, start, end):
                     return -1
                 start = end
-        except (IndexError, VarintError, KafkaError):
+        except IndexError, VarintError, KafkaError:
             return -1
         self._position += start
         return int(start)

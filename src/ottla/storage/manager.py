@@ -483,7 +483,7 @@ class LogManager:
         """Errors are ignored here, because the read itself reports them."""
         try:
             load = find_cold_read(self._context.filesystem, log, offset)
-        except (OSError, KafkaStorageError):
+        except OSError, KafkaStorageError:
             return
         if load is not None and not self._background.is_stopping:
             loaded = self._new_ticket()

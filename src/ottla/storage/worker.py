@@ -250,7 +250,7 @@ class _RemoteFileSystem(_Remote):
 def _tell_broker(message: object) -> Any:
     try:
         return _exchange(sys.stdout.buffer, sys.stdin.buffer, message)
-    except (OSError, EOFError, pickle.UnpicklingError):  # the broker is gone
+    except OSError, EOFError, pickle.UnpicklingError:  # the broker is gone
         os._exit(0)
 
 

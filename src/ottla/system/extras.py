@@ -55,7 +55,7 @@ def _extras_of_uv_tool() -> list[str] | None:
         receipt = tomllib.loads(Path(sys.prefix, "uv-receipt.toml").read_text(encoding="utf-8"))
         tool = receipt["tool"]["requirements"][0]
         return list(tool.get("extras", ())) if tool["name"] == "ottla" else None
-    except (OSError, ValueError, LookupError, TypeError, AttributeError):  # uv does not promise this file's format
+    except OSError, ValueError, LookupError, TypeError, AttributeError:  # uv does not promise this file's format
         return None
 
 
@@ -76,5 +76,5 @@ def _source(extras: str) -> list[str] | None:
 def _origin() -> dict[str, Any]:
     try:
         return dict(json.loads(metadata.distribution("ottla").read_text("direct_url.json") or "{}"))
-    except (metadata.PackageNotFoundError, ValueError):
+    except metadata.PackageNotFoundError, ValueError:
         return {}

@@ -114,7 +114,7 @@ def sync_volume(path: str) -> bool:
             return bool(libc.syncfs(descriptor) == 0)
         finally:
             os.close(descriptor)
-    except (ImportError, AttributeError, OSError):
+    except ImportError, AttributeError, OSError:
         return False
 
 
@@ -158,7 +158,7 @@ def try_lock(descriptor: int, *, is_shared: bool) -> bool:
                 fcntl.lockf(descriptor, operation)
         else:
             fcntl.flock(descriptor, operation)
-    except (BlockingIOError, PermissionError):
+    except BlockingIOError, PermissionError:
         return False
     return True
 
@@ -328,7 +328,7 @@ def raise_descriptor_limit() -> int:
             break
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         return wanted
     return soft

@@ -43,7 +43,7 @@ def to_settings(name: str, settings: Any) -> dict[str, object]:
         pairs = list(settings.items() if hasattr(settings, "items") else settings or ())
         if all(not isinstance(pair, str) and isinstance(pair[0], str) for pair in pairs):
             return dict(pairs)
-    except (TypeError, ValueError, LookupError):
+    except TypeError, ValueError, LookupError:
         pass
     raise TypeError(f"{name} must be a dict with strings as keys, not this {type(settings).__name__}")
 

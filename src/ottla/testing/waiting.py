@@ -100,6 +100,6 @@ async def _wait_readable(descriptor: int) -> None:
 def _is_in_asyncio() -> bool:
     try:
         sys.modules["asyncio"].get_running_loop()
-    except (KeyError, RuntimeError):
+    except KeyError, RuntimeError:
         return False
     return True

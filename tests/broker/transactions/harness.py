@@ -85,7 +85,7 @@ class Connection:
                 response = await self.socket.request(request, version)
                 if generation == broker.generation:
                     return response
-            except (OSError, EOFError):
+            except OSError, EOFError:
                 if generation == broker.generation:
                     raise
             self._on_lost()

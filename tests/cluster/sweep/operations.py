@@ -141,7 +141,7 @@ async def takeover(scene):
     fence = "update ottla.lease set fenced = true where node_id = 2"
     try:
         await scene.fetch(fence)
-    except (OSError, asyncpg.PostgresError, asyncpg.InterfaceError):
+    except OSError, asyncpg.PostgresError, asyncpg.InterfaceError:
         # A fault at one of the victim's periodic messages can stop the primary during this statement.
         await scene.wait(scene.has_struck.is_set, "the fence failed without a fault")
         await scene.fetch(fence)

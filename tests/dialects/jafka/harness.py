@@ -66,7 +66,7 @@ class Client:
         try:
             size = await asyncio.wait_for(self.reader.readexactly(4), SECONDS)
             response = size + await asyncio.wait_for(self.reader.readexactly(int.from_bytes(size, "big")), SECONDS)
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             self.close()
             return CLOSED
         return response.hex()

@@ -58,7 +58,7 @@ async def seconds_served(broker, peer, limit=3 * SESSION_SECONDS):
     for second in range(limit):
         try:
             assert await write(broker, peer, "t") == {"t": 0}
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             assert partition.offsets().log_end_offset == start + second
             return second
         broker.running.advance(1)

@@ -69,7 +69,7 @@ def test_the_fast_reader_never_disagrees_with_the_codec(
         return
     try:
         record = decode_group_record(stored_key, stored_value)
-    except (DecodeError, UnsupportedVersion):
+    except DecodeError, UnsupportedVersion:
         raise AssertionError(f"read {found} from what is no record") from None
     assert isinstance(record, CoordinatorRecord)
     assert record.key == OffsetCommitKey(group=found[0], topic=found[1], partition=found[2])

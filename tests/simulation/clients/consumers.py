@@ -166,7 +166,7 @@ class Member(Client):
         leases.report(member_id, self.owned())
         try:
             await self.heartbeat()
-        except (errors.UnknownMemberId, errors.GroupIdNotFound):
+        except errors.UnknownMemberId, errors.GroupIdNotFound:
             require(not leases.holds(member_id), "evicted too early", member_id)
             raise
         leases.grant(self.member_id, self.owned(), sent_at + self.LEASE_MS / 1000)
@@ -223,7 +223,7 @@ class ClassicMember(Member):
     async def step(self):
         try:
             await super().step()
-        except (errors.RebalanceInProgress, errors.IllegalGeneration):
+        except errors.RebalanceInProgress, errors.IllegalGeneration:
             self.must_join, self.assignment = True, []
 
     async def heartbeat(self):

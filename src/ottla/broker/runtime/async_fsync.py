@@ -52,7 +52,7 @@ class AsyncFsync:
                 module = self._load("caio", "linux_aio")
                 context = module.Context(QUEUE_DEPTH)
                 self._loop.add_reader(context.fileno, self._drain_completions)
-            except (ImportError, AttributeError, SystemError, OSError, NotImplementedError):
+            except ImportError, AttributeError, SystemError, OSError, NotImplementedError:
                 self._is_unavailable = True  # unsupported by the package, kernel or loop: use threads
             else:
                 self._context = context
@@ -76,7 +76,7 @@ class AsyncFsync:
             return 0
         try:
             begun: int = self._context.submit(*operations)
-        except (OverflowError, ValueError, SystemError, RuntimeError):  # nothing was submitted
+        except OverflowError, ValueError, SystemError, RuntimeError:  # nothing was submitted
             return 0
         self._running += begun
         return begun

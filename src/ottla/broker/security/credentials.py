@@ -98,7 +98,7 @@ def _upsertion(mechanism: str, fields: dict[str, str]) -> CredentialUpsertion:
         else:
             salt, salted = b64decode(fields["salt"], validate=True), b64decode(fields["saltedpassword"], validate=True)
         return CredentialUpsertion(fields["name"], mechanism_id(mechanism), iterations, salt, salted)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise ConfigError(
             f"{INITIAL_USERS}: each entry needs a name, and a password or a base64 salt and saltedpassword; "
             "iterations must be a positive integer"

@@ -35,5 +35,5 @@ async def check_units(registry: RegistryClient, subject: str, schema: Schema, ve
             )
     except RegistryUnavailable:
         raise
-    except (RegistryError, InvalidSchema):
+    except RegistryError, InvalidSchema:
         return

@@ -64,7 +64,7 @@ def _temporary_login(given: ClientProperties) -> dict[str, str]:
     """Return the credentials of `ottla run --secure`, but only for a command that connects to its brokers."""
     try:
         login = read_properties(os.environ["OTTLA_JAVA_CONFIG"])
-    except (KeyError, OSError):
+    except KeyError, OSError:
         return {}
     nodes, wanted = _addresses(login.pop("bootstrap.servers", "")), _addresses(given.bootstrap or "")
     if not (wanted and wanted <= nodes):

@@ -317,7 +317,7 @@ def _check_encoding(ctx: click.Context, parameter: click.Parameter, value: str |
     if value is not None and value != BINARY:
         try:
             "a".encode(value)
-        except (LookupError, ValueError):
+        except LookupError, ValueError:
             raise click.BadParameter(f"unknown encoding {value!r}; try utf-16, cp1252 or binary") from None
     return value
 

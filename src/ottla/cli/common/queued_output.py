@@ -120,7 +120,7 @@ class QueuedOutput(io.TextIOBase):
         while data:
             try:
                 written = self._file.write(data)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 break
             if written is None:  # another process has made the descriptor non-blocking
                 time.sleep(RETRY_SECONDS)

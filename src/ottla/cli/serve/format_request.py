@@ -35,7 +35,7 @@ def read_format_request(path: str) -> FormatRequest | None:
     with open(path, "rb") as file:
         try:
             return FormatRequest(**json.load(file))
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise ConfigError(f"{path} is damaged; delete it, and run kafka-storage format again") from None
 
 

@@ -523,6 +523,6 @@ def _read_assignment(member: DescribedGroupMember) -> list[TopicPartition] | Non
         return []
     try:
         assigned = decode_versioned(ConsumerProtocolAssignment, member.member_assignment).assigned_partitions
-    except (DecodeError, KafkaError):
+    except DecodeError, KafkaError:
         return None
     return [TopicPartition(topic.topic, number) for topic in assigned for number in topic.partitions]

@@ -109,7 +109,7 @@ def decode(place: CommitPlace, text: str) -> list[FinishedRun]:
                 start = position + gap
                 position = start + length
                 runs.append(FinishedRun(start, position, leader_epoch, newest_ms))
-    except (ValueError, TypeError, zlib.error):
+    except ValueError, TypeError, zlib.error:
         return []
     return runs
 

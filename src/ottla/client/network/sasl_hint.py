@@ -48,6 +48,6 @@ async def _expects_login(address: str, settings: ConnectionSettings) -> bool:
                 response = await probe.call(ApiKey.SASL_HANDSHAKE, request, SaslHandshakeResponse)
             finally:
                 probe.abandon()
-    except (KafkaError, TimeoutError, ValueError):
+    except KafkaError, TimeoutError, ValueError:
         return False
     return response.error_code != IllegalSaslState.code

@@ -14,7 +14,7 @@ def readable_text(schema: Schema) -> str:
     if schema.type is not SchemaType.PROTOBUF:
         try:
             return json.dumps(json.loads(schema.text), indent=2, ensure_ascii=False)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             pass
     return schema.text.replace("\r\n", "\n").strip("\n")
 

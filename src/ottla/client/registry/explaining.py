@@ -105,7 +105,7 @@ def explain_first(records: Sequence[Record], keys: KnownSchemas, values: KnownSc
         try:
             key = None if record.key is None else keys.explained(record.key, record.headers)
             value = None if record.value is None else values.explained(record.value, record.headers)
-        except (NotAtOnce, InvalidValue):
+        except NotAtOnce, InvalidValue:
             break
         explained.append(Record(record.offset, record.timestamp, key, value, record.headers))
     return explained

@@ -180,7 +180,7 @@ class Transport:
         is_local = all(_is_loopback(endpoint.url) for endpoint in self._endpoints)  # a proxy cannot reach those
         try:
             client = await in_thread(lambda: httpx.AsyncClient(verify=self._tls, timeout=None, trust_env=not is_local))
-        except (ValueError, ImportError, httpx.InvalidURL):  # their messages may quote the proxy's password
+        except ValueError, ImportError, httpx.InvalidURL:  # their messages may quote the proxy's password
             raise RegistryError("the proxy in HTTP_PROXY, HTTPS_PROXY or ALL_PROXY is not supported") from None
         # httpx has no option for this, and a transport of our own would ignore the proxy variables. If a later version
         # renames these private attributes, it opens its sockets itself.
@@ -224,7 +224,7 @@ def _describe_failure(error: BaseException) -> str:
 def _result(url: str, status: int, body: bytearray, secrets: Sequence[str]) -> Any:
     try:
         document = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         document = None
     if HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES and document is not None:
         return document

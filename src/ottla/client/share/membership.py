@@ -54,7 +54,7 @@ class ShareMembership:
             self._changed.clear()
             try:
                 response = await self._heartbeat(self._epoch)
-            except (UnknownMemberId, FencedMemberEpoch):
+            except UnknownMemberId, FencedMemberEpoch:
                 self._epoch, self._delay_seconds = JOIN_EPOCH, FIRST_DELAY_SECONDS
                 continue
             except KafkaError as error:

@@ -54,7 +54,7 @@ async def _hosts_to_try(listener: Listener, advertised_host: str) -> list[str]:
     """Return the IP addresses of the advertised host, or none unless it certainly means this machine."""
     try:
         found = await asyncio.get_running_loop().getaddrinfo(advertised_host, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):  # only the clients may know that name
+    except OSError, UnicodeError:  # only the clients may know that name
         return []
     hosts = [str(address[0]) for *_, address in found]
     if any(map(is_loopback_host, hosts)):

@@ -171,7 +171,7 @@ async def _try_migration(session: DatabaseSession, name: str, lock_timeout_ms: i
         await connection.execute(f"set local lock_timeout = {lock_timeout_ms}")
         try:
             await _apply(connection, name)
-        except (asyncpg.LockNotAvailableError, asyncpg.DeadlockDetectedError):
+        except asyncpg.LockNotAvailableError, asyncpg.DeadlockDetectedError:
             return False  # committing a failed transaction rolls it back
     _log.info("applied the schema migration %s", name)
     return True

@@ -85,7 +85,7 @@ def _create_client(bucket: str, prefix: str, options: dict[str, Any], limits: Li
             retry_config={"max_retries": 2, "retry_timeout": timedelta(seconds=5)},  # callers retry for longer
             **options,
         )
-    except (BaseError, ValueError):
+    except BaseError, ValueError:
         raise ClusterError(
             f"cannot use s3://{bucket}{prefix}: check the prefix, and that the AWS variables are complete and valid"
         ) from None

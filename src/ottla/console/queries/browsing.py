@@ -311,7 +311,7 @@ async def browse(cluster: Cluster, ranges: Ranges, search: Search, decoder: Deco
         chosen = [scan for scan in scans if not scan.matches][:ROUND_PARTITIONS]
         try:
             await run_round(chosen, left + OVERRUN_SECONDS if has_advanced else None)
-        except (TimeoutError, RequestTimedOut):
+        except TimeoutError, RequestTimedOut:
             if not has_advanced:
                 raise
             break  # if the fetch keeps failing, the next page says so

@@ -60,7 +60,7 @@ async def replay_warning(admin: Admin, partition: TopicPartition, record: Record
             if [place async for place in _finished_among(admin, letters, logs)]:
                 return "A replay or its worker has already finished this dead letter, so a copy would be handled again."
             return _UNKNOWN if open_transactions else ""
-    except (TimeoutError, KafkaError):
+    except TimeoutError, KafkaError:
         return _UNKNOWN
 
 

@@ -116,7 +116,7 @@ class SaslAuthenticator:
             try:
                 self._header, body_at = decode_request_header(frame)
                 self._handle(self._header, frame[body_at:])
-            except (DecodeError, TooManyElements):  # the error could quote a misplaced password
+            except DecodeError, TooManyElements:  # the error could quote a misplaced password
                 self._fail("malformed request")
 
     def reauthenticate(self, mechanism: str, version: int) -> Message:

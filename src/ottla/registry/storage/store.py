@@ -195,7 +195,7 @@ class RegistryStore:
         try:
             with suppress(OutOfOrderSequenceNumber, DuplicateSequenceNumber):  # a rival's batch has another length
                 await self._topic.append(attempt)
-        except (MessageTooLarge, RecordListTooLarge):
+        except MessageTooLarge, RecordListTooLarge:
             raise ApiError(Code.SCHEMA_TOO_LARGE, f"The change exceeds max.message.bytes of {TOPIC}") from None
         while await self.catch_up() is state and state.position <= attempt.offset:
             await asyncio.sleep(POLL_SECONDS)

@@ -34,7 +34,7 @@ def encode_columns(encoder: AvroEncoder, record: Any, columns: Mapping[str, Sequ
                 pieces += _plain_pieces(encoder, field.type, values) or [_written(encoder, out, field, values)]
             else:
                 pieces.append(_written(encoder, out, field, [ABSENT]) * count)
-    except (Mismatch, InvalidValue, RecursionError, UnicodeError, struct.error, OverflowError):
+    except Mismatch, InvalidValue, RecursionError, UnicodeError, struct.error, OverflowError:
         return None
     return None if out.doubts else list(map(b"".join, zip(*pieces, strict=True)))
 

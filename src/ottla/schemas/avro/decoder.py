@@ -311,6 +311,6 @@ class _Union(_Reader):
             source.trials = Output()
         try:
             is_plain = source.trials_left > 0 and union.selects(source.trials, value, branch)
-        except (InvalidValue, RecursionError):  # past a limit, a needless name does no harm
+        except InvalidValue, RecursionError:  # past a limit, a needless name does no harm
             is_plain = False
         return value if is_plain else {label(branch): value}

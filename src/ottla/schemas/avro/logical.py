@@ -80,7 +80,7 @@ def read_logical(type_: Any, name: str, decoder: BinaryDecoder, *, as_json: bool
         if len(stored) <= _MAX_DECIMAL_BYTES:
             number = Decimal(f"{int.from_bytes(stored, signed=True)}E-{type_.props.get('scale', 0)}")
             return f"{number:f}" if as_json else number
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         pass
     decoder.reader.seek(start)
     return ExactTime(decoder.read_long()) if name.endswith(("stamp-millis", "stamp-micros")) and not as_json else None

@@ -141,7 +141,7 @@ def _floating(type_: Any, form: ValueForm) -> Writer:
             raise expected(type_, value)
         try:
             out += pack(float(value))
-        except (OverflowError, ValueError):
+        except OverflowError, ValueError:
             raise Mismatch(f"{shown(value)} is out of range for {type_.type}") from None
         if type(value) is int and form is ValueForm.PYTHON and loses_digits(value, layout):
             raise Mismatch(f"a {type_.type} cannot hold all digits of {shown(value)}; pass a float to round it")

@@ -66,7 +66,7 @@ def _standard_text(text: str, references: Mapping[str, Outline]) -> Outline:
 def _decode_descriptor(text: str) -> FileDescriptorProto | None:
     try:
         descriptor = FileDescriptorProto.FromString(base64.b64decode("".join(text.splitlines()).strip(), validate=True))
-    except (ValueError, DecodeError):
+    except ValueError, DecodeError:
         return None
     descriptor.ClearField("source_code_info")
     return descriptor if descriptor.ListFields() else None

@@ -310,7 +310,7 @@ def _parse_timestamp(text: str) -> dict[str, int]:
         if moment.utcoffset() is None or len(decimals) > 9:
             raise ValueError(text)
         moment = moment.astimezone(UTC)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise unexpected("a google.protobuf.Timestamp with a time zone, such as 2026-03-04T10:15:00Z", text) from None
     return _timestamp(moment) | ({"nanos": int(decimals.ljust(9, "0"))} if decimals else {})
 

@@ -32,6 +32,6 @@ def read_indexes(payload: bytes) -> tuple[tuple[int, ...], bytes]:
         for _ in range(count):
             index, position = read_varint(payload, position)
             indexes.append(index)
-    except (IndexError, VarintError):
+    except IndexError, VarintError:
         raise InvalidValue("the record's message indexes are truncated or malformed") from None
     return tuple(indexes) or (0,), payload[position:]

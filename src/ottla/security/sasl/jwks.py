@@ -149,7 +149,7 @@ class SigningKeys:
         try:
             keys = json.loads(document)["keys"]
             return [{name: key[name] for name in _PUBLIC_MEMBERS if name in key} for key in keys if _can_verify(key)]
-        except (ValueError, KeyError, TypeError, RecursionError):
+        except ValueError, KeyError, TypeError, RecursionError:
             raise ConfigError(f"{JWKS_URL}: the document is not a JSON Web Key Set of at most 1 MiB") from None
 
 
@@ -169,6 +169,6 @@ def _can_verify(key: Jwk) -> bool:
             _log.warning("%s: ignoring the RSA key %r, which has under %d bits", JWKS_URL, key.get("kid"), MIN_RSA_BITS)
             return False
         return "verify" in key.get("key_ops", ["verify"])
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         _log.warning("%s: ignoring a malformed key", JWKS_URL)
         return False

@@ -84,7 +84,7 @@ class SignedTokenValidator:
                         "verify_nbf": False,
                     },
                 )
-            except (jwt.InvalidSignatureError, jwt.InvalidKeyError):
+            except jwt.InvalidSignatureError, jwt.InvalidKeyError:
                 continue
         raise InvalidToken("no key in the JWKS verifies its signature")
 

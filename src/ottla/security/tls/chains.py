@@ -77,5 +77,5 @@ def _is_issuer(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
 def _extension(certificate: x509.Certificate, kind: type[E]) -> E | None:
     try:
         return certificate.extensions.get_extension_for_class(kind).value
-    except (x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError):
+    except x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError:
         return None  # OpenSSL, which verifies the chain, tolerates encodings that cryptography does not

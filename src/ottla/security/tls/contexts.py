@@ -64,7 +64,7 @@ def _restrict_suites(context: ssl.SSLContext, suites: Sequence[str]) -> set[ssl.
     if tls12 := [name for name in suites if name not in tls13]:
         try:
             context.set_ciphers(":".join((*map(_openssl_name, tls12), "!aNULL", "!eNULL")))
-        except (ssl.SSLError, ValueError):
+        except ssl.SSLError, ValueError:
             raise ConfigError(f"ssl.cipher.suites: none of {','.join(tls12)} is available") from None
         versions.add(ssl.TLSVersion.TLSv1_2)
     if tls13:

@@ -183,6 +183,6 @@ def _fingerprint(properties: Mapping[str, str]) -> list[object]:
         try:
             status = os.stat(properties.get(setting, ""))
             fingerprint.append((status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             fingerprint.append(None)
     return fingerprint

@@ -103,7 +103,7 @@ def install_trust_store(context: ssl.SSLContext, properties: Mapping[str, str]) 
         return False
     try:
         context.load_verify_locations(cadata=b"".join(_pem_blocks(text, "CERTIFICATE")).decode("ascii"))
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         raise ConfigError(f"{setting}: the trust store is empty or contains an invalid certificate") from None
     return True
 
@@ -146,13 +146,13 @@ def _pem_blocks(text: str, label_suffix: str) -> Iterator[bytes]:
 def _pem_key_store(setting: str, text: str, password: str | None) -> KeyStore:
     try:
         chain = [x509.load_pem_x509_certificate(block) for block in _pem_blocks(text, "CERTIFICATE")]
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         raise ConfigError(f"{setting}: the certificate chain contains an invalid certificate") from None
     block = next(_pem_blocks(text, "PRIVATE KEY"), b"")
     secret = password.encode() if password and b"ENCRYPTED" in block else None
     try:
         key = serialization.load_pem_private_key(block, secret) if block else None
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         raise ConfigError(f"{setting}: the private key is invalid, or ssl.key.password is missing or wrong") from None
     return _key_store(setting, key, chain)
 
@@ -165,7 +165,7 @@ def _read_pkcs12(setting: str, path: str, data: bytes, password: str | None) -> 
         )
     try:
         return pkcs12.load_pkcs12(data, password.encode() if password else None)
-    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
+    except ValueError, UnsupportedAlgorithm, x509.InvalidVersion:
         raise ConfigError(
             f"{setting}: {path} is not a PEM or PKCS12 file (PEM must not be saved as UTF-16), "
             f"or {setting.replace('location', 'password')} is missing or wrong"

@@ -117,7 +117,7 @@ class HoldRequest:
         """Return the answer to this command if there is one, and raise `BackupError` if it reports a failure."""
         try:
             answer = Answer.decode(self._files.read(f"{self._home}/{ANSWER_FILE}"))
-        except (FileNotFoundError, ValueError):  # a power cut may have torn an earlier one
+        except FileNotFoundError, ValueError:  # a power cut may have torn an earlier one
             return None
         if answer.token != self._token:
             return None

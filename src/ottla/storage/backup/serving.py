@@ -34,7 +34,7 @@ def _log_directories(backup: str) -> list[str]:
         return []
     try:
         manifest = read_manifest(read_only_filesystem(), backup)
-    except (BackupError, OSError):  # the directories of a damaged backup can still be named one by one
+    except BackupError, OSError:  # the directories of a damaged backup can still be named one by one
         return []
     directories = map(os.path.normpath, directories_in(backup, manifest))
     return [path for path in directories if os.path.exists(os.path.join(path, META_PROPERTIES))]

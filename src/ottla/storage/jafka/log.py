@@ -76,7 +76,7 @@ class JafkaLog(ABC):
             self._find_segments()
             self.readable = self._find_end()
             """The end and time of the last flush."""
-        except (OSError, KafkaStorageError):
+        except OSError, KafkaStorageError:
             self._close_files()
             raise
         self.next_kafka_offset = self.readable.kafka_offset

@@ -143,7 +143,7 @@ class MetadataSegments:
             index.check_order(file.size())
             entry = index.lookup(offset)
             first = next(walk_batches(file, entry.position, file.size()), None)
-        except (CorruptIndex, FileNotFoundError, KafkaStorageError):
+        except CorruptIndex, FileNotFoundError, KafkaStorageError:
             return 0
         return entry.position if first is not None and first.last_offset == entry.offset else 0
 

@@ -98,7 +98,7 @@ def _find_ended(
         return []
     try:
         states = decode_snapshot(filesystem.read(snapshot_path(directory, offset)))
-    except (FileNotFoundError, CorruptSnapshot):
+    except FileNotFoundError, CorruptSnapshot:
         return list(first_offsets) if if_unknown else []
     later = {one.producer_id: one.current_txn_first_offset for one in states}
     return [one for one, first in first_offsets.items() if (begun := later.get(one)) is None or begun > first]

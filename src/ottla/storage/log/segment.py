@@ -391,7 +391,7 @@ class Segment:
             self.time_index.load()
             self.time_index.check_order()
             self._check_against_log()
-        except (CorruptIndex, FileNotFoundError):
+        except CorruptIndex, FileNotFoundError:
             self._rebuild_indexes()
             return
         last = self.time_index.last_entry
@@ -440,7 +440,7 @@ class Segment:
                     self.size_bytes += span.size_bytes
                     continue
                 self.note_batch(span.size_bytes, span.last_offset, span.max_timestamp_ms, beyond_limit=True)
-        except (OSError, KafkaStorageError):
+        except OSError, KafkaStorageError:
             self._has_indexes, self.max_timestamp_ms = False, NO_TIMESTAMP_MS
             raise
         finally:

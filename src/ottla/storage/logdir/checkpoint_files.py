@@ -90,7 +90,7 @@ def read_topic_id(filesystem: FileSystem, directory: str) -> TopicId:
     path = f"{directory}/{PARTITION_METADATA}"
     try:
         return parse_partition_metadata(filesystem.read(path).decode("utf-8", "replace"), path)
-    except (FileNotFoundError, CorruptCheckpoint):
+    except FileNotFoundError, CorruptCheckpoint:
         return ZERO_TOPIC_ID
 
 

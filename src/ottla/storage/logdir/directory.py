@@ -490,7 +490,7 @@ def parse_clean_shutdown(data: bytes) -> int:
     try:
         content = json.loads(data)
         return int(content["brokerEpoch"])
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return NO_BROKER_EPOCH
 
 

@@ -64,7 +64,7 @@ def _describe_partition(
     try:
         metadata = f"{path}/{PARTITION_METADATA}"
         topic_id = format_uuid(parse_partition_metadata(filesystem.read(metadata).decode("utf-8", "replace"), metadata))
-    except (FileNotFoundError, CorruptCheckpoint):
+    except FileNotFoundError, CorruptCheckpoint:
         topic_id = None
     return {
         "partition": name,

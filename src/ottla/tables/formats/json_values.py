@@ -192,7 +192,7 @@ def _converter(target: ReadAs, path: Path) -> Converter:
                 return result
         except Unfit:
             raise
-        except (ValueError, OverflowError, KeyError):
+        except ValueError, OverflowError, KeyError:
             pass
         if target.is_lenient:
             return None

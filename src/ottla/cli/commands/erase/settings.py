@@ -146,7 +146,7 @@ class TemporarySettings:
         committed = await fetch_offsets(link, [self._partition], require_stable=False)
         try:
             self._own = dict(json.loads(committed[self._partition].metadata))
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             raise Refused(
                 f"an interrupted erasure has replaced the topic's own settings, and group {self._group!r} no longer "
                 f"has them; set or unset {', '.join(self._replaced_names)} with `ottla configs`, and run this again"

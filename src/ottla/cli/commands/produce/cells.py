@@ -251,7 +251,7 @@ def _usual_timestamp(text: str) -> str:
         moment, decimals = parse_iso(datetime, text)
         zone = "" if moment.utcoffset() is None else "Z"
         moment = moment.astimezone(UTC) if zone else moment
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return text
     fraction = f".{decimals}".rstrip("0").removesuffix(".")
     return moment.replace(tzinfo=None).isoformat(timespec="seconds") + fraction + zone

@@ -262,7 +262,7 @@ class _Table:
             for number, cells in zip(numbers, rows, strict=True):
                 if self._is_record(number, cells):
                     kept[number] = cells[:width]
-        except (Refused, Doubt):
+        except Refused, Doubt:
             yield from self._without_totals(list(kept), list(zip(*kept.values(), strict=True)))
             raise
         yield from self._without_totals(list(kept), list(zip(*kept.values(), strict=True)))

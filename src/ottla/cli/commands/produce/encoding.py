@@ -90,7 +90,7 @@ class SchemaEncoder:
         points = dict(self._points)
         try:
             return self._encode_rows(columns, Numbers(self._decimal_mark, separator))
-        except (ValueError, Doubt):
+        except ValueError, Doubt:
             self._points = points
             raise
 

@@ -246,7 +246,7 @@ async def _replayed(records: Iterable[DecodedRecord], conversion: Conversion) ->
             if len(ready) == _RECORDS_AHEAD:
                 yield ready
                 ready = []
-    except (Refused, Doubt):
+    except Refused, Doubt:
         yield ready
         raise
     yield ready

@@ -164,7 +164,7 @@ async def _matching(admin: Admin, arguments: Arguments) -> list[TopicInfo]:
     expression = text.strip().replace(",", "|").replace(" ", "").strip("\"'")
     try:
         pattern = re.compile(expression)
-    except (re.error, OverflowError):
+    except re.error, OverflowError:
         raise Refused(f"{expression} is an invalid regex.") from None
     return [topic for topic in topics if pattern.fullmatch(topic.name)]
 

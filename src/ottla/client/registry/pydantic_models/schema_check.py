@@ -32,7 +32,7 @@ class SchemaCheck:
         try:
             self.rules = _Translation(json.loads(text)).schema()
             self._validator = SchemaValidator(self.rules, {"cache_strings": "keys"})
-        except (SchemaError, TypeError, AttributeError):  # `json_schema_extra` can put any value under a keyword
+        except SchemaError, TypeError, AttributeError:  # `json_schema_extra` can put any value under a keyword
             self.rules = _ANY
             self._validator = SchemaValidator(_ANY)
 

@@ -45,7 +45,7 @@ class LetterSender:
         letter = NewRecord(self._topic, record.value, record.key, headers=headers)
         try:
             return await self._send(PLAIN, letter)
-        except (MessageTooLarge, RecordListTooLarge):
+        except MessageTooLarge, RecordListTooLarge:
             return await self._send(COMPRESSED, letter)
 
     async def send_receipt(self, letter_id: bytes, partition: int) -> None:

@@ -126,7 +126,7 @@ class FetchArguments:
         """Parse a request. Returns False if it is malformed or too large, or has tagged fields."""
         try:
             self._parse_request(Reader(frame, body_at, most_elements=MAX_PARSED_ELEMENTS))
-        except (DecodeError, IndexError):
+        except DecodeError, IndexError:
             return False
         return True
 
