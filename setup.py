@@ -5,8 +5,6 @@
 `ottla --version` reports which build is installed. Package metadata is in `pyproject.toml`.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import shutil

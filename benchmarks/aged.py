@@ -7,8 +7,6 @@ The bystander is a separate process with five requests of 16 KB in flight. Its f
 job are compared with those just after the job. Exits with 1 if a job failed.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """The traffic that applications send: librdkafka and Java clients, keyed JSON, many partitions and compression."""
 
-from __future__ import annotations
-
 import json
 import random
 import tempfile

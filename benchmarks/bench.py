@@ -6,8 +6,6 @@ All sections take about half an hour. `--write` replaces each section's tables a
 README.md describes the method. Exits with 1 if a load failed.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import sys

@@ -3,8 +3,6 @@
 The chart is read from the pages' tables, so the two agree even if only some sections were measured again.
 """
 
-from __future__ import annotations
-
 from html import escape
 from typing import Final
 

@@ -3,8 +3,6 @@
 All producers are idempotent and have the same batch size and linger time. Other settings are each client's defaults.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any, Final

@@ -9,8 +9,6 @@ The blocking consumers are also measured beside threads that compute, and so com
 records per second of wall-clock time, for a few seconds from the first record.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

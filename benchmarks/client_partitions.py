@@ -5,8 +5,6 @@
 A round trip sends one record and reads it, while all other partitions are assigned and idle.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

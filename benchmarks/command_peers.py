@@ -4,8 +4,6 @@ load ADDRESS REGISTRY TOPIC CSV_FILE SCHEMA_FILE
 print ADDRESS REGISTRY TOPIC COUNT
 """
 
-from __future__ import annotations
-
 import csv
 import json
 import sys

@@ -4,8 +4,6 @@ Each program runs on a small and on a large file, and the difference counts, so 
 PATH. The targets are for the compiled build, and stand in `JOBS`.
 """
 
-from __future__ import annotations
-
 import argparse
 import csv
 import json

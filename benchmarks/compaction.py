@@ -8,8 +8,6 @@ cleaner thread and Kafka's default buffers. It is timed from setting `cleanup.po
 checkpoint reaches the active segment. Differing result sizes are reported.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

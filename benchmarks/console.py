@@ -4,8 +4,6 @@ live tail and a search of a million records.
 The targets: each page takes under a second, and delays no other client by more than 50 ms.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import html

@@ -14,8 +14,6 @@ On a violation it exits with 1 and keeps the data. SIGKILL preserves the page ca
 power loss.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

@@ -1,7 +1,5 @@
 """Loads with nothing tuned: the default Java producer, and the disk writes that it causes."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 The target: 0.7 of confluent-kafka's rate in each row.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

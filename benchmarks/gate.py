@@ -6,8 +6,6 @@ Both systems take the same produce loads in alternation. Each one's best sample 
 time. A load that exceeds its limit gets more rounds before it fails.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from typing import Final

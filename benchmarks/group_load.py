@@ -6,8 +6,6 @@ Set `group.initial.rebalance.delay.ms=100` on the broker so that members join to
 heartbeat every three seconds. The client's own lag is reported too.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

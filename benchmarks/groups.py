@@ -6,8 +6,6 @@ First, 1,000 groups of 10 members send heartbeats over 100 connections (`group_l
 with 50 and with 100,000 committed offsets, and timed until every shard serves them.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

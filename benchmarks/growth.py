@@ -3,8 +3,6 @@
 The requests are sent directly, because with 10,000 partitions a real client is far slower than either broker.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress

@@ -5,8 +5,6 @@
 It prints the records per second and per CPU second, from the start of the first handler to the end of the last.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -9,8 +9,6 @@ The targets are 0.9 of the ideal rate and the better rival's with handlers that 
 with an empty handler. With `Batched`, an empty handler should reach three times the rate of single records.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

@@ -6,8 +6,6 @@ Serve it with `ottla serve --data FOLDER/data`. The counts below are for scale 1
 scale. Records of the internal topics are produced directly, which is far faster than making the requests behind them.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -3,8 +3,6 @@
 Needs root, and what `make test-image` installs. Docker runs with a private store and a network of its own.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import tempfile

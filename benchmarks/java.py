@@ -1,7 +1,5 @@
 """Runs a Java load generator that takes one command per line and prints `done` and its results after each."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Sequence
 from contextlib import ExitStack

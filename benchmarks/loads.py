@@ -1,7 +1,5 @@
 """Single-partition requests from the load generator (`tools/loadgen`), which the C baseline can serve too."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

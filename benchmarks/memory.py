@@ -1,7 +1,5 @@
 """The broker's memory with hundreds of slow consumers and producers of large requests."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -6,8 +6,6 @@ Each copies from the same Kafka into a new Ottla. The copier is suspended while 
 CPU time is that of the copy alone. Warm-up rounds and JIT threads are not counted. Exits with 1 if a target is missed.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import signal

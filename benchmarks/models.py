@@ -4,8 +4,6 @@ confluent-kafka converts through dicts with `to_dict` and `from_dict`, and valid
 The target: 10 times its rate in each row.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import tempfile

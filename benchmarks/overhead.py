@@ -1,7 +1,5 @@
 """The CPU that an optional feature adds, from two brokers that take the same load alternately."""
 
-from __future__ import annotations
-
 from statistics import median, quantiles
 
 from benchmarks.rounds import Load, take_sample

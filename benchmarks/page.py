@@ -6,8 +6,6 @@ A run of all sections also rewrites the pages' commit and machine. A section tha
 the exit code is then 1. The pages describe the sizes that are chosen here.
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

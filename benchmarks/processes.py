@@ -3,8 +3,6 @@
 Measurements include child processes, so that a launcher script does not hide the server. Linux only.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator, Mapping, Sequence

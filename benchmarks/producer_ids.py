@@ -1,7 +1,5 @@
 """The memory of many producer ids in one partition, and how long their snapshot blocks the broker at a segment roll."""
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

@@ -6,8 +6,6 @@ A worker runs an empty handler, and acknowledges each job after it has run. It p
 first job to the last. The peers fill their queues themselves, since each has a format of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

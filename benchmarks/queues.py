@@ -10,8 +10,6 @@ from an acknowledged `send` to the start of its job. At `concurrency=1`, a job f
 cost twice the CPU time of one from a batch of 100.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -3,8 +3,6 @@
 The targets: 10,000 schemas load in 2 s and 150 MB, and no request costs more than twice what it does with 100.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import random

@@ -1,7 +1,5 @@
 """Collect measurements, format them as Markdown tables and write them into the pages that publish them."""
 
-from __future__ import annotations
-
 import os
 import platform
 import re

@@ -3,8 +3,6 @@
 `python -m benchmarks.stalls required` measures the retention check.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Startup: on an empty directory versus other systems, and with many partitions after a clean stop or kill -9."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 import time

@@ -6,8 +6,6 @@ Each sample runs in a process of its own, so that it includes the client's backg
 producers are idempotent and do not linger, the consumers are in a group, and asyncio has its default event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

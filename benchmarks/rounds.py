@@ -1,7 +1,5 @@
 """Measure a load on several running systems in interleaved rounds, so that noise affects all of them alike."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Iterable, Mapping

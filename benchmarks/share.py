@@ -6,8 +6,6 @@ Four members drain one partition. Like Java's consumer, each accepts its previou
 are limited to 1 MiB, since Kafka's cost grows with that limit. Warm-up rounds and JIT threads are not counted.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from contextlib import ExitStack

@@ -6,8 +6,6 @@ Each load reads JSON, changes it and writes it exactly once. It prints the recor
 the first record until the last is committed and the clients are closed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

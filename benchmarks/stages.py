@@ -9,8 +9,6 @@ The targets are Quix's records per CPU second, 0.8 of the ideal rate with 200 ha
 input to its committed output at a low rate. With `Batched`, the target is the loop's records per CPU second.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import statistics

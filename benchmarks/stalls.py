@@ -8,8 +8,6 @@ GIL, it is that of all threads.
 `required` selects retention with required groups.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 import time

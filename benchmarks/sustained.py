@@ -9,8 +9,6 @@ last third are reported. The cluster's links are those of `benchmarks.cluster.de
 At 200 MB/s, the default load needs 18 GB of free disk space.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The systems under test, and how each is installed and started."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -4,8 +4,6 @@ Records have eight flat fields, in one lz4 partition. Each reader also keeps the
 The targets are ratios of 3 for JSON and 4 for Avro.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """A running system under test: starting it, creating its topics and running the load generator against it."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import tempfile

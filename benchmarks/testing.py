@@ -5,8 +5,6 @@
 Needs an installed Ottla. Exits with 1 after a leak. Leaks are counted in /proc, on Linux.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

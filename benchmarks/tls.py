@@ -6,8 +6,6 @@ confluent-kafka produces 10 kB records to one partition and consumes them. Neith
 median after one warm-up round. `--baseline` adds another installation to the plaintext and startup rows.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import resource

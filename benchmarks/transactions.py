@@ -7,8 +7,6 @@ so that no client library's backoff limits Kafka. Ottla's `os` policy is compare
 with Kafka under `log.flush.interval.messages=1`.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

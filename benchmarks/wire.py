@@ -1,7 +1,5 @@
 """A blocking connection for loads that send particular requests with little client overhead."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Iterable, Mapping

@@ -3,8 +3,6 @@
 Each runs on a thread and writes consecutive numbers to partition 0 of its own topic.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import deque

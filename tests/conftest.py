@@ -1,7 +1,5 @@
 """Keep every test independent of the shell that starts it, the developer's profiles and the machine's load."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import signal

@@ -1,7 +1,5 @@
 """The clocks and the one heap of deadlines."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

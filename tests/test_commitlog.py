@@ -1,7 +1,5 @@
 """The plain commit log: its bytes, what it promises about them, and every way in which a file can end."""
 
-from __future__ import annotations
-
 import errno
 import struct
 import threading

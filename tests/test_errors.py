@@ -1,7 +1,5 @@
 """Kafka's error table, row by row."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

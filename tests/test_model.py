@@ -1,7 +1,5 @@
 """The text form of uuids, against Kafka's own verdicts."""
 
-from __future__ import annotations
-
 import gzip
 from pathlib import Path
 

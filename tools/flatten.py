@@ -7,11 +7,10 @@ checks that they are current.
 Nullable structs and version-dependent nullability are not supported, because no hot message uses them.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys
+from annotationlib import Format, get_annotations
 from collections.abc import Iterable, Iterator
 from importlib import import_module
 from itertools import groupby
@@ -52,8 +51,6 @@ def module_source(name: str) -> str:
 
 Made by `tools.flatten` from the declarations; change those and run it, not this.
 """
-
-from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any, Final, TypeAlias
@@ -244,7 +241,7 @@ def _new_struct(cls: StructType) -> Lines:
 
 def _annotation(cls: StructType, field: Field) -> str:
     """Return a field's annotation as declared."""
-    return str(cls.__annotations__[field.name])
+    return get_annotations(cls, format=Format.STRING)[field.name]
 
 
 # -- writing ------------------------------------------------------------------------------------------------------

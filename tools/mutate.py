@@ -4,8 +4,6 @@ Mutated code can delete the wrong directory or signal the wrong process. So mutm
 bubblewrap sandbox with its own processes, network and /tmp, where everything else is read-only.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import json

@@ -4,8 +4,6 @@ Calling a generator function executes none of its body, so a discarded `log.wait
 Steps that are assigned to a variable and never used are reported by ruff (F841).
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Callable, Iterator
 from functools import cache

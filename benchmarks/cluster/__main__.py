@@ -3,8 +3,6 @@
 python -m benchmarks.cluster [--seconds 4] [--megabytes 900] [--without-kafka] [--write]
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import signal

@@ -6,8 +6,6 @@ The rows are generated in the order of their hours and have no objects. Two of t
 survivor leads all partitions. The internal topics have the history of `benchmarks.history` at the given scale.
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import time

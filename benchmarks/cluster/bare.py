@@ -1,7 +1,5 @@
 """The speed of a cluster's store without a broker or a client, over the link that the broker uses."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Awaitable, Callable, Sequence

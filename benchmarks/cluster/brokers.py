@@ -1,7 +1,5 @@
 """Three Ottla or Kafka brokers on loopback."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections import defaultdict

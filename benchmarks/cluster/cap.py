@@ -6,8 +6,6 @@ Three brokers get batches of each given size for each phase's seconds, as fast a
 default settings, and is the store unless --folder is given. Its files never shrink, so their size is also their peak.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import time

@@ -9,8 +9,6 @@ PostgreSQL has its default settings; OTTLA_TEST_POSTGRES selects another install
 PostgreSQL 18 if `make .cache/postgresql-18/bin/postgres` has installed it. For the latency, see `defaults`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -10,8 +10,6 @@ A second table compares the bursts with bare INSERTs over the same link. They ru
 as the producer can have in flight.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

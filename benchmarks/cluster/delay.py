@@ -1,7 +1,5 @@
 """A loopback proxy that delays each response, so that a local service resembles one in a cloud."""
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import socket

@@ -6,8 +6,6 @@ It reads the kernel's counters of the brokers' connections with `ss`, so it need
 Choose whole minutes, because some requests are sent once a minute.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import subprocess

@@ -13,8 +13,6 @@ shows the latency during a pack, unless the disk has paused for longer. A load o
 The targets are a median with 200 partitions of 1.25 times that with 12, and a p99 during a pack of twice that without.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """Loads of pre-encoded requests with acks=all, so that the client takes little of the machine."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

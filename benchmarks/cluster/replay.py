@@ -8,8 +8,6 @@ because a broker loads the rest of a partition before it serves any of it.
 It is compared with bare reads, of which as many run at a time as the broker makes.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

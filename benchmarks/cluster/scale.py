@@ -6,8 +6,6 @@ The default Java producer sends 1 MB/s in all to 60 partitions, so every broker 
 gets. The load ends before the first pack. The links are those of `benchmarks.cluster.defaults`, with an object store.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """PostgreSQL and SeaweedFS: their own counters, and their speed without a broker."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """Three tables: measurements, targets, and the calculation for 100 brokers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

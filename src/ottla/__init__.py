@@ -6,8 +6,6 @@ the package imports them from here.
 PYTEST_DONT_REWRITE: this marker stops pytest from warning if the package is imported before its plugin is loaded.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ottla.lazy_exports import lazy_exports

@@ -1,7 +1,5 @@
 """Detects whether the compiled or the pure Python build is installed."""
 
-from __future__ import annotations
-
 import sys
 from importlib.machinery import EXTENSION_SUFFIXES
 from importlib.util import find_spec

@@ -1,7 +1,5 @@
 """Access control entries and filters, shared by the broker and the client. The numbers are Kafka's wire codes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from enum import IntEnum
 from typing import Final, NamedTuple, Self

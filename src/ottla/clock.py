@@ -4,8 +4,6 @@ Tests substitute `ottla.testing.clock.ManualClock`. `Timers` only orders deadlin
 `loop.call_at`, and tests call `run_due` directly.
 """
 
-from __future__ import annotations
-
 import heapq
 import time
 from collections import deque

@@ -13,8 +13,6 @@ last record left by a crash. If a corrupt size may be the cause instead, the byt
 `<path>.removed-N`. `read_log` and `check_log` never modify the file.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import struct

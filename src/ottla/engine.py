@@ -13,8 +13,6 @@ which `tests/engine/` checks:
   Kafka's Fetch, `max_bytes` may truncate the last; an oversized first batch is returned only with `at_least_one_batch`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple, Protocol, TypeAlias, final
 

@@ -4,8 +4,6 @@ The class name is Kafka's error name in CamelCase: `OFFSET_OUT_OF_RANGE` is `Off
 `error_for_code` convert to and from the wire.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 

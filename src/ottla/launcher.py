@@ -6,8 +6,6 @@ themselves, and exits if it finds another version there. It also exits when its 
 This module cannot move: after an upgrade or a rollback, a parent of one release calls `run` in another.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

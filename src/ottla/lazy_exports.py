@@ -1,7 +1,5 @@
 """Package attributes that are imported on first use, to keep startup short."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping
 from importlib import import_module

@@ -1,7 +1,5 @@
 """Value types and constants shared by all packages: partitions, topic ids, isolation levels and special offsets."""
 
-from __future__ import annotations
-
 import base64
 from enum import IntEnum
 from typing import Final, NamedTuple, NewType

@@ -4,8 +4,6 @@ Startup opens the engine, binds the listeners, activates the engine and then acc
 modified until the listeners are bound. Shutdown stops accepting, completes pending requests and closes the engine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

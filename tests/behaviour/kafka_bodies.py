@@ -4,8 +4,6 @@ Driven by the declarations: field names in camel case, uuids as 22 characters, `
 recordings' own objects (hex, and decoded batches in responses).
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from functools import cache

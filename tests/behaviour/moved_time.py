@@ -4,8 +4,6 @@ A conversation that waits 1300 ms for a session to end takes no time, and how bu
 long as a byte, a callback or a thread is under way, no timer falls due. Broker and client must be on the same loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import threading

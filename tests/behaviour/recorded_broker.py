@@ -1,7 +1,5 @@
 """The settings of the Kafka 4.4 whose conversations were recorded."""
 
-from __future__ import annotations
-
 RECORDED_WITH = {
     "node.id": "1",
     "process.roles": "broker,controller",

@@ -1,7 +1,5 @@
 """The lists of recordings, and a server configured like the recorded Kafka."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from contextlib import asynccontextmanager

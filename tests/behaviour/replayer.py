@@ -4,8 +4,6 @@ Owns the connections of one run of one conversation. What a step means for varia
 bodies are encoded by the codec in `protocol/`, which is tested against the golden bytes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 

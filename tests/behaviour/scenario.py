@@ -3,8 +3,6 @@
 Pure: the wire belongs to `replayer`. The format is described in `tests/golden/behaviour/README.md`.
 """
 
-from __future__ import annotations
-
 import base64
 import gzip
 import itertools

@@ -4,8 +4,6 @@
 `python -m tests.behaviour.test_recordings` prints the current differences in that format.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from functools import cache

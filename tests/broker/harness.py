@@ -1,7 +1,5 @@
 """A broker on a log in a temporary directory, with time that stands still and no event loop."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

@@ -1,7 +1,5 @@
 """Data directories written by Kafka, and what Kafka reported for them."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from collections.abc import Mapping

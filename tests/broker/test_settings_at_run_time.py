@@ -1,7 +1,5 @@
 """Dynamic settings apply at once, also to the topics that inherit them, and survive a restart."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

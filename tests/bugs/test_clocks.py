@@ -1,7 +1,5 @@
 """A wall clock that is set while a broker runs: deadlines do not move with it, and no id is given twice."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Settings over the wire: what is refused, what is stored, and where a value is said to come from."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Corrupt indexes, snapshots and checkpoints are rebuilt, or startup fails and names the file."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shutil

@@ -1,7 +1,5 @@
 """DeleteRecords: where a log begins afterwards, also after a restart, and that offsets are never given twice."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

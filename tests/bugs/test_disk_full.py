@@ -1,7 +1,5 @@
 """A full disk: acknowledged records stay, consumers continue, and producers resume once there is space."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

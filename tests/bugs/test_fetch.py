@@ -1,7 +1,5 @@
 """Fetch: which bytes a reader gets, when, and what a session remembers."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 import tracemalloc

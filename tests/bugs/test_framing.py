@@ -1,7 +1,5 @@
 """Frames, versions and parsing: what a peer may say, and what it costs us when it says something else."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 import tracemalloc

@@ -1,7 +1,5 @@
 """Classic groups and committed offsets: joining, static members, commits, expiry, deletion, loading."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import time

@@ -1,7 +1,5 @@
 """Logs with holes, as compaction leaves them: readers get past every one of them."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Lag: never below zero, nothing where nothing is known, gone with what it was of."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """What is gone leaves nothing behind in memory: topics, groups, clients, sessions."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,7 +1,5 @@
 """ListOffsets: times, special offsets, and what is left when records were trimmed."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

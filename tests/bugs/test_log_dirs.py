@@ -1,7 +1,5 @@
 """DescribeLogDirs: sizes are those of the files, and asking for everything costs little."""
 
-from __future__ import annotations
-
 import shutil
 import time
 import tracemalloc

@@ -1,7 +1,5 @@
 """Produce: which batches are accepted, how they are stored, and the errors for the others."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import time

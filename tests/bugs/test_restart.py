@@ -1,7 +1,5 @@
 """What a broker still knows after it ended: in order, at once, or in the middle of things."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shutil

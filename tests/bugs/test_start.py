@@ -1,7 +1,5 @@
 """Start-up: ready means ready, and what cannot start says why in a line and is gone."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -5,8 +5,6 @@ offsets).
 Every verb against a cluster that is not there, things that do not exist, and a pipe that nobody reads any more.
 """
 
-from __future__ import annotations
-
 import io
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Topics: order of checks, names, assignments, growth, deletion and what comes after it."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Sequence

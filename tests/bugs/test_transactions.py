@@ -1,7 +1,5 @@
 """Transactions as a partition has them: how far readers see, what they must skip, and what markers look like."""
 
-from __future__ import annotations
-
 import random
 from typing import Final
 

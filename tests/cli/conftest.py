@@ -1,7 +1,5 @@
 """A broker for each module, and `ottla` commands that use it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Run `ottla` commands against a broker."""
 
-from __future__ import annotations
-
 import io
 from typing import NamedTuple
 

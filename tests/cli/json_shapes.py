@@ -1,7 +1,5 @@
 """Compare `--json` output with its documented shape."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tools.reference.json_shapes import BASE64_SUFFIX, Shape

@@ -1,7 +1,5 @@
 """What commands print with `--json` is what the reference promises, field by field."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

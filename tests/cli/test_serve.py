@@ -1,7 +1,5 @@
 """`ottla serve`: where its settings come from."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

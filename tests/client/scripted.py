@@ -9,8 +9,6 @@ them in one log for each partition, with Kafka's checks of sequence and epoch, s
 often, and in which order.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict, deque
 from collections.abc import Callable, Coroutine

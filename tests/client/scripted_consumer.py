@@ -1,7 +1,5 @@
 """Consumers for tests with a `ScriptedCluster`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ottla.client import Consumer, FetchSettings

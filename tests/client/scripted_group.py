@@ -1,7 +1,5 @@
 """A scripted cluster whose coordinator runs one group of one member, in either protocol."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, cast
 

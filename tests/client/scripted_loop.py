@@ -4,8 +4,6 @@
 time, and what would wait for ever fails. Its connections lead to peers that get whole frames.
 """
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import socket

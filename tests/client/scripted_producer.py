@@ -1,7 +1,5 @@
 """Producers for tests with a `ScriptedCluster`, and what of theirs was written."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

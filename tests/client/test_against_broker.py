@@ -1,7 +1,5 @@
 """Producer, consumer and admin against a broker in this process."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

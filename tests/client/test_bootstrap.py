@@ -1,7 +1,5 @@
 """How addresses are read."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla import client

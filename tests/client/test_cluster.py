@@ -1,7 +1,5 @@
 """How a client finds its brokers, and finds them again."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """One connection: versions are negotiated, silence and nonsense end it with a reason."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable

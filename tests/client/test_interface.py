@@ -3,6 +3,7 @@
 import asyncio
 import dataclasses
 import inspect
+from annotationlib import Format
 from functools import cached_property
 
 import pytest
@@ -57,7 +58,7 @@ def mistakes(annotation):
 
 def wrong_calls(function, **known):
     """Yield the arguments of calls in which exactly one parameter is wrong."""
-    declared = inspect.signature(function).parameters.values()
+    declared = inspect.signature(function, annotation_format=Format.STRING).parameters.values()
     required = [one for one in declared if one.default is one.empty and one.kind is not one.VAR_POSITIONAL]
     base = {one.name: known.get(one.name) or valid(one) for one in required}
     for one in declared:

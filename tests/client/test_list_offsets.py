@@ -1,7 +1,5 @@
 """ListOffsets while leaders change."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.client.scripted import (

@@ -1,7 +1,5 @@
 """Keys go where Kafka puts them; keyless records stick and move on as since Kafka 3.3."""
 
-from __future__ import annotations
-
 import gzip
 from collections import Counter
 from pathlib import Path

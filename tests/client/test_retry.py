@@ -1,7 +1,5 @@
 """Pauses grow, within bounds; errors are sorted by what helps."""
 
-from __future__ import annotations
-
 from ottla.client.errors import ClusterUnreachable, ConnectionLost
 from ottla.client.network.retry import Backoff, Reaction, reaction_to
 from ottla.errors import (

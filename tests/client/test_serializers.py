@@ -1,7 +1,5 @@
 """From values to bytes and back; None stays a tombstone wherever a producer or a consumer uses these."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The client for scripts, where it is more than the asyncio client's methods one by one."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.client import sync

@@ -1,7 +1,5 @@
 """The client waits for the throttle time that a broker reports (KIP-219)."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, cast
 

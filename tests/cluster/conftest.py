@@ -6,8 +6,6 @@ that `ON_DATABASE` selects, with OTTLA_TEST_STORE=database or s3 on that, and wi
 default.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

@@ -1,7 +1,5 @@
 """A loopback TCP proxy that puts faults between a broker and a test's own service."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from contextlib import suppress

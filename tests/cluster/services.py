@@ -3,8 +3,6 @@
 Both are context managers that keep their data in a temporary directory and remove it on exit.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Opening a cluster: creation, and one clear line without secrets for every wrong setting."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from dataclasses import replace

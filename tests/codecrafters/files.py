@@ -4,8 +4,6 @@
 The real ones are at fixed places; here they are where the test wants them.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Sequence
 from pathlib import Path

@@ -3,8 +3,6 @@
 All requests have a header of version 2. Responses to ApiVersions have one without tags, the others one with.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import Final

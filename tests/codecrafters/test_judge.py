@@ -1,7 +1,5 @@
 """`tools/codecrafters/judge` hands the challenge's own tester what it wants; the tester is not here, see the docs."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

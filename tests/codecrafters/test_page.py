@@ -1,7 +1,5 @@
 """What docs/extras/codecrafters.md shows at its console, done."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

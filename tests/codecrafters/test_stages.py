@@ -5,8 +5,6 @@ which there are recordings (marked). Left out is what is any broker's own: the n
 of all requests that it knows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from functools import partial

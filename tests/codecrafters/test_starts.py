@@ -1,7 +1,5 @@
 """What the challenge does not ask, on its files: a second start, and a metadata log that is gone."""
 
-from __future__ import annotations
-
 import shutil
 import struct
 import time

@@ -5,8 +5,6 @@ working directory of the tester, with pipes for its output, and ends it. The cha
 here they are what the test was given.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import select

@@ -1,7 +1,5 @@
 """Sides of altering that the recorded conversations do not show."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.config.alter import (

@@ -1,7 +1,5 @@
 """Which configurations start, what they mean, and which do not start and why."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.config.broker_config import BrokerConfig, ConfigError, environment_properties, parse_overrides

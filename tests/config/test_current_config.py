@@ -1,7 +1,5 @@
 """The layers of a running broker's settings, and the notification of changes."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.config.broker_config import BrokerConfig

@@ -1,7 +1,5 @@
 """Sides of describing that the recorded conversations do not show."""
 
-from __future__ import annotations
-
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.broker_layers import BrokerLayers
 from ottla.config.describe import (

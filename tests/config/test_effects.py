@@ -5,8 +5,6 @@ A setting does something where the code reads it: as a constant handed to what r
 topics or groups that does something. What only checks a value that is never used does not count.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator, Mapping
 from functools import cache

@@ -1,7 +1,5 @@
 """A Jafka configuration, and listeners that speak something else than Kafka."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.config.broker_config import BrokerConfig, ConfigError

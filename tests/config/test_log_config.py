@@ -1,7 +1,5 @@
 """Where a topic's settings come from."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.config.broker_config import BrokerConfig

@@ -1,7 +1,5 @@
 """Java's `.properties` format."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.config.properties import decode_properties, parse_properties

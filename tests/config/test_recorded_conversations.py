@@ -3,8 +3,6 @@
 Only what pure logic decides is replayed: whether a resource exists, and which names are allowed, is the handlers' part.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """The sentences about settings, and the pages made from the tables."""
 
-from __future__ import annotations
-
 from ottla.config.broker_settings import BROKER_SETTINGS
 from ottla.config.documentation import SECTIONS, TABLES, has_effect, sentence
 from ottla.config.setting import Default, Scope

@@ -1,7 +1,5 @@
 """The settings tables, against the list that Kafka 4.4's own classes give of themselves."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Texts and values, by Kafka's rules."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.config.values import ConfigError, ConfigType, Value, format_double, format_value, parse_value

@@ -1,7 +1,5 @@
 """Who is let in, who waits and who is refused, with time moved by hand."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable, Sequence

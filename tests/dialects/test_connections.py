@@ -1,7 +1,5 @@
 """What holds for connections, over real sockets: order, independence, limits, and their end when nothing is said."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Each dialect is asked the same way, by bytes, while a neighbour on the same listener is served.
 """
 
-from __future__ import annotations
-
 import asyncio
 import tracemalloc
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Connections over real sockets: those that wait, those that are refused, and those that are silent for too long."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import select

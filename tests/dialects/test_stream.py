@@ -1,7 +1,5 @@
 """A stream over a real socket: spans of files arrive whole, slow readers cost little, leases always end."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

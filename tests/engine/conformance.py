@@ -1,7 +1,5 @@
 """The rules of `ottla.engine`, tested through `RecordLog` alone. Each engine subclasses `EngineConformance`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The engine conformance suite on both local formats, with and without fsync."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

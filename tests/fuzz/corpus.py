@@ -1,7 +1,5 @@
 """Good bytes to begin with: frames and batches that Apache Kafka's own classes wrote, and some that reach deep."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from functools import cache

@@ -4,8 +4,6 @@ A strategy takes one seed and edits it a few times: bits, lengths, cuts, repeats
 chooses and, where a target fails, finds the smallest edits that still do it.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time

@@ -3,8 +3,6 @@
 Changing settings is left out: a good one may well tell the broker under test to take no more connections.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import socket

@@ -1,7 +1,5 @@
 """Any bytes as a request of Jafka's clients, as a set that they produce, and as the segment of a log."""
 
-from __future__ import annotations
-
 import gzip
 import struct
 import tracemalloc

@@ -1,7 +1,5 @@
 """Corrupt files of a partition: the log opens with what is still whole, and goes on from there."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Any bytes as a request or as a response: a message, or a `DecodeError`, within memory that the bytes account for."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Any bytes as record batches: what a producer sends, what a log holds, what a consumer gets."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Iterator
 

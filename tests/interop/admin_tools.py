@@ -1,7 +1,5 @@
 """Kafka's administration tools on one broker."""
 
-from __future__ import annotations
-
 from tests.interop.clients.scripts import run_script, script_output
 
 

@@ -3,8 +3,6 @@
 The same suite runs against both. Against Kafka (`OTTLA_INTEROP_BROKER=kafka`) it shows that the tests are right.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

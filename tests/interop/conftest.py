@@ -1,7 +1,5 @@
 """Fixtures: a shared broker for the suite, fresh brokers for tests that stop theirs, a topic name for each test."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Generator, Iterator

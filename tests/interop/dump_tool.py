@@ -1,7 +1,5 @@
 """Kafka's log dump tool."""
 
-from __future__ import annotations
-
 import re
 
 from tests.interop.clients.scripts import script_output

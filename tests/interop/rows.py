@@ -1,7 +1,5 @@
 """Records that every client can produce and consume."""
 
-from __future__ import annotations
-
 from tests.interop.clients import Row
 
 

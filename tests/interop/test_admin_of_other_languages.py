@@ -1,7 +1,5 @@
 """A topic's whole life as kafkajs and franz-go see it, each in one conversation; the same on Ottla and Apache Kafka."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

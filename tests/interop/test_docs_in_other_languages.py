@@ -1,7 +1,5 @@
 """The programs of `docs/client/` that are not Python, run as the pages have them, and what they print."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Callable, Mapping

@@ -5,8 +5,6 @@ something else that is done in between. With `OTTLA_INTEROP_BROKER=kafka OTTLA_R
 Apache Kafka is written down. What members of groups look like is in `test_kafka_group_tools`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 And Jafka's own server: it goes on with the directories that we leave, and we with those that it leaves.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

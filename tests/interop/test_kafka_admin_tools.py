@@ -1,7 +1,5 @@
 """Kafka's own tools for administrators, with the output that they give on Kafka itself."""
 
-from __future__ import annotations
-
 import json
 import re
 

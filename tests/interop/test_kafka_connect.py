@@ -4,8 +4,6 @@ The worker's group, its connectors, how far the source has read and the sink's c
 worker that comes after one that was killed knows nothing else.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

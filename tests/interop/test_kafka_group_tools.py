@@ -4,8 +4,6 @@ Tables are compared as words, since the tools pad columns to what stands in them
 broker a real Kafka.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Kafka's own dump tool reads the files that we leave, without a word of complaint."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Callable

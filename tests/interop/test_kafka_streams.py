@@ -3,8 +3,6 @@
 Its topics for repartitioning and for the changelog of its store are made, read back and trimmed on the broker too.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator

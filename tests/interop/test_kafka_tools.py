@@ -1,7 +1,5 @@
 """Kafka's own command line tools: what an administrator types, and what comes back; the same on both brokers."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

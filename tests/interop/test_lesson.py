@@ -1,7 +1,5 @@
 """The commit log's file and the lite protocol's fetch, against a program in Go that knows only their descriptions."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

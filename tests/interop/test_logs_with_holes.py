@@ -4,8 +4,6 @@ The log is written into the files of a broker that is stopped: to have Kafka's c
 would take long.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

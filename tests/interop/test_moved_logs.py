@@ -1,7 +1,5 @@
 """A log that moves to another log directory, asked for and watched by Kafka's own tools, through a kill."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Callable, Iterator

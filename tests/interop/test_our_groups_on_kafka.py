@@ -3,8 +3,6 @@
 `OTTLA_INTEROP_BROKER=kafka` makes the broker a real Kafka.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """What other people's clients make of a broker that serves read-only: they read, in groups too, and give up writing."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """What goes in through a client comes out again, the same and in order: every client, codec and acks."""
 
-from __future__ import annotations
-
 from itertools import cycle, product
 
 import pytest

@@ -1,7 +1,5 @@
 """The completion scripts in the shells that they are for. Each is sourced, and asked as its shell asks it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Kafka's command line tools, one after the other in one Java process; what they print, as far as it stays the same."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """What people copy into production names things that exist."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

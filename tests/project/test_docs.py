@@ -1,7 +1,5 @@
 """The documentation, held to the code: what pages show is done, what they name exists, what exists is named."""
 
-from __future__ import annotations
-
 import io
 import re
 import shlex

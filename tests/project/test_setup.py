@@ -1,7 +1,5 @@
 """The options of the build, and constructs that mypyc compiles wrongly."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import re

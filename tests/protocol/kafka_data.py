@@ -1,7 +1,5 @@
 """Reads the data that Kafka's own classes made, and shows our messages as Kafka's JSON converter would."""
 
-from __future__ import annotations
-
 import base64
 import gzip
 import json

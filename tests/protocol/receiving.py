@@ -1,7 +1,5 @@
 """Bytes that come in as from a socket."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from ottla.protocol.connection import FrameReader

@@ -1,7 +1,5 @@
 """The table of APIs is Kafka's."""
 
-from __future__ import annotations
-
 import csv
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Messages from bytes and to bytes, held to what Kafka's own classes read and wrote."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Another implementation reads what we write and writes what we read: kio, whose messages are made for each version."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from io import BytesIO
 

@@ -1,7 +1,5 @@
 """Whatever a message holds, it comes back as it went; whatever the bytes, they are decoded or refused."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

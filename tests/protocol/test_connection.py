@@ -1,7 +1,5 @@
 """Frames out of received bytes, whatever the pieces they come in; responses paired with requests."""
 
-from __future__ import annotations
-
 import struct
 from mmap import mmap
 

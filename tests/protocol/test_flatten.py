@@ -1,7 +1,5 @@
 """The flat codecs are up to date, and the schema-driven one does the same for the hot messages."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from pathlib import Path
 

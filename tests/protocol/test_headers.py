@@ -1,7 +1,5 @@
 """Headers and whole frames, as Kafka writes them and as its parser judges them."""
 
-from __future__ import annotations
-
 import itertools
 from typing import cast
 

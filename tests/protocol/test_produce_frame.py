@@ -1,7 +1,5 @@
 """The Produce fast path parses requests and encodes responses exactly as the general codec does."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

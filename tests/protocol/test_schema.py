@@ -1,7 +1,5 @@
 """Declarations say what Kafka's own say, and a declared class behaves as a value."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Kafka's own data for the record formats: `tests/golden/records/README.md` says what each file holds."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Jafka messages, built without the code under test."""
 
-from __future__ import annotations
-
 import gzip
 import struct
 import zlib

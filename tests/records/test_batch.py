@@ -1,7 +1,5 @@
 """The header view, the records behind it, and the walk through a buffer, against batches that Kafka wrote."""
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What the builder makes, other people's code reads; what other people's code makes, ours reads."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

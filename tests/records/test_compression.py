@@ -1,7 +1,5 @@
 """The codecs both ways, what damage does, and the bound on what comes out. Kafka's own streams are in the verdicts."""
 
-from __future__ import annotations
-
 import gzip
 import zlib
 

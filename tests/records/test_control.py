@@ -1,7 +1,5 @@
 """Control batches as Kafka writes them, and markers that cannot be read."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.errors import InvalidRecord

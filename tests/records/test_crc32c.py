@@ -1,7 +1,5 @@
 """CRC-32C against Kafka's table, and continued over pieces."""
 
-from __future__ import annotations
-
 import zlib
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """What compaction leaves of a batch, against what Kafka's own filter leaves."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

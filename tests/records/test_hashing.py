@@ -1,7 +1,5 @@
 """Keys and group ids land where Kafka's clients and coordinators put them."""
 
-from __future__ import annotations
-
 from ottla.records.hashing import (
     coordinator_partition,
     java_string_hash,

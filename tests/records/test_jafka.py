@@ -1,7 +1,5 @@
 """Message sets of Kafka 0.7 and Jafka."""
 
-from __future__ import annotations
-
 import struct
 from random import Random
 

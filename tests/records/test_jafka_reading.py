@@ -1,7 +1,5 @@
 """Stored sets of Jafka's messages, walked: counted, and made into a batch."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.errors import KafkaError

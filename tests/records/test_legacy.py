@@ -1,7 +1,5 @@
 """Message sets of magic 0 and 1 as Kafka reads them, and buffers with corrupt ends."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.errors import CorruptMessage, InvalidRecord, KafkaError

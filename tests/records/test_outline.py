@@ -1,7 +1,5 @@
 """Outlines say the same of records as their whole, but for values and headers."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """What a consumer sees of log bytes: the decoder vectors, and the rules that they leave open."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from pathlib import Path

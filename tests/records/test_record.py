@@ -1,7 +1,5 @@
 """The walk and the decoder agree about every payload, right or wrong."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

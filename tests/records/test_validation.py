@@ -5,8 +5,6 @@ must pass, and storage's append says the rest. Where Kafka fails without an erro
 read, an error that fits takes its place; `allowed_errors` knows these kinds as `docs/differences.md` does.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import nullcontext
 

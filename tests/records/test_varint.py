@@ -1,7 +1,5 @@
 """Varints against Kafka's own: every number's bytes, and what each odd byte string reads as."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

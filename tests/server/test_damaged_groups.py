@@ -4,8 +4,6 @@ The responses are those of Apache Kafka 4.4.0, which was started on such a parti
 in a segment behind which others follow) and asked the same.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import shutil

@@ -1,7 +1,5 @@
 """A directory that is served read-only: everything can be read, nothing changes, and writes get an error."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys

@@ -1,7 +1,5 @@
 """Where a server keeps its metadata, and what of its configuration goes into it."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from pathlib import Path

@@ -5,8 +5,6 @@ partition `mixed-0`. A start may end with a refusal that names what is wrong and
 and never in a broker that has forgotten records without a word.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import json

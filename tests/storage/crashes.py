@@ -6,8 +6,6 @@ restarts. Every acknowledged batch must then be at its offset, unchanged; all ba
 producer's retry of its last acknowledged batch must be a duplicate.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable

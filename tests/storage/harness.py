@@ -1,7 +1,5 @@
 """Reference data, logs and managers on any file system, and threads that run when a test says so."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from collections import deque

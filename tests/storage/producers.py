@@ -1,7 +1,5 @@
 """Producer state in the words of the reference data."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """After a crash at any call, with or without power, what was acknowledged is there. Some cuts; the soak takes all."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """What a manager does from time to time: checkpoints, retention, flushes, removals; all on one timer."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

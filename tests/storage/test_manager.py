@@ -1,7 +1,5 @@
 """The log manager: partitions by name, lazily opened, over one or several log directories."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 from typing import Any

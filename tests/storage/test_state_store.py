@@ -1,7 +1,5 @@
 """State shards in ordinary logs: what was appended comes back, in order."""
 
-from __future__ import annotations
-
 from itertools import islice
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The child process that computes on the broker's files."""
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

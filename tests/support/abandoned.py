@@ -4,8 +4,6 @@ A process that is killed has its files closed by the kernel. A test that abandon
 does not, and a thousand such files are all that many machines allow a process.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A member of a classic group on a connection of its own, for tests that speak to a whole broker."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field

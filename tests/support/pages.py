@@ -16,8 +16,6 @@ free port whatever the page says, and `^C` stops it. Other `make` commands only 
 `<!-- elsewhere: FILE::TEST -->` before a block says that another test does it, which takes it with `left_to`.
 """
 
-from __future__ import annotations
-
 import os
 import pty
 import re

@@ -5,8 +5,6 @@ blocks that a file has reserved are its own. A write that does not fit is writte
 as well, so what is gone through is a copy.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 

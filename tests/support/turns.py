@@ -1,7 +1,5 @@
 """Counts event-loop iterations, on a clock that advances whenever it is read, so that no test has to sleep."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import TypeVar
 

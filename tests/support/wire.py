@@ -4,8 +4,6 @@
 fetch and list offsets. `on_broker` gives a test its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect

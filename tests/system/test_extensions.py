@@ -1,7 +1,5 @@
 """A compiled module is had without its package, and its absence is said."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Random ids: what they look like, and that no two are alike."""
 
-from __future__ import annotations
-
 from uuid import RFC_4122, UUID
 
 from ottla.system.random_ids import random_below, random_uuid

@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import re
+from annotationlib import Format
 from enum import Enum, IntEnum
 
 import pytest
@@ -58,7 +59,7 @@ def test_every_wrong_argument_is_refused_by_name(ottla_broker):
     for function in public_callables(
         [ottla_broker, ottla_broker.faults, clock, testing.RunningBroker(None, "", clock)]
     ):
-        parameters = inspect.signature(function).parameters
+        parameters = inspect.signature(function, annotation_format=Format.STRING).parameters
         required = {name: VALID.get(name, "t") for name, one in parameters.items() if one.default is one.empty}
         if "group" in parameters:
             required["group"] = "g"

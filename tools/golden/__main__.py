@@ -3,8 +3,6 @@
 python -m tools.golden HOME [--check] [--only messages|behaviour]
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from pathlib import Path

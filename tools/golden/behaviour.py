@@ -4,8 +4,6 @@ A scenario stays as it is if one of three runs agrees with it. Otherwise its res
 with `"$any"` for what differs between the runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Reads and writes golden files, and describes how two recordings differ."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The tables are derived afresh. A sample stays as long as Kafka confirms it, so t
 did, and a message version with a new layout gets new samples.
 """
 
-from __future__ import annotations
-
 import base64
 import itertools
 import json

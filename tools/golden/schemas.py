@@ -1,7 +1,5 @@
 """Derives `schemas.json.gz` from the message definitions that Kafka ships in its jars."""
 
-from __future__ import annotations
-
 import json
 import re
 import zipfile

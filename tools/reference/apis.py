@@ -1,7 +1,5 @@
 """Generates `apis.md`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

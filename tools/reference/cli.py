@@ -1,7 +1,5 @@
 """Generates `cli.md` from the command definitions."""
 
-from __future__ import annotations
-
 import textwrap
 from argparse import SUPPRESS
 from collections.abc import Iterator, Sequence

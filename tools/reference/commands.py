@@ -1,7 +1,5 @@
 """Lists the commands and their examples, for the reference page and for checks of a release."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import click

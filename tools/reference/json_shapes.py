@@ -4,8 +4,6 @@ Fields may be added but never renamed. A shape is the JSON with types instead of
 `any`, followed by `?` if nullable. `[x]` is a list of x, and `"*"` is any field name.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 Shape = str | list["Shape"] | dict[str, "Shape"]

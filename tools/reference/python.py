@@ -1,7 +1,5 @@
 """Generates `python.md`, and a page in `python/` for each public module, from the docstrings of the public modules."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import cache

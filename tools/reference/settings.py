@@ -1,7 +1,5 @@
 """Generates `settings.md` and `errors.md`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

@@ -4,8 +4,6 @@ It connects the parts that hold the state: the metadata controller, `Topics`, `C
 them run on one event loop and never await; a method that has to wait returns `Steps`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial

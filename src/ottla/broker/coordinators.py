@@ -3,8 +3,6 @@
 Each is created on first use, which keeps its imports out of startup.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from contextlib import suppress

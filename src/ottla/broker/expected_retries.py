@@ -5,8 +5,6 @@ error takes the log offline; here the next append may succeed. A cluster likewis
 batches that it could not upload. If the log then accepted the second batch, it would reject every retry of the first.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 A single broker has `SoleLeadership`. A cluster's implementation is in `cluster/control/leadership.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 

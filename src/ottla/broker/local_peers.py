@@ -1,7 +1,5 @@
 """`LocalPeers`: the `Peers` of a single broker, which calls itself."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, TypeVar

@@ -1,7 +1,5 @@
 """The addresses of a single broker, which leads every partition."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ottla.engine import BrokerEndpoint

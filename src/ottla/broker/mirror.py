@@ -4,8 +4,6 @@ The batches are not validated beyond their framing and checksum, because they ma
 assigns consecutive offsets, so each gap between them is filled with empty batches. See `docs/design/mirror.md`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

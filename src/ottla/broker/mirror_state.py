@@ -1,7 +1,5 @@
 """`MirrorState`: what the leader of a mirrored partition knows about its source."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.errors import PolicyViolation

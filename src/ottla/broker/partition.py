@@ -4,8 +4,6 @@ It checks leader epochs, validates batches and limits reads by isolation level. 
 offsets and detects duplicates; `fetch/` handles waiting.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Regular expressions from clients: RE2 syntax, linear matching time, and bounded size."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -5,8 +5,6 @@ unlike that of an authorization error. Transient state is still accepted and kep
 and logger levels.
 """
 
-from __future__ import annotations
-
 from ottla.errors import PolicyViolation
 
 

@@ -1,7 +1,5 @@
 """Conditions in which a running broker accepts connections but cannot serve its clients."""
 
-from __future__ import annotations
-
 from ottla.broker.broker import Broker
 from ottla.config.replication import REPLICATION_FACTORS, replication_problems
 

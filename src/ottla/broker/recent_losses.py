@@ -4,8 +4,6 @@ A loss is no health problem, because it is over and nobody can resolve it. As a 
 and a cluster unhealthy for a day. Only the broker knows of these losses: the lag no longer shows the records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from ottla.broker.broker import Broker

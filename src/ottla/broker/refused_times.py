@@ -3,8 +3,6 @@
 If the broker's clock is wrong, every batch is refused, so each topic is named once a minute, and only a few of them.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`Topics`: the broker's `Partition` objects and their logs, which follow the metadata."""
 
-from __future__ import annotations
-
 import logging
 
 from ottla.broker.fetch.plan import FetchEntry

@@ -3,8 +3,6 @@
 `Broker` creates those parts, so they depend on this protocol instead of importing the class that imports them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Protocol
 

@@ -7,8 +7,6 @@ Its `delete-offsets` requires a topic, whereas `groups forget` without one delet
 Shell completion offers no aliases, only the names that `--help` lists.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ A shell reports only the last command of a pipeline, so `tar | gzip` would succe
 job would then prune the good backups. A pipeline therefore runs with the option `pipefail`.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import suppress

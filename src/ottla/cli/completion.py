@@ -1,7 +1,5 @@
 """`ottla completion`: shell completion scripts."""
 
-from __future__ import annotations
-
 import sys
 
 import click

@@ -1,7 +1,5 @@
 """What users of other Kafka tools type, and how it is spelled here. `aliases.py` has the names that just run."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from difflib import get_close_matches
 from typing import Final

@@ -1,7 +1,5 @@
 """The `ottla` entry point. `serve` and `--version` are dispatched before Click is imported, for fast startup."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The command registry. A command's module is imported on first use, which keeps help and completion fast."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

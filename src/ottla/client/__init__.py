@@ -6,8 +6,6 @@
 `code`; those raised by the client itself are in `ottla.client.errors`. Names are imported lazily to keep startup fast.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from ottla.lazy_exports import lazy_exports

@@ -3,8 +3,6 @@
 They subclass the closest Kafka error, so `except KafkaError` catches both kinds. All can be pickled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ offset = client.produce("events", 0, [b"hello"])
 values = client.fetch("events", 0, offset)
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ partition until `stick_bytes` were sent to it, so that batches fill up. `KEY_PLA
 place keys.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """Serializers and deserializers for keys and values. None is never passed to them: it marks a tombstone."""
 
-from __future__ import annotations
-
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The failures of a cluster's services. Every message is one line and contains no secret."""
 
-from __future__ import annotations
-
 
 class ClusterError(Exception):
     """The cluster's settings or stored data cannot be used."""

@@ -1,7 +1,5 @@
 """The calls between the control plane, which holds a broker's lease, and the data plane, which commits under it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol

@@ -5,8 +5,6 @@ broker must tolerate a fault until a peer that shares it would have said so. `ma
 the docstrings below.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, replace
 from typing import Final

@@ -4,8 +4,6 @@ The statements here run in the transaction of the metadata change that they mirr
 only after the owner's `SharedLog.resign` has completed, or together with fencing the owner's lease.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 from uuid import UUID

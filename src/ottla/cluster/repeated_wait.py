@@ -3,8 +3,6 @@
 Each has its own timeout, so none is ever overdue, although the work as a whole stands still.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -4,8 +4,6 @@ A marker object ties the store to the database. Creation commits the schema in t
 and then leaves that state, so any broker can finish an interrupted creation.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from contextlib import suppress

@@ -4,8 +4,6 @@ A *claim* is a writer's random id and a number that it counts up. The writer com
 puts it into the store. So the owner always knows the store's claim, and a backup does not once another has been made.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from contextlib import closing

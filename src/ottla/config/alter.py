@@ -7,8 +7,6 @@ As in Kafka 4.4, unknown names and invalid values give INVALID_CONFIG for topics
 for brokers and client metrics. An unknown name may be set on a broker and deleted anywhere.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ A compose file is often put together from examples for several images. If a vari
 `KAFKA_SSL_KEYSTORE_LOCATION` has no listener to act on, the container would be healthy and serve clear text.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from enum import Enum

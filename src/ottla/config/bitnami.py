@@ -3,8 +3,6 @@
 Its variables give only defaults, so an explicit setting wins. Unlike that image, Ottla has no default password.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ Errors are INVALID_REQUEST, except that a per-broker `min.insync.replicas` is IN
 accept any value. Unlike Kafka, Ottla rejects changes to Java classes and listeners.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

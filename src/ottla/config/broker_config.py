@@ -7,8 +7,6 @@ be ignored safely. By default the broker binds to loopback and stores data in `.
 The caller merges file, environment and flags into one mapping.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterable, Mapping, Sequence

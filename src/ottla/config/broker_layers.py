@@ -1,7 +1,5 @@
 """The sources of a broker's settings."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

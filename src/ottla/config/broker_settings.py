@@ -1,7 +1,5 @@
 """The broker settings of Kafka 4.4 and Ottla. `broker_config` reads them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Every setting of a client metrics subscription (KIP-714)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

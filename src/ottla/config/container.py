@@ -1,7 +1,5 @@
 """The conventions of Kafka's images, so that their compose files work with `ottla serve --container`."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

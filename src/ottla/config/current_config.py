@@ -5,8 +5,6 @@ precedence over the order of synonyms. The metadata controller calls `change`; o
 `watch`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

@@ -3,8 +3,6 @@
 orders:3, prices:1:1:compact, audit:retention.ms=-1
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Describes the settings. A broker setting that is only a default for topics or groups inherits theirs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

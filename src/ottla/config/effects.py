@@ -1,7 +1,5 @@
 """Find the broker settings that are unknown or have no effect, so that none is dropped in silence."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Broker settings from environment variables, as the apache/kafka and Bitnami images name them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Final

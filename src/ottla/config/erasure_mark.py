@@ -1,7 +1,5 @@
 """The temporary topic settings of `ottla topics erase`, which an unusual `max.compaction.lag.ms` marks as such."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

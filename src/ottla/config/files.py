@@ -1,7 +1,5 @@
 """Read the small files that settings refer to: key stores, JAAS files and secrets."""
 
-from __future__ import annotations
-
 import os
 import stat
 from typing import Final

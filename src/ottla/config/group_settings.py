@@ -1,7 +1,5 @@
 """The group settings of Kafka 4.4 (KIP-848, KIP-932, KIP-1071). `synonyms` name the broker's defaults."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple, Protocol
 

@@ -4,8 +4,6 @@ Both take the same passwords as the broker's listeners. If a listener protects t
 can reach must do so too. A port that takes no passwords stays with plain HTTP, on which probes and Prometheus rely.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from ottla.config.listeners import Listener

@@ -1,7 +1,5 @@
 """The syntax of `ottla.scram.initial.users`, which is that of `kafka-storage.sh format --add-scram`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final

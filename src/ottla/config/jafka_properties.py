@@ -1,7 +1,5 @@
 """Translates a Jafka `server.properties`, recognized by its `brokerid` key, into Ottla's settings."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

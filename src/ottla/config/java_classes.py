@@ -1,7 +1,5 @@
 """Security settings that name Java classes. Ottla implements Kafka's built-in classes and refuses all others."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.config.values import ConfigError

@@ -1,7 +1,5 @@
 """`ottla serve --listen`: replace the configured listeners with one address, without weakening their security."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Final

@@ -3,8 +3,6 @@
 An empty host binds all addresses, or advertises the machine's host name. Port 0 selects a free port.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The typed config of a topic's logs: one field for each topic setting that the broker reads."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 

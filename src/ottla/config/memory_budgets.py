@@ -1,7 +1,5 @@
 """Default memory budgets shrink with the memory limit of a container or service, above which Linux kills processes."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

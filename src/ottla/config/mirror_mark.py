@@ -1,7 +1,5 @@
 """The value of the topic setting `ottla.mirror`, which marks a topic as the copy of one in another cluster."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from typing import Final, NamedTuple

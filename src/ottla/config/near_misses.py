@@ -4,8 +4,6 @@ Files for Kafka are full of settings that Ottla does not know, so an unknown nam
 that ignored `log.retention.days=365` would delete records after a week, although it can tell what was asked for.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

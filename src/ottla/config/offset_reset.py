@@ -1,7 +1,5 @@
 """The auto.offset.reset policies of consumers and share groups."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final

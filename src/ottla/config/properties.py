@@ -7,8 +7,6 @@ in Java; any other escaped character stands for itself. The last value of a repe
 Unlike in Java, a PEM block in a file needs no backslashes.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping

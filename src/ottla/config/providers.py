@@ -4,8 +4,6 @@ Placeholders are resolved once, at startup, and only in the broker's properties.
 file or in a dynamic config.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Mapping

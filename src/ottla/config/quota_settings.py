@@ -1,7 +1,5 @@
 """Every quota of Kafka 4.4, as AlterClientQuotas names them (KIP-546, KIP-612)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.config.setting import DOUBLE, INT, LONG, MEDIUM, Setting, table

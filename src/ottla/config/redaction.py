@@ -1,7 +1,5 @@
 """Keep misplaced secrets out of messages, and notice secrets that were never filled in."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Replication factors that a cluster is too small for. Shared by the broker and `ottla ready`."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from typing import Final
 

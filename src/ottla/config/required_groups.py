@@ -4,8 +4,6 @@ These rules apply when a list is set. A list that is already stored keeps its me
 names, because an upgrade must not take the protection from a group.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

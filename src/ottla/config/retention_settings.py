@@ -7,8 +7,6 @@ starts only if it has a value for each of them. Any value will do, since somebod
 The record is text, with one `name=value` line for each setting.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

@@ -3,8 +3,6 @@
 Names, types, defaults, validators, importance and update modes are Kafka's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The settings of the cap on the total size, and what they mean for a topic. Both engines use them."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:  # the client imports the names of the settings, and must not load the broker's tables for that

@@ -1,7 +1,5 @@
 """Merge broker settings from several sources, and report where one overrides another."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress

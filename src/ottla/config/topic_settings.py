@@ -1,7 +1,5 @@
 """The topic settings of Kafka 4.4 and Ottla. `synonyms` name the broker's defaults, in order of precedence."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

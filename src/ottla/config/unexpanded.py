@@ -1,7 +1,5 @@
 """Refuse a password that is a variable, such as `${ADMIN_PASSWORD}`, which nobody has replaced with its value."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

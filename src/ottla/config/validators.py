@@ -3,8 +3,6 @@
 They are plain classes because dataclasses would add more startup time than all the settings tables.
 """
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from typing import Protocol

@@ -3,8 +3,6 @@
 Surrounding whitespace is ignored, numbers are decimal and must fit their type, and lists are split at commas.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from math import isinf, isnan
 from typing import Final

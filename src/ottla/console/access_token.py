@@ -4,8 +4,6 @@ Every user of a machine can reach its loopback ports, even one who cannot read t
 prints an address with a random token. The first page that a browser opens with it sets a cookie for all others.
 """
 
-from __future__ import annotations
-
 import secrets
 from typing import Final
 from urllib.parse import urlencode

@@ -1,7 +1,5 @@
 """The console's ASGI application: its URLs, and the checks that precede every page."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Mapping
 from functools import partial

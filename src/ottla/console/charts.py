@@ -1,7 +1,5 @@
 """The geometry of a line chart, in a 100 by 100 box that the page stretches."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import NamedTuple

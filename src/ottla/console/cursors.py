@@ -1,7 +1,5 @@
 """Positions in many partitions, in a form that fits the length to which proxies limit a URL."""
 
-from __future__ import annotations
-
 import zlib
 from collections import OrderedDict
 from hashlib import sha256

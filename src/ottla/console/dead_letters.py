@@ -5,8 +5,6 @@ cluster. So the link to the origin carries *evidence* by which the record's page
 Ottla's has the original's timestamp. Of any other letter's original we know only that it is not newer.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple

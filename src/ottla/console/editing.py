@@ -1,7 +1,5 @@
 """Show a stored key, value or header list as text, and turn that text back. What is not edited keeps its bytes."""
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Callable

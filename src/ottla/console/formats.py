@@ -1,7 +1,5 @@
 """Format numbers and record contents as text. Unknown values are a dash, never zero."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Forms. GET shows what an action will do, and only a POST from that page performs it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final, NamedTuple

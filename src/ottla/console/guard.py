@@ -1,7 +1,5 @@
 """Browser-facing defences for every response: Host and Origin checks, and a content security policy."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

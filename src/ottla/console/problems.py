@@ -1,7 +1,5 @@
 """Explain failures to the visitor."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from ottla import errors

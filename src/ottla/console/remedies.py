@@ -4,8 +4,6 @@ A broker's message gives the particulars, such as a path and the system's error.
 also be shown to a visitor who may not see the message. Text between backticks is shown as code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ Both phases may outlast a request, so they run in the background. An offset stay
 acknowledged, refused or found missing, so that confirming twice or continuing after a failure sends nothing again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

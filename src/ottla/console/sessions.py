@@ -1,7 +1,5 @@
 """Logins. Each has its own Kafka connections and cached data, so the broker's ACLs decide all that it sees."""
 
-from __future__ import annotations
-
 import secrets
 from collections import Counter
 from dataclasses import replace

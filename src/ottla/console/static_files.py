@@ -3,8 +3,6 @@
 Starlette's `StaticFiles` is avoided, because before 0.49.1 a crafted Range header takes it quadratic time.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from hashlib import sha256
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Search, sorting and paging, all driven by the URL so that every view can be linked."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """One request to a page: its parameters, its session and the ways to respond."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping

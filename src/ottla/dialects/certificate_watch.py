@@ -4,8 +4,6 @@ A certificate that lacks the advertised name is no proof of a fault, because som
 name. It becomes a problem of its own kind, which makes `ottla cluster health` fail, only while clients reject it.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -1,7 +1,5 @@
 """Select the wire protocol of each listener. Unused protocols are not imported, to keep startup fast."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

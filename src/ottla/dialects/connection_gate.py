@@ -8,8 +8,6 @@ separate inter-broker listener evicts the least recently active connection of an
 Changed limits apply to new and waiting connections only. This module opens no sockets.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 from collections import Counter, deque

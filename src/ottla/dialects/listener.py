@@ -4,8 +4,6 @@ Independent of the wire protocol. `ConnectionGate` decides which connections are
 earliest expiry, enforces `connections.max.idle.ms` for all listeners.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -1,7 +1,5 @@
 """Chooses the listeners through which a broker's console and registry reach it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ It is independent of the settings for clients. Their connection limits, memory l
 because transactions could not complete while those are exhausted.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from functools import partial

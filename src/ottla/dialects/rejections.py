@@ -9,8 +9,6 @@ certificate lacks the advertised name, so these probes would look like the fault
 client has asked for the advertised name, which a probe of the broker's own address does not.
 """
 
-from __future__ import annotations
-
 import math
 import ssl
 from typing import Final

@@ -12,8 +12,6 @@ A sender that is silent or only trickles must not block the line with memory tha
 reservation, and is then read only while the received bytes are within the limit. A silent sender is later closed.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final, Protocol
 

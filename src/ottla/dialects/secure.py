@@ -1,7 +1,5 @@
 """Add TLS and SASL to Kafka listeners. Imported only if a listener uses either."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

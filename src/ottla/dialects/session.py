@@ -4,8 +4,6 @@ A `Dialect` creates one `Session` per connection. The session supplies receive b
 and writes responses to its `Channel`. Only `Stream` touches the socket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 

@@ -12,8 +12,6 @@ The transport's high-water mark is zero. A slow reader therefore costs the unsen
 to later spans, which `ResponseMemory` counts, and the session sees `is_congested` meanwhile.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

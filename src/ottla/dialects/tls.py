@@ -4,8 +4,6 @@ The event loop's own TLS is not used: it would run handshakes on the loop, and b
 Here handshakes run on worker threads, and records are decrypted directly into the session's receive buffer.
 """
 
-from __future__ import annotations
-
 import logging
 import ssl
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Run authentication work on a bounded share of the worker threads."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """The life cycle of an engine. The interfaces that the broker uses at run time are in `ottla.engine`."""
 
-from __future__ import annotations
-
 from asyncio import Future
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol

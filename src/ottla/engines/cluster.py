@@ -1,7 +1,5 @@
 """The engine of a cluster broker: joins the control plane and the data plane over PostgreSQL and an object store."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager

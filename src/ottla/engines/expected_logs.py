@@ -1,7 +1,5 @@
 """Which logs a broker's directories should contain, according to the cluster metadata."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ottla.broker.metadata.refusal import MetadataRefused

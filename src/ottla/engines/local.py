@@ -1,7 +1,5 @@
 """The engine for local disks: startup and shutdown of the log directories and the KRaft metadata log."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

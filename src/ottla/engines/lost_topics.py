@@ -4,8 +4,6 @@ The broker keeps the files of such a topic, but neither serves them nor applies 
 same name is created, the old directories get the suffix `-stray`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

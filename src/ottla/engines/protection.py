@@ -1,7 +1,5 @@
 """A single broker does not start with less protection than its data had. `cluster/control/` does so for a cluster."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.broker.metadata.controller import MetadataController

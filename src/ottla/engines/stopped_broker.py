@@ -1,7 +1,5 @@
 """Opens a stopped broker's directories as the source of a cluster import."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

@@ -5,8 +5,6 @@ keeps failing, is a *warning*. The code that reports a problem must also resolve
 waiting for a request: a load balancer sends none to a broker that is not ready.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from enum import StrEnum

@@ -6,8 +6,6 @@ every client; if it has installed another, two versions would work on the same f
 Only the version number is compared, so the files of another build of the same version go unnoticed.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from importlib import import_module, invalidate_caches

@@ -1,7 +1,5 @@
 """The definition of consumer lag, shared by the clients, the command line, the console and the metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 

@@ -7,8 +7,6 @@ A value of that protocol holds at most 32,767 bytes, so each problem is an entry
 objects. A reader ignores the fields that it does not know, so that later releases can add some.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Repeats failed work that no client would retry. It shows in the broker's health until it succeeds."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import partial

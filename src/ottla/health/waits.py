@@ -4,8 +4,6 @@ Age is counted in ticks of the loop and not read from a clock. So a wait costs a
 which the whole process was paused is not held against a disk. `docs/design/waits.md` lists every wait.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

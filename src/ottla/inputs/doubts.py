@@ -8,8 +8,6 @@ meant. If nobody can have meant the input, raise `Refusal` instead, which nothin
 A doubt is about what the user typed. Code that copies stored data does so within `only_warning`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import contextmanager

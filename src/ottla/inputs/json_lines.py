@@ -1,7 +1,5 @@
 """Records as the JSON objects that `ottla consume --json` prints and `ottla produce --input json` reads."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterable, Mapping

@@ -4,8 +4,6 @@ A time in the wrong unit is still a valid number, and selects all records or non
 doubtful if its digits spell a date or it is not a plausible time; `is_plausible` is the only definition of that.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, date, datetime
 from decimal import Decimal

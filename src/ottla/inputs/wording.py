@@ -1,7 +1,5 @@
 """Counts and lists in the messages that the command line and the console share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`BrokerMetrics`: attaches the counters to a broker and renders all its metrics."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Metrics of groups, with kafka_exporter's names. Each broker reports the groups that it coordinates."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Mapping

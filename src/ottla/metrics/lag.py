@@ -1,7 +1,5 @@
 """Consumer lag in records, and in seconds from the timestamp of the next unconsumed record that is not aborted."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Metrics of mirrored topics. They come from the target, so that they also show a copier that has died."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.broker.broker import Broker

@@ -1,7 +1,5 @@
 """Reads offsets and batches from other brokers of a cluster, where a group's coordinator is rarely the leader."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final
 

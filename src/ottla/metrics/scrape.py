@@ -1,7 +1,5 @@
 """One scrape: collects samples and formats them without blocking the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Sequence
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """Metrics of topics and partitions. Each broker reports the partitions that it leads."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.broker.broker import Broker

@@ -1,7 +1,5 @@
 """Metrics of open and hanging transactions."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

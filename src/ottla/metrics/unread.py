@@ -1,7 +1,5 @@
 """The count of records that groups have missed."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.broker.broker import Broker

@@ -11,8 +11,6 @@ Release 0.14.0 kept no record, so on its mirrors an entry that both sides have c
 the record also says whether it covers the ACLs, and whether it covers the quotas.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable, Iterable, Sized
 from hashlib import blake2b

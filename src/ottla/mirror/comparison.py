@@ -5,8 +5,6 @@ at the source's end with the source's batch. An ordinary topic of the target cou
 source's end, as a promoted one does. `holes.py` then searches a copy for records that it has lost below its end.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 It stores nothing itself, so it can be killed at any time. See `docs/design/mirror.md`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

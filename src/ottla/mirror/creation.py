@@ -1,7 +1,5 @@
 """Creates a mirror on the target, or finds out whether the target would."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from ottla.client.admin.admin import NewTopic

@@ -3,8 +3,6 @@
 The mirror would have dropped those records too, since it starts where its original does.
 """
 
-from __future__ import annotations
-
 from ottla.errors import KafkaError
 from ottla.mirror.model import wall_ms
 from ottla.mirror.resume import CopyPosition, Pair, Verdict, overtaken

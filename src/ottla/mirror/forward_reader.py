@@ -1,7 +1,5 @@
 """`ForwardReader`: reads a partition of either cluster forwards, and skips the offsets that are not asked for."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """Copies the offsets of groups of all types. While a topic is a mirror, the source's offsets are the valid ones."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Final, NamedTuple

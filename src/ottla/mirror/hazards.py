@@ -1,7 +1,5 @@
 """What a dry run can foresee beyond the comparison of both clusters. Each check takes the source's topic settings."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Mapping

@@ -7,8 +7,6 @@ The two clusters compact at different times, so a compacted copy may lack a reco
 a loss only if it changes the last committed value of a key.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Set
 from typing import Final

@@ -1,7 +1,5 @@
 """Decides whether a promotion's source is lost, and what a forced promotion may have lost."""
 
-from __future__ import annotations
-
 from ottla.errors import KafkaError
 from ottla.mirror.model import MirrorError, SourceUnreachable
 from ottla.mirror.promotion import Promoted

@@ -1,7 +1,5 @@
 """What the mirror's commands share: the selection, the error, and messages for the operator."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass

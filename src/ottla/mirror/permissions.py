@@ -1,7 +1,5 @@
 """The permissions that the mirror's user needs on each side."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.acls import CLUSTER_NAME, WILDCARD, Acl, Operation, Resource

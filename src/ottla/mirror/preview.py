@@ -1,7 +1,5 @@
 """The dry run of `ottla mirror run`: what would be copied, and what cannot be. It changes neither cluster."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A partition identifies a producer by its id alone. With an id from the copy, a n
 as duplicates, and its markers would decide the source's transactions.
 """
 
-from __future__ import annotations
-
 from ottla.client.requests.chunks import chunks
 from ottla.client.requests.results import all_or_raise
 from ottla.inputs.wording import some

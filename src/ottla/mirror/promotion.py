@@ -52,8 +52,6 @@ Step 2 lists such partitions in the mark. A second run also compares each partit
 trailing abort markers, because those may be the first run's.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ write, so a pump holds at most two responses. After any error or reconnection it
 finds its resume point again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ finished beyond it are delivered again on the target. Kafka's start offset can l
 records can be delivered again too. A group's settings are copied only once its first member has joined on the source.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

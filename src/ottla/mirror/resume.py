@@ -4,8 +4,6 @@ The target's log end is the only record of progress. The batch before it is read
 because the copy has the target's leader epochs, which say nothing about the source.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, TypeAlias
 

@@ -1,7 +1,5 @@
 """Copies effective topic settings, including those that a topic inherits from the source's brokers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`Side`: the requests that the mirror sends to its source or its target, beyond those of `Admin`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """`ottla mirror status`: how far each mirror is, and what keeps the copy from being complete."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Collection, Mapping, Set

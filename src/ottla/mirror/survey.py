@@ -1,7 +1,5 @@
 """Pairs the topics of the source with those of the target, and refuses clusters that do not belong together."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Finds the users who could not log in after a promotion. No request reveals a SCRAM secret, so none is copied."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

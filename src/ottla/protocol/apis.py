@@ -4,8 +4,6 @@ This table lists what can be encoded and decoded; `dialects/kafka/served_apis.py
 Message classes are imported on first use to keep startup short.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from enum import IntEnum

@@ -7,8 +7,6 @@ One schema-driven codec serves every message and version; for the few hot APIs t
 same declarations, replace it transparently. See `headers` for headers and size prefixes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from importlib import import_module
 from typing import Final, TypeVar, cast

@@ -14,8 +14,6 @@ Nothing else may run between `get_buffer`, `buffer_updated` and the `next_frame`
 uvloop call a `BufferedProtocol` that way.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from mmap import ACCESS_COPY, mmap
 from struct import Struct

@@ -1,7 +1,5 @@
 """Initialize struct fields. Separate from `schema`, which mypyc cannot compile."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 

@@ -5,8 +5,6 @@ declares the fields. The client id is never compact. Like Kafka's parser, this r
 headers, but does not check the API version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Final
 

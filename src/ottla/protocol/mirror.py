@@ -3,8 +3,6 @@
 The field holds a 16-bit version and a message. Its `partitions` match the partitions of the Produce message in order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, TypeVar
 

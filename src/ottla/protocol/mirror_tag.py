@@ -1,7 +1,5 @@
 """The tagged field that turns a Produce request into one of the mirror's. `protocol.mirror` declares its content."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@
 generated at run time, so all of it can be compiled.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Sequence
 from typing import Any, Final, cast

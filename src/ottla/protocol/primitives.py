@@ -7,8 +7,6 @@ checked against the remaining bytes before allocating.
 Reading past the end raises `IndexError`, which `codec` converts to `DecodeError`, so common reads need no bounds check.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

@@ -6,8 +6,6 @@ non-transactional batch, which may be compressed only if it is small and the req
 general path; a test checks that both give identical responses.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from librt.strings import BytesWriter, read_i16_be, read_i32_be, write_i16_be, write_i32_be, write_i64_be

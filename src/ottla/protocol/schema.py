@@ -17,8 +17,6 @@ Instances are slotted, take fields by keyword only, compare by value, and keep u
 A type checker sees dataclasses. `codec` encodes and decodes them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar, cast, dataclass_transform, overload
 

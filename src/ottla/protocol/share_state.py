@@ -1,7 +1,5 @@
 """Uniform access to the five share state APIs, whose messages differ only in the fields of their partition entries."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cache
 from typing import Any, cast

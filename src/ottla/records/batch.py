@@ -13,8 +13,6 @@ The batch length counts from byte 12; the checksum covers everything from byte 2
 and magic can change without it.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import Final, final

@@ -4,8 +4,6 @@ The exact uncompressed size is always available, so that callers can stop at a l
 after `build`.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final, final
 

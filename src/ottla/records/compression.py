@@ -5,8 +5,6 @@ A corrupt payload raises `InvalidRecord` (Kafka: UNKNOWN_SERVER_ERROR). The batc
 bomb. Codec libraries are imported on first use to keep startup short.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import IntEnum
 from typing import Final

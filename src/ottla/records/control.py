@@ -4,8 +4,6 @@ The key holds a version and a type. Marker values are encoded here; KRaft values
 `protocol.internal`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from enum import IntEnum

@@ -3,8 +3,6 @@
 The `fastcrc` package uses CPU instructions and accepts any buffer without copying. Older formats use `zlib.crc32`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, TypeAlias
 

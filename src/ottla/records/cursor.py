@@ -1,7 +1,5 @@
 """Visit a batch's records one at a time. A small compressed batch can hold millions, too many to decode at once."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import final
 

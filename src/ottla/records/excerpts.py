@@ -5,8 +5,6 @@ decompressed once, and is kept with the position that the reader has reached. An
 only the wanted records. Like a compacted batch, it keeps the original's base offset, last offset and producer.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from ottla.errors import InvalidRecord, UnsupportedCompressionType

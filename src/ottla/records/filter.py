@@ -9,8 +9,6 @@ Fully retained batches are copied unchanged. Partly retained messages of magic 0
 A small compressed batch can hold millions of records and headers, so records are decoded one at a time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from enum import Enum
 from typing import Final, Protocol

@@ -4,8 +4,6 @@ Concatenated members are read in order and trailing garbage is ignored. zlib is 
 take linear time.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import Final
 

@@ -3,8 +3,6 @@
 They must match Java's, or different clients would send one key to different partitions.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from librt.strings import read_i32_le

@@ -5,8 +5,6 @@ Each entry is a 4-byte size and a message: 1 byte of magic (1), 1 of attributes 
 a message is addressed by its byte position.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterable

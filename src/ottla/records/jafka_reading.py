@@ -4,8 +4,6 @@ A compressed message holds several records. Every message is validated. A scan s
 message, so that earlier records are delivered; only a scan that starts at the corruption raises.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from typing import Final, NamedTuple

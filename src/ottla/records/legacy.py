@@ -7,8 +7,6 @@ Message layout, in bytes: offset (8), size of the rest (4), CRC-32 of the rest (
 and has the offset of its last message. Inner offsets are absolute in magic 0 and relative in magic 1.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple, final

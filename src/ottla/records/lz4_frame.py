@@ -7,8 +7,6 @@ wrongly covers the magic number (KAFKA-3160) and is ignored.
 Decompressing block by block bounds memory: no block exceeds 4 MiB.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -13,8 +13,6 @@ read_committed, the last stable offset if that is lower.
 compacted, aborted or control records are not fetched forever.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress

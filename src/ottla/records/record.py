@@ -9,8 +9,6 @@ key length (-1: null) and key, the same for the value, varint header count, then
 varint value length (-1: null) and value.
 """
 
-from __future__ import annotations
-
 from typing import Final, NoReturn, final
 
 from librt.strings import BytesWriter

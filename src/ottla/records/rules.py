@@ -3,8 +3,6 @@
 `validation` checks individual records only if the batch summary shows a possible violation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NoReturn, final
 

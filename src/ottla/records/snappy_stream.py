@@ -5,8 +5,6 @@ a 4-byte big-endian length. Concatenated streams repeat the header. Input withou
 in snappy-java.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

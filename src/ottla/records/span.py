@@ -1,7 +1,5 @@
 """Measures a run of fetched batches from their headers alone, for a mirror that passes them on undecoded."""
 
-from __future__ import annotations
-
 import struct
 from typing import Final, NamedTuple
 

@@ -12,8 +12,6 @@ sequences, epochs, transactions and the segment size. Where Kafka has no specifi
 raises `InvalidRecord` or `UnsupportedCompressionType` (`docs/differences.md`).
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final, final
 

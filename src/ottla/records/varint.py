@@ -7,8 +7,6 @@ The common cases are short enough for the C compiler to inline; longer numbers u
 within 64 bits, so that the pure and compiled builds agree.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from librt.strings import BytesWriter

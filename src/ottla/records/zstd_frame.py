@@ -4,8 +4,6 @@ Block headers bound the output: 128 KiB for a compressed block, the stated size 
 whose bound exceeds the limit is decompressed into a fixed buffer of that limit.
 """
 
-from __future__ import annotations
-
 from mmap import ACCESS_COPY, mmap
 from typing import Final
 

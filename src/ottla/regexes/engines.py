@@ -4,8 +4,6 @@ google-re2 has no wheels for musl, and a dependency marker cannot tell musl from
 crate, has wheels for every platform. Both engines are imported on first use, since most brokers never see a pattern.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The crate gives `\\d`, `\\w`, `\\s` and `\\b` their Unicode meaning, has operato
 octal escapes and literal braces. So every literal is written as a code point.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

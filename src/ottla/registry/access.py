@@ -1,7 +1,5 @@
 """Who is calling, and what the cluster's ACLs allow them. Callers log in with their Kafka credentials."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib

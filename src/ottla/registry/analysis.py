@@ -1,7 +1,5 @@
 """Parses, prints and compares schemas on worker threads, so that a slow schema does not stall other requests."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The registry's ASGI application: its URLs, the checks that precede every request, and its upkeep."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

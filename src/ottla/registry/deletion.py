@@ -1,7 +1,5 @@
 """Soft deletion hides versions but keeps their ids readable. Permanent deletion, which must follow it, removes them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final

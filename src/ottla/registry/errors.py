@@ -4,8 +4,6 @@ Node's usual client passes on only an error's text, so programs compare that tex
 the text of Confluent's registry, down to its punctuation.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 

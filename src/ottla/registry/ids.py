@@ -4,8 +4,6 @@ A restore loses the latest schemas, but clients still have their ids in caches. 
 after a restore follows a wide gap. A record in the same batch notes that the gap has been left.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.registry.errors import ApiError, Code

@@ -1,7 +1,5 @@
 """Finds versions, with the API's errors for those that are missing."""
 
-from __future__ import annotations
-
 from ottla.registry import names
 from ottla.registry.errors import ApiError, Code, SubjectNotFound
 from ottla.registry.model import Version

@@ -1,7 +1,5 @@
 """A schema's `metadata`: tags by field path, properties, and the names of sensitive properties."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

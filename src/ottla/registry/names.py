@@ -1,7 +1,5 @@
 """Subject names. One that starts with `:.name:` is in that context, and any other is in the default context."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Configs and modes: which apply to a subject, and how they change. A scope is a subject or a context."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.registry import names

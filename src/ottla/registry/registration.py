@@ -7,8 +7,6 @@ A request without `metadata` matches a stored schema with any metadata, and a ne
 the latest one. A client sends `"metadata": {}` to register a version without any.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from contextlib import suppress

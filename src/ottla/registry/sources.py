@@ -1,7 +1,5 @@
 """Resolves a schema's references to stored versions. Nothing else is ever read."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

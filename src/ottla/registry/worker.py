@@ -1,7 +1,5 @@
 """The child process that serves the port of `ottla serve --registry`."""
 
-from __future__ import annotations
-
 import socket
 from functools import partial
 

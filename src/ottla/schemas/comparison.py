@@ -1,7 +1,5 @@
 """The bounded walk over pairs of types that the Avro and JSON Schema compatibility checks share."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Final, Generic, NamedTuple, TypeVar
 

@@ -1,7 +1,5 @@
 """Makes up a value for a schema, as a starting point for a person. It ignores constraints such as patterns."""
 
-from __future__ import annotations
-
 import math
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Measures what a schema unfolds to without consuming any data, which no limit on a record's size would bound."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar
 

@@ -1,7 +1,5 @@
 """How Avro and Protobuf store and show floating-point numbers."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import struct

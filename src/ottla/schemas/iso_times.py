@@ -3,8 +3,6 @@
 Times that people type in options and filters are read by `ottla.inputs.times`.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import date, datetime, time
 from typing import Final, TypeVar

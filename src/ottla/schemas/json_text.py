@@ -1,7 +1,5 @@
 """Reads and prints the JSON of schemas and values. A number keeps its digits."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -1,7 +1,5 @@
 """Bounds on schemas and values, so that none can stall a process or exhaust its memory or stack."""
 
-from __future__ import annotations
-
 from typing import Final
 
 MAX_SCHEMA_BYTES: Final = 1 << 20

@@ -1,7 +1,5 @@
 """The error of the encoders and decoders, which learns its place as it passes through the enclosing values."""
 
-from __future__ import annotations
-
 from ottla.schemas.model import InvalidValue
 from ottla.schemas.paths import path_of
 

@@ -1,7 +1,5 @@
 """What the three schema formats have in common. This module needs none of the `schemas` extra's libraries."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

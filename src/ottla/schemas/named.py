@@ -1,7 +1,5 @@
 """Dicts that know the name of their type. Two kinds of event may have the same fields, and differ only in that name."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from types import MappingProxyType
 from typing import Any

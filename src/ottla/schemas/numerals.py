@@ -3,8 +3,6 @@
 The separator is the other mark, a space or an apostrophe, as in 1.234,50 or 1 234,50 or 1'234.50.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

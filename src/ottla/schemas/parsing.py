@@ -1,7 +1,5 @@
 """Parses a schema of any format. A format's code and libraries are imported on first use."""
 
-from __future__ import annotations
-
 from ottla.schemas.model import ParsedSchema, SchemaType, Source
 
 

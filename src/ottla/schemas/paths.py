@@ -1,7 +1,5 @@
 """Names the place in a schema or value that a message is about."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

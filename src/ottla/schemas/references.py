@@ -1,7 +1,5 @@
 """Flattens the graph of a schema's references."""
 
-from __future__ import annotations
-
 from ottla.schemas.limits import MAX_REFERENCE_DEPTH, MAX_REFERENCES, MAX_SCHEMA_BYTES, MAX_TOTAL_BYTES
 from ottla.schemas.model import InvalidSchema, Source
 

@@ -1,7 +1,5 @@
 """The outline of the values that a schema takes: the record's name, and what each of its fields may hold."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """How a record names its schema: by an id before the payload, or by a GUID in a header."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from dataclasses import dataclass

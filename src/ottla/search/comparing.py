@@ -1,7 +1,5 @@
 """Compare one field of a record with a value, as in `customer.age >= 30`."""
 
-from __future__ import annotations
-
 import operator
 import re
 from decimal import Decimal

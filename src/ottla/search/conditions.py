@@ -4,8 +4,6 @@ Values need no quotes, so `and` may also be part of one, as in `title = War and 
 field and an operator follow it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress

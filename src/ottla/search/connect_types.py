@@ -1,7 +1,5 @@
 """Show the decimals, dates and times of Kafka Connect and Debezium, which their JSON holds as base64 and as counts."""
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Schemas are looked up only in the registry's default context.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Read offset ranges with sessionless fetches. A consumer would read ahead and wait at the end of the log."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping

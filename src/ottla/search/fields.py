@@ -1,7 +1,5 @@
 """Select fields of a record by paths such as `customer.name`, `key.id` or `headers.trace-id`."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

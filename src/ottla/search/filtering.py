@@ -1,7 +1,5 @@
 """The record filter of the console's search and of `ottla consume`."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Find text in a key, value or header, in any of the forms in which a person may know or see it."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Final

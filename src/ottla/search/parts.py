@@ -1,7 +1,5 @@
 """A key or value after decoding, and what its bytes may stand for."""
 
-from __future__ import annotations
-
 import codecs
 import re
 from dataclasses import dataclass

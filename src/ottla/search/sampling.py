@@ -1,7 +1,5 @@
 """Learn from a topic's latest records how its producers write."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final

@@ -3,8 +3,6 @@
 `FORMULA_PATTERN` means the same to Python's `re` and to Arrow, which uses it to search whole columns.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Count the records that a search could not examine, which every caller reports."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from ottla.model import TopicPartition

@@ -1,7 +1,5 @@
 """Recognize formats that need no registry: the envelope of Kafka Connect's JSON converter, and MessagePack."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """Recognize ACLs that Kafka's protocol accepts but that cannot match what their author meant."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from ipaddress import ip_network

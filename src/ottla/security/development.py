@@ -1,7 +1,5 @@
 """Generate a complete secured set-up for development: a CA, certificates, an admin user and properties files."""
 
-from __future__ import annotations
-
 import errno
 import os
 import secrets

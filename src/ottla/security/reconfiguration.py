@@ -1,7 +1,5 @@
 """Validate dynamic changes to the settings of secured listeners."""
 
-from __future__ import annotations
-
 from ottla.config.broker_changes import FOR_ONE_LISTENER
 from ottla.config.broker_config import BrokerConfig
 from ottla.config.broker_settings import is_security_setting

@@ -1,7 +1,5 @@
 """Tracks work on threads, so that shutdown closes files only after it has finished."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from functools import partial

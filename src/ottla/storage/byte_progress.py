@@ -1,7 +1,5 @@
 """The callbacks through which a long copy or check reports its progress. The command line draws a bar from them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TypeAlias
 

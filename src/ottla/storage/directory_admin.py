@@ -1,7 +1,5 @@
 """DescribeLogDirs and AlterReplicaLogDirs for local log directories."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 

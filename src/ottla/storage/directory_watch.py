@@ -5,8 +5,6 @@ still holds the directory, and whether the active segments in it are still at th
 the `DiskReserve` how much space is free.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable

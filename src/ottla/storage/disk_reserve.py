@@ -26,8 +26,6 @@ counting them as free would be wrong on ZFS, where a file's extra blocks are par
 `logdir/reserve.py` has a much smaller reserve, for a disk that fills nevertheless.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

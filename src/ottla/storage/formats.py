@@ -1,7 +1,5 @@
 """On-disk formats other than Kafka's, selected per topic by `ottla.format`. Jafka's is the only one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Protocol
 

@@ -7,8 +7,6 @@ another broker has run, or the metadata is a copy from another time. The logs ar
 The stamp also has the relative path of the directory with the metadata, because `ottla storage` is given only one.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -5,8 +5,6 @@ keeps the batches with a key's last value, last tombstone or last aborted value,
 all open transactions. Replaying those gives the same state as replaying the whole log.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from librt.strings import read_i16_be, read_i32_be, read_i64_be

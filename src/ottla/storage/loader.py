@@ -4,8 +4,6 @@ With many logs, recovery is dominated by fixed costs per log. The volume is then
 and only large logs delay startup. A small log is recovered on first use, or else in the background.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor

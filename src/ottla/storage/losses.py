@@ -5,8 +5,6 @@ If its directory is gone, it stays offline. To start it empty would use its offs
 be put back from a backup any more. Without such evidence, a crash may just have interrupted the partition's creation.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Mapping
 from contextlib import suppress

@@ -14,8 +14,6 @@
 Blocking work runs on threads. Most logs are never opened: their directories are scanned instead.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -5,8 +5,6 @@ and `start_maintenance`. Shutdown calls `prepare_close`, `when_idle` and `close`
 except `recover`, during which no other call is allowed.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Runs periodic tasks and delayed deletions from a single timer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -4,8 +4,6 @@ Fetch sends batches unread, and recovery reads only recent ones. Without the scr
 noticed by a consumer, or by nobody. The scrubber changes no segment, and holds no file open between its steps.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from contextlib import closing, suppress

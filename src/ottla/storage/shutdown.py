@@ -1,7 +1,5 @@
 """The final flush of all logs, their checkpoints and the clean-shutdown files."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 

@@ -5,8 +5,6 @@ batches that `live_batches` finds. A corrupt log is not loaded at all, because t
 missing. `__cluster_metadata` has its own store in `kraft`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator, Sequence
 from typing import Final, Protocol
 

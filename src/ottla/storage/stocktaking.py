@@ -4,8 +4,6 @@ A log is compared with its inventory when it is opened, and most logs are never 
 files, and has each log opened that seems incomplete. A log that still needs its first inventory is opened too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial

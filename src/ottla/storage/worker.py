@@ -5,8 +5,6 @@ its step, which performs it. So a child that has outlived its broker can change 
 with and without a child. A child that neither responds nor computes is killed, which fails its task.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import os

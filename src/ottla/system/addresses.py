@@ -1,7 +1,5 @@
 """Host names and network addresses as text."""
 
-from __future__ import annotations
-
 from typing import Final
 
 IPV4_LOOPBACK: Final = "127.0.0.1"

@@ -1,7 +1,5 @@
 """Ends a child interpreter that hangs. Such a child raises no error, so its parent would wait for it forever."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

@@ -3,8 +3,6 @@
 Some initializers, such as those that import `importlib.metadata`, would add a tenth to the startup time.
 """
 
-from __future__ import annotations
-
 import importlib.util
 from importlib.machinery import PathFinder
 from types import ModuleType

@@ -5,8 +5,6 @@ Ottla is not on PyPI. It therefore names the clone or the git URL from which Ott
 record in `direct_url.json` (PEP 610), without any password.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Keep records from the other users of a machine, who could otherwise read the files whatever the ACLs say."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator

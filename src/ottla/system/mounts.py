@@ -1,7 +1,5 @@
 """Linux's table of mounts, `/proc/PID/mountinfo`."""
 
-from __future__ import annotations
-
 import os
 import re
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """`Pacer`: limits the share of the event loop's time that background jobs take, together."""
 
-from __future__ import annotations
-
 from typing import Final
 
 BURST_SECONDS: Final = 0.003

@@ -5,8 +5,6 @@ have expired, although nobody could read them meanwhile. So that month is a *pau
 was two days old at the backup still has five days left.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

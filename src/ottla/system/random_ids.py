@@ -1,7 +1,5 @@
 """Unpredictable numbers and ids from `os.urandom`. Importing `uuid` or `random` would slow startup."""
 
-from __future__ import annotations
-
 import os
 
 

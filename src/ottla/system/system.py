@@ -4,8 +4,6 @@ This module is never compiled, so that features are detected on the machine that
 `storage/fs/windows.py` instead of the functions that sync, lock and write files.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

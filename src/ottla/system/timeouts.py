@@ -5,8 +5,6 @@ Ctrl-C in an outage, a client would then skip the rest of its `close`, and its r
 Python 3.11.2.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from types import TracebackType

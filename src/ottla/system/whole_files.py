@@ -1,7 +1,5 @@
 """Write a file for the user, who never sees a part of it."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import shutil

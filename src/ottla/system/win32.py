@@ -4,8 +4,6 @@ All functions raise `OSError`. Tests of applications patch `socket`, `subprocess
 start nevertheless, so sockets and processes are created with the modules beneath those.
 """
 
-from __future__ import annotations
-
 import sys
 
 assert sys.platform == "win32"  # type checkers for other systems stop here

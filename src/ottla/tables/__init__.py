@@ -1,7 +1,5 @@
 """Read a range of a topic as a table, for pandas, Polars, DuckDB and Parquet. Needs the `tables` extra."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ottla.lazy_exports import lazy_exports

@@ -1,7 +1,5 @@
 """The names and types with which a user sets single columns."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from typing import Final

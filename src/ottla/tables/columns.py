@@ -4,8 +4,6 @@ A type that is learnt from records may have *open* leaves, which further records
 fields, and a 256-bit decimal, which has just the digits that were seen.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple

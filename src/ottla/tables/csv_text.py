@@ -3,8 +3,6 @@
 A null is an empty cell, and an empty string is quoted. Arrow's own writer would quote every string.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pyarrow as pa

@@ -1,7 +1,5 @@
 """Why a topic cannot be read as a table."""
 
-from __future__ import annotations
-
 from ottla.schemas.paths import path_of
 
 Path = tuple[str, ...]

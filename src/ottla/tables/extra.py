@@ -1,7 +1,5 @@
 """Detects whether the `tables` extra is installed, without importing its libraries."""
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 
 from ottla.schemas.extra import MissingExtra

@@ -9,8 +9,6 @@ temporary SQLite database, which moves to a file when it outgrows its cache. SQL
 process ends.
 """
 
-from __future__ import annotations
-
 import pickle
 import sqlite3
 from collections.abc import Iterable, Iterator

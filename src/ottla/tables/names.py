@@ -1,7 +1,5 @@
 """The columns that a table has besides the fields of the values. Importing them needs no extra."""
 
-from __future__ import annotations
-
 from typing import Final
 
 RECORD_COLUMNS: Final = ("_partition", "_offset", "_timestamp", "_key", "_headers", "_tombstone")

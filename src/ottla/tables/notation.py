@@ -5,8 +5,6 @@ only with `--value-format text`. A time format understands English names of days
 second.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress

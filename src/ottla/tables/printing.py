@@ -3,8 +3,6 @@
 Arrow prints whole columns. Python prints only the values that Arrow would spell differently.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable

@@ -7,8 +7,6 @@ Decoding again tries one order of day and month at a time. So a key with inferre
 edited.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from enum import Enum, auto

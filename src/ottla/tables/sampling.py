@@ -1,7 +1,5 @@
 """Choose a table's formats and columns from the user's options and the records at both ends of its range."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ A key can be missing from a compacted topic. If the key gets a newer record afte
 remove the older record before the scan has read it. A later scan finds the key if its range has the newer record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import closing
 from dataclasses import replace

@@ -12,8 +12,6 @@ There are no marks in a table with `schema=`, or in exports of 0.9.0 and earlier
 rebuilds a column without its Arrow type. Objects inside a map keep their marks only with pyarrow 24 or later.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Print columns as the JSON that a schema's encoder takes, so that an export can be produced with its own schema."""
 
-from __future__ import annotations
-
 import json
 from decimal import Decimal
 from typing import Any

@@ -1,7 +1,5 @@
 """Infer the type that all strings of a column have, as DuckDB's `read_csv` does, except that no value may change."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

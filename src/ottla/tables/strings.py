@@ -1,7 +1,5 @@
 """Read strings as numbers, booleans and times, in the spellings of CSV files."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ A program may pass a table to its own DuckDB. Unlike `ottla sql`, that cuts dura
 fields whose names differ only in case.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import logging

@@ -5,8 +5,6 @@ more care than other cells: the value either did not fit, or a script has masked
 `_error` names one field and the type that it did not fit, so it explains only that null.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache

@@ -4,8 +4,6 @@ A value that Excel would change is written as text: a number of more than 15 dig
 than milliseconds, and a date before March 1900.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

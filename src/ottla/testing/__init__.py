@@ -9,8 +9,6 @@ With pytest, use the `ottla_broker` fixture. Elsewhere, `EmbeddedBroker` is a co
 Names are imported lazily, because pytest imports this package in every run.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ottla.lazy_exports import lazy_exports

@@ -1,7 +1,5 @@
 """The listener and the address that a test broker gives to its clients."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Collection
 

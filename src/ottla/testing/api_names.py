@@ -1,7 +1,5 @@
 """Looks up the APIs that a test names."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.client.arguments.validation import unknown

@@ -1,7 +1,5 @@
 """The types of arguments for which `checked_arguments` needs more than the plain annotation."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from enum import Enum

@@ -1,7 +1,5 @@
 """The main program of the child process: serves each channel on a thread, until the parent is gone."""
 
-from __future__ import annotations
-
 import faulthandler
 import itertools
 import logging

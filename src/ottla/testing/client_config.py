@@ -1,7 +1,5 @@
 """The connection settings of each client library."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Final, TypeAlias
 
 from ottla.client.arguments.validation import unknown

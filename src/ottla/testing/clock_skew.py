@@ -7,8 +7,6 @@ difference, until a write in real time. The topic's settings are unchanged. A `M
 count on its results; the record's timestamp stands in for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final

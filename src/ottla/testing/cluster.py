@@ -1,7 +1,5 @@
 """A bare in-process broker with few changed defaults. `EmbeddedBroker` adds helpers and faults."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager

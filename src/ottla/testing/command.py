@@ -1,7 +1,5 @@
 """`ottla run`: run a command in any language against a temporary broker."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Sequence

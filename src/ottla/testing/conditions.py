@@ -1,7 +1,5 @@
 """The conditions that a test can wait for. Each returns its result or raises `NotYet`."""
 
-from __future__ import annotations
-
 import reprlib
 from collections.abc import Callable
 from typing import TypeVar

@@ -1,7 +1,5 @@
 """Parses and completes the settings of a test broker, for which an unknown name is an error."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 

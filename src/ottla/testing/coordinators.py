@@ -1,7 +1,5 @@
 """Direct access to a broker's groups and transactions, on its event loop."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """`EmbeddedBroker`: the object behind the pytest fixtures."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """The environment variables through which the ini option `ottla_env` describes a broker."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """Remembers the last refused logins, closed connections and error responses, for the report of a failed test."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.broker.broker import Broker

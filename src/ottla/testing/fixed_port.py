@@ -1,7 +1,5 @@
 """The session's broker under the ini option `ottla_port`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ottla.testing.arguments import Settings

@@ -1,7 +1,5 @@
 """Starts, stops and crashes successive servers on the same ports and directories."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Coroutine, Mapping

@@ -1,7 +1,5 @@
 """`FaultInjector`: the faults that a test can inject into its broker."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, cast
 

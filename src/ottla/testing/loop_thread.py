@@ -1,7 +1,5 @@
 """An event loop on its own thread, which lives as long as one run of a broker."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Coroutine

@@ -6,8 +6,6 @@ that was overwritten in place is old or new. Any subset of the unsynced name cha
 atomic.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable, Iterable, Sequence

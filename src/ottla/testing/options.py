@@ -1,7 +1,5 @@
 """The plain values that describe a test broker, passed between the test's process and the broker's."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 For the same reason it uses nothing that pytest 6 lacks, such as the stash.
 """
 
-from __future__ import annotations
-
 import atexit
 import re
 import sys

@@ -1,7 +1,5 @@
 """The ports of a test broker: checks that fixed ports are free, and keeps all ports while the broker is stopped."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import sys

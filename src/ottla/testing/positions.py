@@ -8,8 +8,6 @@ A member that does not poll, or reuses a position, sends neither. After two seco
 therefore marked, and its later ListOffsets gets those.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum, auto

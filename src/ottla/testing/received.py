@@ -1,7 +1,5 @@
 """The entries of a broker's request log."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

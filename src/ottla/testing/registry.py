@@ -1,7 +1,5 @@
 """The schema registry of a test broker. It is imported and started on first use."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What a test broker reports after a failed test, or after a failed command of `ottla run`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 

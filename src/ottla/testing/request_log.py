@@ -1,7 +1,5 @@
 """The interceptor that records requests for `EmbeddedBroker.requests`."""
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict, deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The server of a test broker."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """`BrokerService`: what `EmbeddedBroker` and `ottla run` can do with a broker, in the broker's own process."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path

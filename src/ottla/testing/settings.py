@@ -1,7 +1,5 @@
 """The default settings of test brokers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

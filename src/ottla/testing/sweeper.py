@@ -5,8 +5,6 @@ of its own. Its input is a pipe that closes when the parent dies, and it then de
 A kill of the whole process tree, as by `taskkill /T /F`, also ends the sweeper, and leaves the directory behind.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """A clock that runs normally but can jump, and the matching correction of clients' timestamps."""
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

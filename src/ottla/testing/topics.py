@@ -1,7 +1,5 @@
 """Direct access to a broker's topics, on its event loop. No request is sent, so no fault, ACL or quota applies."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

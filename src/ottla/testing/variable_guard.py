@@ -5,8 +5,6 @@ before each step that runs the suite's code. Two changes are meant, and pass: a 
 in its body or in a fixture of its own module, and any fixture may point a variable to another test broker.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Generator, Mapping

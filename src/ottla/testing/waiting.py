@@ -1,7 +1,5 @@
 """Polls a condition from a synchronous or asynchronous test, whose own time may be frozen or mocked."""
 
-from __future__ import annotations
-
 import _socket
 import select
 import sys

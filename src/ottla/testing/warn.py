@@ -1,7 +1,5 @@
 """Warns a test suite about its configuration."""
 
-from __future__ import annotations
-
 import warnings
 
 

@@ -1,7 +1,5 @@
 """Keeps a broker's last log messages, for the report of a failed test."""
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from typing import Final

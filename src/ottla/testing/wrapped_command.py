@@ -1,7 +1,5 @@
 """The process of the command that `ottla run` wraps, and the signals that are meant for it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

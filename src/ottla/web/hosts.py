@@ -1,7 +1,5 @@
 """Host and Origin checks, which keep other sites from using a visitor's browser to reach a private service."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from urllib.parse import urlsplit
 

@@ -1,7 +1,5 @@
 """Run an ASGI application on uvicorn."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

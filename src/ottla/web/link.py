@@ -1,7 +1,5 @@
 """Calls from a child process to its parent, usually the broker, as pickles on a private socket pair."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

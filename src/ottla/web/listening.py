@@ -1,7 +1,5 @@
 """The HTTP listening socket. On `localhost`, which has two addresses, it has a twin."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import socket

@@ -1,7 +1,5 @@
 """Check a visitor's credentials by logging in to the cluster with them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Connect a service to the broker that it runs beside."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from ssl import SSLContext

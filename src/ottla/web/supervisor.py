@@ -3,8 +3,6 @@
 The process sends heartbeats from its event loop, and is replaced if they stop while it does not compute either.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """TLS for an HTTP port, from the same settings and stores as for a broker's listener."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping
 

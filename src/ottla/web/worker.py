@@ -1,7 +1,5 @@
 """The main program of a child process that `supervisor` started. It exits when its parent does."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Fetches of values: all that is there in whatever files, others in between, and nothing looked at in vain."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Levels of loggers, set and described as Kafka's BROKER_LOGGER."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Client telemetry, whose metrics are discarded. The responses were observed on Kafka 4.4.0."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """Incremental fetch sessions (KIP-227) keep what was said, and tell only news."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

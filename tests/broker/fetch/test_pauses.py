@@ -1,7 +1,5 @@
 """Neither a slow disk nor a crowd of waiting fetches keeps the event loop from other clients."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The fetch rule: limits, the first batch, and who waits for how long."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """Consumer groups without sockets: topics that the test makes, time that it moves, members that are simple objects."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from uuid import UUID

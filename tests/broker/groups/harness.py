@@ -1,7 +1,5 @@
 """A coordinator without sockets: state shards in memory, time that the test moves, members that are simple objects."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Server-side assignors: Kafka's own results, and what must hold for any group."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from collections.abc import Iterator, Mapping

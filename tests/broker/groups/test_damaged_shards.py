@@ -4,8 +4,6 @@ Each API responds as Apache Kafka 4.4.0 did, started on a partition with a bit t
 batch: NOT_COORDINATOR wherever a group is named, and a ListGroups without these groups.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from typing import Any

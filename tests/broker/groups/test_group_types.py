@@ -1,7 +1,5 @@
 """Requests for a group of another type get Kafka 4.4's errors, and records of unknown types are skipped."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

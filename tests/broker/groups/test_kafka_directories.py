@@ -1,7 +1,5 @@
 """Groups and offsets in `__consumer_offsets` logs that Apache Kafka wrote, as Kafka itself then listed them."""
 
-from __future__ import annotations
-
 import tarfile
 from collections.abc import Iterator
 from typing import Any

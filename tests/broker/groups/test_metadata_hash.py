@@ -1,7 +1,5 @@
 """The hash of a group's topics: values that Kafka 4.4 stored for known topics."""
 
-from __future__ import annotations
-
 from ottla.broker.groups.metadata_hash import NO_TOPICS, hash_group, hash_topic
 from ottla.model import parse_uuid
 

@@ -1,7 +1,5 @@
 """Committed offsets: who may commit, what is kept, how long, and what becomes of it in transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import count, islice

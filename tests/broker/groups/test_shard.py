@@ -1,7 +1,5 @@
 """Shards: the state that loading a log gives, and how records of unknown types are treated."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.broker.groups.classic.group import ClassicGroup

@@ -1,7 +1,5 @@
 """The harness of the metadata tests: a metadata store in memory, a controller on it, and Kafka's own directories."""
 
-from __future__ import annotations
-
 import gzip
 import itertools
 import json

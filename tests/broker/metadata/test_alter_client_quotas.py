@@ -1,7 +1,5 @@
 """AlterClientQuotas, decided. What is refused was seen on a running 4.4.0."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

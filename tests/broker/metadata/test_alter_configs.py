@@ -1,7 +1,5 @@
 """Altering settings, decided: what needs the metadata. Which values are allowed is `ottla.config.alter`'s test."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.broker.metadata.alter_configs import ConfigAlteration, decide_alter_configs

@@ -1,7 +1,5 @@
 """AlterUserScramCredentials, decided. The keys are held to the conversations in RFC 7677 and RFC 5802's rules."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from base64 import b64decode

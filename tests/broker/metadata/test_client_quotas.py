@@ -1,7 +1,5 @@
 """Client quotas as state: which entities a filter finds. Seen on a running 4.4.0."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.broker.metadata.client_quotas import QuotaFilter

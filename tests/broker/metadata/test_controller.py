@@ -1,7 +1,5 @@
 """The controller: every change is appended, replayed, announced, and there again after a restart."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import pytest

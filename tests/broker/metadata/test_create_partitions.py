@@ -1,7 +1,5 @@
 """CreatePartitions, decided."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """CreateTopics, decided: which rows are refused, in which order of checks, and what the records are."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """DeleteTopics, decided: by name, by id, and by confused mixtures of both."""
 
-from __future__ import annotations
-
 from ottla.broker.metadata.delete_topics import TopicReference, decide_delete_topics
 from ottla.broker.metadata.records import RemoveTopicRecord, TopicRecord
 from ottla.model import TopicId

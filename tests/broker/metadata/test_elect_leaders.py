@@ -1,7 +1,5 @@
 """ElectLeaders, decided: on one broker nothing changes, and the reasons are Kafka's."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.broker.metadata.elect_leaders import (

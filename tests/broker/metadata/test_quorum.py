@@ -1,7 +1,5 @@
 """The quorum of one voter, and why it stays one. The errors were seen on a running 4.4.0."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.broker.metadata.control import kraft_version_body, kraft_version_level, quorum_voter, voters_body

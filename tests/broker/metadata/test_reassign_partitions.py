@@ -1,7 +1,5 @@
 """AlterPartitionReassignments, decided and recorded."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """Snapshots by age."""
 
-from __future__ import annotations
-
 from ottla.broker.metadata.create_topics import TopicSpec
 from ottla.clock import Timers
 from ottla.testing.clock import START_WALL_MS, ManualClock

@@ -1,7 +1,5 @@
 """The state machine: what replay makes of records, and what a snapshot makes of the state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Forgetting brokers and controllers, decided."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.broker.metadata.records import (

@@ -1,7 +1,5 @@
 """UpdateFeatures, decided. What is refused was seen on a running 4.4.0."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.broker.metadata.features import FORMAT_LEVELS

@@ -1,7 +1,5 @@
 """Fsyncs of the kernel's own: they end on the loop, each for itself, and what is refused is left to others."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Deadlines that are moved away again and again."""
 
-from __future__ import annotations
-
 from ottla.broker.runtime.deadlines import Deadline
 from ottla.clock import Timers
 from ottla.testing.clock import START_WALL_MS, ManualClock

@@ -1,7 +1,5 @@
 """The bridge to the event loop: timers know how late they are."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """A waiter leaves the purgatory exactly once: completed, expired or cancelled."""
 
-from __future__ import annotations
-
 from ottla.broker.runtime.purgatory import Purgatory
 from ottla.clock import Timers
 

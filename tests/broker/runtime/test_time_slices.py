@@ -1,7 +1,5 @@
 """Turns of the loop: who works for long gives it back, and all who do get on."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Commands against a broker in this process: data on stdout, messages on stderr, and exit codes."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """`ottla commitlog`: files from the command line, and to topics and back."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Callable, Iterator

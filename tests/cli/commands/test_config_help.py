@@ -1,7 +1,5 @@
 """`ottla configs explain` says what the settings tables say."""
 
-from __future__ import annotations
-
 from ottla.cli.commands.config_help import SettingHelp, explained
 
 

@@ -1,7 +1,5 @@
 """`ottla decode`: log bytes in a file, as a consumer sees them."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What commands do about files that are not what they need, brokers that hang, and numbers that are none."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """`ottla groups` and `ottla consume --group` against a broker in this process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

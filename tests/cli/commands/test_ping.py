@@ -1,7 +1,5 @@
 """`ottla ping` finds out what clients would run into."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """`ottla ready` says yes when everything would work, and not before."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.cli.commands.ready import why_not_ready

@@ -1,7 +1,5 @@
 """`ottla storage` and `ottla dump-log` on directories that Kafka wrote."""
 
-from __future__ import annotations
-
 import json
 import struct
 import tarfile

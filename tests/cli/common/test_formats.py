@@ -1,7 +1,5 @@
 """How records are written for people and programs."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

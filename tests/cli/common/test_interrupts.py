@@ -1,7 +1,5 @@
 """Ctrl-C at every moment: while a command is imported, while it waits for a terminal, while it measures."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Lines of the broker's log: all that a record carries, in one line."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from typing import Any

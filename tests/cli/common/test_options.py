@@ -1,7 +1,5 @@
 """Times, settings and headers as people give them."""
 
-from __future__ import annotations
-
 import click
 import pytest
 

@@ -1,7 +1,5 @@
 """Standard streams that the caller closed, or that nobody reads: a command works and keeps its exit code."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The progress bar: a person who reads much into a file or a pipe sees how far that is, a script sees nothing of it."""
 
-from __future__ import annotations
-
 import os
 import pty
 import select

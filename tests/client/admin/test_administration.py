@@ -1,7 +1,5 @@
 """Every administrative call that the broker serves, made by our own client."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import hashlib

@@ -1,7 +1,5 @@
 """Whatever goes wrong on the way: a consumer gets every record once and in order."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

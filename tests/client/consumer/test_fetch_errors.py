@@ -1,7 +1,5 @@
 """How a consumer handles positions out of range, and when it raises errors that persist."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """What a consumer says in an incremental fetch session, and what it says after trouble (KIP-227)."""
 
-from __future__ import annotations
-
 from ottla.client.consumer.fetch_session import FetchPosition, FetchSessionHandler
 from ottla.model import TopicId, TopicPartition
 

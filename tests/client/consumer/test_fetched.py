@@ -1,7 +1,5 @@
 """Which records of a fetch the application sees."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.client.consumer.fetch_buffer import FetchedPartition

@@ -1,7 +1,5 @@
 """Which broker a consumer fetches from, and how it handles corrupt batches."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.errors import FencedLeaderEpoch, KafkaError, NotLeaderOrFollower, OffsetOutOfRange, UnknownLeaderEpoch

@@ -1,7 +1,5 @@
 """What a consumer makes of logs that were cut off (KIP-320)."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """auto.offset.reset in Kafka's words."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.client import Consumer

@@ -1,7 +1,5 @@
 """Positions, lag and what an assignment keeps."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.client.consumer.subscription import PartitionState, Subscription

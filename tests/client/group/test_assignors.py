@@ -1,7 +1,5 @@
 """Client-side assignors: Kafka's own examples, and what must hold for any group."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

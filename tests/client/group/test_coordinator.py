@@ -1,7 +1,5 @@
 """Coordinators that move: commits and look-ups find the new one, within the time of a call."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Consumers in groups, of all protocols, against a broker in this process, on simulated time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any

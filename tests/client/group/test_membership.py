@@ -1,7 +1,5 @@
 """Members whose coordinator moves, dies or forgets them: they keep what is theirs, and say when it is not."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """How batches form, become due, wait for memory and are settled."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from traceback import walk_tb

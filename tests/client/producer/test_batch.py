@@ -1,7 +1,5 @@
 """The callbacks of deliveries."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

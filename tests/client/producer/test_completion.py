@@ -1,7 +1,5 @@
 """Batches that are rejected, lost or expired: their order, no duplicates, and which record gets which error."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

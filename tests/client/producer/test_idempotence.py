@@ -1,7 +1,5 @@
 """Producer ids and epochs as a broker sees them."""
 
-from __future__ import annotations
-
 from ottla.errors import (
     UnknownProducerId,
 )

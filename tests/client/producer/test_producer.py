@@ -1,7 +1,5 @@
 """What a producer takes and what it does not."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.client.scripted import TOPIC, ScriptedCluster

@@ -1,7 +1,5 @@
 """Whatever goes wrong on the way: what was sent is written once and in order, and deliveries tell their true places."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What a producer needs before it can send."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.errors import (

@@ -1,7 +1,5 @@
 """Where a producer sends, and when: leaders that change, brokers that die, and programs that only send."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -51,12 +51,12 @@ class Line(BaseModel):
 
 class Sum(BaseModel):
     kind: Literal["sum"] = "sum"
-    term: "Sum | Product | None" = None
+    term: Sum | Product | None = None
 
 
 class Product(BaseModel):
     kind: Literal["product"] = "product"
-    term: "Sum | Product | None" = None
+    term: Sum | Product | None = None
 
 
 def holder(annotation, **config):
@@ -189,7 +189,7 @@ def test_serialize_as_any_applies_to_all_that_a_collection_holds(annotation, val
 
 def test_serialize_as_any_on_a_recursive_model_does_not_apply_to_the_whole_record():
     class Tree(BaseModel):
-        children: list[SerializeAsAny["Tree"]] = []
+        children: list[SerializeAsAny[Tree]] = []
 
     class NotedTree(Tree):
         note: str = "a"
@@ -385,15 +385,15 @@ def test_none_is_refused_where_protobuf_would_give_another_value(label, default)
 
 
 class HiddenLink(Row):
-    row: "HiddenLink | None" = Field(None, exclude=True)
+    row: HiddenLink | None = Field(None, exclude=True)
 
 
 class ReplacedLink(Row):
-    row: Annotated["ReplacedLink", PlainSerializer(lambda _: None)] | None = None
+    row: Annotated[ReplacedLink, PlainSerializer(lambda _: None)] | None = None
 
 
 class OmittedLink(SelfWrittenRow):
-    row: "OmittedLink | None" = None
+    row: OmittedLink | None = None
 
 
 @pytest.mark.parametrize("model", [HiddenLink, ReplacedLink, OmittedLink])
@@ -473,12 +473,12 @@ def test_a_handwritten_schema_draws_no_false_warning(schema, caplog):
 
 
 class Left(BaseModel):
-    inner: "Left | Right | None"
+    inner: Left | Right | None
     left: int
 
 
 class Right(BaseModel):
-    inner: "Left | Right | None"
+    inner: Left | Right | None
 
 
 def test_the_check_of_a_deep_tree_without_tags_ends():

@@ -84,7 +84,7 @@ class Box(BaseModel, Generic[T]):
 
 class Tree(BaseModel, Generic[T]):
     leaf: T
-    children: "list[Tree[T]]"
+    children: list[Tree[T]]
 
 
 class Initialized(BaseModel):
@@ -290,7 +290,7 @@ def test_a_name_stands_in_for_the_tag_of_a_nested_discriminator():
 
 
 class Link(BaseModel):
-    next: "Link | Paid"
+    next: Link | Paid
 
 
 def test_a_recursive_union_may_be_nested_as_deeply_as_for_pydantic():

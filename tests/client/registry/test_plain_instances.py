@@ -24,7 +24,7 @@ class LongLine(Line):
 
 
 class Tree(BaseModel):
-    inner: "Tree | None" = None
+    inner: Tree | None = None
 
 
 Folder = TypeAliasType("Folder", "dict[str, Folder]")

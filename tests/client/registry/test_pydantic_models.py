@@ -130,7 +130,7 @@ class Varied(BaseModel):
 
 
 class Tree(BaseModel):
-    children: list["Tree"] = []
+    children: list[Tree] = []
 
 
 class Open(BaseModel):

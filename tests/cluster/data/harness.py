@@ -1,7 +1,5 @@
 """Data planes on real services. The test takes the place of the control plane and runs the periodic jobs itself."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Packing, sealing, cold reads, retention, compaction and collection."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The data plane behind a whole broker: startup refusals, and requests that wait for the services."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Flushes, outages and restores."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

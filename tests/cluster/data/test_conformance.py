@@ -1,7 +1,5 @@
 """The engine conformance suite on the cluster engine. The one difference: a committed log cannot be truncated."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Faults of the data plane."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import ExitStack
 from unittest.mock import AsyncMock

@@ -1,7 +1,5 @@
 """The conversations recorded with Kafka 4.4, on a cluster of one broker."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager, contextmanager
 

@@ -1,7 +1,5 @@
 """Jafka requests and a client that sends them."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 import zlib

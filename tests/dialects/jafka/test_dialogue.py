@@ -1,7 +1,5 @@
 """A conversation with the real Jafka, byte for byte, and what it does with everything that is no conversation."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import struct

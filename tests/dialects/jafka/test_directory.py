@@ -1,7 +1,5 @@
 """A data directory of Jafka's own server: taken over as it is, and served as that server did."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import tarfile

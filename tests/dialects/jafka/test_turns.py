@@ -1,7 +1,5 @@
 """Large requests of Jafka's clients, on a loop on which every look at the time takes some: others get their turn."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import struct

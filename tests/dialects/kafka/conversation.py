@@ -1,7 +1,5 @@
 """A Kafka session without a socket, and requests for it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ottla.dialects.kafka.responses import RequestContext

@@ -1,7 +1,5 @@
 """The table of served APIs holds together."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import ModuleType
 

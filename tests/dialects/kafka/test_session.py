@@ -1,7 +1,5 @@
 """One Kafka connection without a socket: the order of responses, what waits, and what closes the connection."""
 
-from __future__ import annotations
-
 import os
 import struct
 import sys

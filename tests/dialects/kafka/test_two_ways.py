@@ -4,8 +4,6 @@ A request with a tagged field that nobody knows is not of the usual form, and me
 is sent requests as they are, cut anywhere, and another one the same with such a field, one by one.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from random import Random

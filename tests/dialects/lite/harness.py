@@ -1,7 +1,5 @@
 """Connections to a lite listener."""
 
-from __future__ import annotations
-
 import asyncio
 
 from ottla.testing.cluster import RunningBroker

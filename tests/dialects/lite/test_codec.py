@@ -1,7 +1,5 @@
 """Parsing lite requests from bytes in any pieces, and encoding responses."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.dialects.lite.codec import (

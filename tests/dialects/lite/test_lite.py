@@ -1,7 +1,5 @@
 """Conversations in the lite dialect, byte for byte, over real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

@@ -1,7 +1,5 @@
 """A lite Produce of many values is taken in over several turns, in which its topic may change."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

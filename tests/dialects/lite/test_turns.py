@@ -1,7 +1,5 @@
 """Many and large requests in the lite dialect, on a loop on which every look at the time takes some."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Awaitable, Callable, Coroutine

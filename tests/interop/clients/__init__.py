@@ -1,7 +1,5 @@
 """Every client behind the same few verbs, so that each fact is tested on all of them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tests.interop.clients.aiokafka_client import AiokafkaClient

@@ -1,7 +1,5 @@
 """aiokafka; each verb runs in an event loop of its own."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager

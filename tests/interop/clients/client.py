@@ -1,7 +1,5 @@
 """The verbs that a client must have. Everything happens on partition 0, by assignment, without a group."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """confluent-kafka, which is librdkafka."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping, Sequence
 

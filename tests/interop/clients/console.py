@@ -1,7 +1,5 @@
 """Kafka's own Java clients, through its console producer and consumer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from tests.interop.brokers import KAFKA_HOME, QUICK_JVM

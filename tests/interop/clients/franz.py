@@ -1,7 +1,5 @@
 """franz-go, through a small program of ours that `make interop` builds."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The command line of a Java program."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from typing import Final

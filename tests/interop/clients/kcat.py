@@ -1,7 +1,5 @@
 """kcat, from Debian. It cannot create a topic by request: it asks for its metadata, and the broker creates it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from tests.interop.clients.client import BATCH_BYTES, Acks, Client, Codec, Row, format_rows, parse_rows, run, run_while

@@ -1,7 +1,5 @@
 """The two brokers on one folder with two log directories, and what became of the folder."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

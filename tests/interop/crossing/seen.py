@@ -5,8 +5,6 @@ gives them to a consumer, with and without `read_committed`. Of the topics that 
 what they mean is compared: offsets of groups, quotas, users, rules.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import time

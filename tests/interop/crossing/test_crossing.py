@@ -1,7 +1,5 @@
 """One directory, two brokers by turns: what Apache Kafka left Ottla serves exactly, and the other way round."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator

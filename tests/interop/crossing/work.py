@@ -4,8 +4,6 @@ Records have timestamps of their own, a second apart, where a topic's `segment.m
 segment, and little data makes many.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """What a group has committed: as its members were told, and as the broker keeps it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 

@@ -1,7 +1,5 @@
 """What the generations of a classic group were: who was assigned what in each, as `__consumer_offsets` has it."""
 
-from __future__ import annotations
-
 from confluent_kafka import Consumer, TopicPartition
 
 from ottla.protocol.internal.consumer_protocol import ConsumerProtocolAssignment

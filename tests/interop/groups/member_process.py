@@ -10,8 +10,6 @@ LIBRARY may end in `:consumer` for the new group protocol (KIP-848), where broke
 Of `java`, which is Kafka's console consumer, it is not known what it is assigned and commits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Groups of member processes as a test sees them: what each was assigned, read and committed."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

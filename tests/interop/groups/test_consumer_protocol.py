@@ -1,7 +1,5 @@
 """Groups of the new protocol (KIP-848), also mixed with classic members: every record is read, no partition by two."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable, Iterator

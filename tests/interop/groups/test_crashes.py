@@ -4,8 +4,6 @@ Every record is delivered, no partition is assigned to two members of a generati
 lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import pytest

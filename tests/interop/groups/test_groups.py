@@ -1,7 +1,5 @@
 """Groups of real clients, of one kind and of three: every record is read, no partition by two, commits are kept."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Groups and offsets cross over: Apache Kafka reads what we wrote to `__consumer_offsets`, and goes on from there."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 

@@ -5,8 +5,6 @@ its place, a leave. Every record is delivered, no partition is assigned to two m
 that was acknowledged is lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 

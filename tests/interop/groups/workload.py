@@ -1,7 +1,5 @@
 """Records for a group, and waits for its progress."""
 
-from __future__ import annotations
-
 from confluent_kafka import Producer
 
 from tests.interop.brokers import Broker

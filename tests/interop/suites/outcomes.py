@@ -1,7 +1,5 @@
 """What the tests of a suite came out with, and the record of what they come out with on Apache Kafka."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path

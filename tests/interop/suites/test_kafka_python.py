@@ -3,8 +3,6 @@
 Left out are those that start brokers of their own (SASL, TLS) and those of transactions.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

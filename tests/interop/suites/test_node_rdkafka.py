@@ -4,8 +4,6 @@ They use one topic and look at what is new in it, so that only one may run at a 
 parts of the suite run side by side, each on a broker of its own.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

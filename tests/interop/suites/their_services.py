@@ -4,8 +4,6 @@ Their `test.service` starts brokers; here it only stands for the one that runs a
 no `__init__.py`, so that Python's own package of that name would be found instead.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from types import ModuleType

@@ -1,7 +1,5 @@
 """Stored records as Kafka frames them, in its own logs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

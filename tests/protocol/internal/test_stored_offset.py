@@ -1,7 +1,5 @@
 """Committed offsets read where they stand: the same as by way of messages, or not at all."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -24,7 +24,7 @@ class Delivery:
     count: int
     serial: int
     sent_at: float
-    worker: "ShareWorker"
+    worker: ShareWorker
     session: tuple
     """What must stay the same for the lock to last."""
     outcome: int | None = None

@@ -1,7 +1,5 @@
 """Compaction: what stays, when it runs, and what it must not touch."""
 
-from __future__ import annotations
-
 import errno
 import gc
 import logging

@@ -1,7 +1,5 @@
 """The map of keys that compaction goes by: newest offsets, and a bound of memory."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

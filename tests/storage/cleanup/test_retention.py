@@ -1,7 +1,5 @@
 """Which segments go: by start, by size, by time, and in one pass."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.config.log_config import LogConfig

@@ -1,7 +1,5 @@
 """After an fsync that failed: what is served by the next broker is on disk, or the log stays closed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

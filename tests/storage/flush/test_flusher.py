@@ -1,7 +1,5 @@
 """Group commit: one sync at a time serves all appends before it, and a failed one is final."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from pathlib import Path

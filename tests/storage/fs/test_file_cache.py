@@ -1,7 +1,5 @@
 """The bounded set of open segment files."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The local file system: what storage relies on."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """`preallocate`: space is reserved for a new segment, and the unused rest is released when it is closed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Files seen through the overlay are as if they had been changed, and below nothing was."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

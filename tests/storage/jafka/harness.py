@@ -1,7 +1,5 @@
 """What tests of Jafka's logs stand on: a log of each kind, and its files."""
 
-from __future__ import annotations
-
 import gzip
 import struct
 import zlib

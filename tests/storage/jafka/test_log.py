@@ -1,7 +1,5 @@
 """Jafka's segments, by way of a copy: names, rolling, what is readable, what a crash leaves, what goes by age."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 from traceback import walk_tb

@@ -1,7 +1,5 @@
 """Logs in Jafka's form under a manager: made, found again, checked after a crash, swept, moved not, and deleted."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 from typing import Any

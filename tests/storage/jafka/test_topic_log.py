@@ -1,7 +1,5 @@
 """A topic's log in Jafka's format: which records of Kafka are in it, and that their numbers stay what they are."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """The metadata log on disk: Kafka's files, epochs that rise, snapshots, and what is refused instead of repaired."""
 
-from __future__ import annotations
-
 import os
 import stat
 import tarfile

@@ -1,7 +1,5 @@
 """Reading the metadata log's files: where a read starts and ends, and a torn tail as opposed to corruption."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Offset and time indexes: Kafka's own files, entry by entry, and what happens to corrupt ones."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

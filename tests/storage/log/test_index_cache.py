@@ -1,7 +1,5 @@
 """Indexes of inactive segments are read in pages, through one bounded cache."""
 
-from __future__ import annotations
-
 import tracemalloc
 from pathlib import Path
 

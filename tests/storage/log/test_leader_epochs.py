@@ -1,7 +1,5 @@
 """Leader epochs: assignment, truncation, end offsets, as Kafka's cache does them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

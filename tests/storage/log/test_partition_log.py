@@ -1,7 +1,5 @@
 """One partition's log: appends, rolls, reads across segments, cuts, and what a disk that fails leaves."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from traceback import walk_tb
 

@@ -1,7 +1,5 @@
 """The files and directories that a log's next flush must sync: each once, and under its current name."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from ottla.config.log_config import LogConfig

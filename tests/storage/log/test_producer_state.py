@@ -1,7 +1,5 @@
 """Producers of a log: sequences of appends and their responses, and snapshots, as Kafka has them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

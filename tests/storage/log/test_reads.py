@@ -1,7 +1,5 @@
 """Reads of a log: which bytes a fetch gets, offsets for times, aborted transactions, as in Kafka."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Recovery: what a corrupt segment keeps, and the state of a log after any kind of shutdown."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

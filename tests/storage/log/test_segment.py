@@ -1,7 +1,5 @@
 """Segments: index entries as Kafka makes them, and where batches and times are found."""
 
-from __future__ import annotations
-
 import os
 from itertools import product
 from pathlib import Path

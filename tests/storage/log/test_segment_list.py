@@ -1,7 +1,5 @@
 """Segments in order: which holds an offset, and which have aborted transactions."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from ottla.config.log_config import LogConfig

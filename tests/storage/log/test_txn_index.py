@@ -1,7 +1,5 @@
 """The transaction index: Kafka's own files and range queries."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What a start after a kill -9 reads and syncs: the tail behind the recovery point, and no more."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from ottla.config.log_config import LogConfig

@@ -4,8 +4,6 @@
 (producers, its segment size) decides the rest.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

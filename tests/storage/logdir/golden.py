@@ -1,7 +1,5 @@
 """Golden data directories and their expected contents."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import json

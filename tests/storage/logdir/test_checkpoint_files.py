@@ -1,7 +1,5 @@
 """Checkpoint files and `partition.metadata`: which texts Kafka takes, and what it writes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Directories that Apache Kafka wrote, opened by the log manager: every batch, offset and record is there."""
 
-from __future__ import annotations
-
 import tarfile
 from pathlib import Path
 from typing import Any

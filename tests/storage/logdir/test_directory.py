@@ -1,7 +1,5 @@
 """Log directories: lock, identity, clean-shutdown file, names of partitions."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from threading import Event

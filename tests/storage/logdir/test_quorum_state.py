@@ -1,7 +1,5 @@
 """`quorum-state`: Kafka's bytes in, the same bytes out."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A trim is acknowledged only when no power cut can undo it."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.config.log_config import LogConfig

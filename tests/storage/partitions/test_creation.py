@@ -1,7 +1,5 @@
 """New partitions get their directories in turns, and nobody who needs one earlier notices."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

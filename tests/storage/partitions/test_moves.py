@@ -1,7 +1,5 @@
 """Moving logs to another log directory: clients do not notice, and a crash at any step loses nothing."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """After a crash at any call, with or without power, logs that were moving are whole, in one directory or the other."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from functools import partial

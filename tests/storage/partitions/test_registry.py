@@ -1,7 +1,5 @@
 """Which directory a partition gets, and what is left where it goes away."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

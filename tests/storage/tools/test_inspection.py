@@ -1,7 +1,5 @@
 """Tools on directories without a broker: what is in them, what is wrong, and made whole."""
 
-from __future__ import annotations
-
 import tarfile
 from pathlib import Path
 

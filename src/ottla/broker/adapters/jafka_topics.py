@@ -9,8 +9,6 @@ Conversion drops keys and timestamps, and turns a null value into an empty one.
 Jafka clients cannot write to internal topics, or to compacted ones, which need keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial

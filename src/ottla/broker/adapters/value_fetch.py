@@ -3,8 +3,6 @@
 It reads one chunk per event-loop iteration. While waiting it holds only a count, and reads the values again afterwards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

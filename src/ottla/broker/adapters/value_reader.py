@@ -3,8 +3,6 @@
 Decoding costs time per record, so it is done in chunks.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from ottla.broker.partition import Partition, take_bytes

@@ -1,7 +1,5 @@
 """Administrative operations on configurations, users, quotas, features, replicas, log directories and the quorum."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 

@@ -4,8 +4,6 @@ Levels last until the process exits. `root` is the `ottla` logger, so an embeddi
 Loggers are named after their modules, and can be configured before the module is imported.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final

@@ -3,8 +3,6 @@
 The APIs are not advertised, but requests are validated in Kafka's order. Pushed metrics are discarded.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from enum import IntEnum

@@ -4,8 +4,6 @@ A session stores a client's partitions, their fetch offsets and the offsets last
 responses list only what changed. The epoch arithmetic, the order of checks and the eviction rules are Kafka's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final, final
 

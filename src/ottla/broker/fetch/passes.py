@@ -23,8 +23,6 @@ So records can be unavailable in two ways, whose names are alike:
 | Still in an object store | It is empty, and has the field `pending` | It goes on; the load's end counts as a change |
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, final
 

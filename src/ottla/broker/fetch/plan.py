@@ -15,8 +15,6 @@ That empty read is kept, and the partition is not read again. So if one of a ses
 the next request reads only that partition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from operator import attrgetter
 from typing import Final, final

@@ -40,8 +40,6 @@ event loop from other connections. So the handler goes on in steps, with the sam
 These methods close the plan themselves, also if its wait is cancelled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import final

@@ -17,8 +17,6 @@ A change that nobody reported would leave a consumer with its empty result altho
 alters a read, such as a new high watermark, a deletion or lost leadership, must call `FetchReader.notify`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import final

@@ -7,8 +7,6 @@ Results equal Kafka's, except that `uniform` may break ties differently when sub
 are processed in the given order; Kafka uses hash order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from heapq import heapify, heappop, heappush, heapreplace

@@ -7,8 +7,6 @@ To add a group type, implement `group.Group` and add a protocol class to `_Proto
 with the shard.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A group type provides a `Group` class and a per-shard protocol class that replay
 Offsets, listing, deletion and expiry work on any `Group`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from enum import StrEnum
 from typing import NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """Per-group settings (GROUP resources, KIP-848), with the broker's settings as defaults."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 `version` increases with every topic change, so callers can skip work while it is unchanged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import cache
 

@@ -1,7 +1,5 @@
 """The log lines that say who joined or left a group and why. They have the same fields in every protocol."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final, Protocol
 

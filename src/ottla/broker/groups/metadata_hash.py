@@ -4,8 +4,6 @@ It equals Kafka's, so moving a data directory between the two causes no rebalanc
 partitions and replica racks, then over those hashes in topic name order.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Sequence
 from typing import Final

@@ -7,8 +7,6 @@ As in Kafka, records of unknown types are skipped and stay in the log. An unread
 load, because skipping it could rewind a group's offsets.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence, Set
 from typing import Final

@@ -1,7 +1,5 @@
 """The ACLs in the metadata, indexed so that a lookup does not depend on their number."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """Decide CreateAcls and DeleteAcls. Each ACL and each filter succeeds or fails on its own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from ipaddress import ip_network

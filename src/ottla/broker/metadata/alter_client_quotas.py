@@ -3,8 +3,6 @@
 Each entity changes atomically. Host names are checked for syntax only, because a DNS lookup could block.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections import Counter

@@ -4,8 +4,6 @@
 Each resource succeeds or fails independently.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Clients send salted passwords. Only the two derived keys are stored, which are n
 appear once in a request, and succeeds or fails independently.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final

@@ -1,7 +1,5 @@
 """AssignReplicasToDirs (KIP-858): record a moved replica's log directory, so that Kafka also finds it."""
 
-from __future__ import annotations
-
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.metadata.records import PartitionChangeRecord

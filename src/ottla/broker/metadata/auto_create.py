@@ -1,7 +1,5 @@
 """Definitions of auto-created and internal topics. Internal topics get Kafka 4.4's configs, in its order."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Changes to mirrored topics: their marks and their partition counts. See `docs/design/mirror.md`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 An entity is a set of (type, name) pairs, in which the name None is the default for that type.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """The values of KRaft's control records. `storage.kraft.log` adds the keys and decides when to write them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.broker.metadata.features import KRAFT_VERSION, SUPPORTED_FEATURES

@@ -4,8 +4,6 @@ Changes are `Steps`, because in a cluster they wait for the database. `LocalCont
 broker, and `cluster.control.controller` those of a cluster.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ The cluster also has ACLs and quotas of its own, so the copier may remove only t
 a number, which means nothing to the broker. The numbers are stored beside the restore mark, one setting each.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

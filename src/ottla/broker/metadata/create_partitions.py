@@ -1,7 +1,5 @@
 """CreatePartitions. Topics never shrink, and existing partitions do not move."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

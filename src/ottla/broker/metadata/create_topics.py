@@ -4,8 +4,6 @@ Checks run in Kafka's order: request size, duplicate names, the metadata topic's
 existing topics, configs, then partitions and replicas.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Final, NamedTuple

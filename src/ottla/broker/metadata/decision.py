@@ -1,7 +1,5 @@
 """The outcome of a metadata decision, before and after the controller appends it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Generic, NamedTuple, TypeVar
 

@@ -9,8 +9,6 @@ Every broker of a cluster runs this after it has joined, so any of them may be t
 brokers must therefore have the same declarations. A topic never gets more replicas than there are brokers.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial

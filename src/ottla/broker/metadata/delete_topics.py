@@ -1,7 +1,5 @@
 """DeleteTopics, by name or id. Replay removes a topic's configs, and the broker deletes its files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 

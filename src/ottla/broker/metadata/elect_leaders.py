@@ -3,8 +3,6 @@
 A single broker leads all its replicas, and in a cluster leaders hand over to the preferred replica by themselves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import IntEnum
 

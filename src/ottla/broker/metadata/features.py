@@ -3,8 +3,6 @@
 The values are those found in directories written by Kafka 4.4.0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final, NamedTuple

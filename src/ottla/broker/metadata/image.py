@@ -4,8 +4,6 @@
 lookup, because every Produce and Fetch does it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 

@@ -5,8 +5,6 @@ those that are live. A planned move puts its target first and leaves the leader 
 when it has committed everything. So a live broker loses a partition through its own `decide_handover` alone.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Container, Iterable, Iterator, Sequence
 from typing import NamedTuple

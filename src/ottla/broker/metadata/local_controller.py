@@ -4,8 +4,6 @@ A decision's records are appended as one batch and replayed immediately, so that
 response waits for the ticket. Startup calls `load`, `begin` and `register`, in that order.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial

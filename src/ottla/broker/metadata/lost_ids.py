@@ -4,8 +4,6 @@ Logs and clients still hold them. A new producer with such an id would have its 
 consumers ignore metadata with a lower leader epoch than they know.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.broker.metadata.decision import Decision

@@ -1,7 +1,5 @@
 """Conversions between partition records and partition images."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

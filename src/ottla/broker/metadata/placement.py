@@ -1,7 +1,5 @@
 """Replica placement for new partitions, and validation of manual assignments."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Iterable, Sequence
 from typing import NamedTuple, Self

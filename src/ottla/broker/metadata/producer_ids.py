@@ -6,8 +6,6 @@ Ids are divided into ranges of 2^40, and a cluster issues ids from one range. Th
 above its source's, because a partition would take two producers with the same id for one.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from ottla.broker.metadata.decision import Decision

@@ -1,7 +1,5 @@
 """The metadata quorum as reported to clients (KIP-595, KIP-853). This node is the only voter, permanently."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A single broker can only drop replicas on other brokers, which a directory from 
 cluster any assignment is possible, since no data moves (see `leaders`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A record starts with three varints: frame version 1, record type and version. Th
 metadata.version, so that the log stays readable at that level.
 """
 
-from __future__ import annotations
-
 from copy import copy
 from typing import Final
 

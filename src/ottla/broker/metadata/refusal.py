@@ -1,7 +1,5 @@
 """The error for metadata that this version cannot load."""
 
-from __future__ import annotations
-
 
 class MetadataRefused(Exception):
     """The metadata has an unsupported feature level, an unknown record or an inconsistency.

@@ -4,8 +4,6 @@ The order is that of a single Kafka 4.4 node: a transaction with the feature lev
 change that unfences it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

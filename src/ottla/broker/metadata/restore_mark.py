@@ -5,8 +5,6 @@ and the registry compare their own state with the mark to shut such a client out
 that a crash interrupts is finished by the next load, and finished work is not repeated.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from ottla.broker.metadata.create_topics import config_records

@@ -1,7 +1,5 @@
 """The SCRAM credentials stored in the metadata log (KIP-554)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from enum import IntEnum
 

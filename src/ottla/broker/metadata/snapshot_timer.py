@@ -1,7 +1,5 @@
 """Schedules a snapshot `metadata.log.max.snapshot.interval.ms` after the first record that no snapshot covers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ottla.clock import Clock, Timer, Timers

@@ -10,8 +10,6 @@ the epochs in memory, and the change is written at the partition's first append.
 snapshots the recorded one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any, Final, cast

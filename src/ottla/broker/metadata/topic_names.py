@@ -4,8 +4,6 @@ Kafka's metric names do not distinguish `.` from `_`, so two topics that differ 
 Neither can, on Windows, two that differ only in case: they would share their directories.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

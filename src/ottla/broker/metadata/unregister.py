@@ -1,7 +1,5 @@
 """UnregisterBroker and UnregisterController (KIP-500). Unlike Kafka, Ottla unregisters no running broker."""
 
-from __future__ import annotations
-
 from ottla.broker.metadata.decision import Decision
 from ottla.broker.metadata.image import MetadataView
 from ottla.broker.metadata.leaders import replica_removal_records

@@ -1,7 +1,5 @@
 """UpdateFeatures (KIP-584, KIP-778). A request is applied entirely or not at all."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum

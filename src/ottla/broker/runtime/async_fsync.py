@@ -5,8 +5,6 @@ submits all files of an event-loop iteration. The caller falls back to threads f
 old kernel, a sandbox, a full queue). io_uring would take a quarter more CPU, for its worker threads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -4,8 +4,6 @@ Time slices limit the longest pause, but work that fills every slice would still
 So background tasks run one after another, with the pauses that the `Pacer` asks for.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 

@@ -10,8 +10,6 @@ interruption of at least half the timeout counts. After a shorter one, the membe
 if each slow commit counted, a dead member would keep its partitions for as long as the database is slow.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -10,8 +10,6 @@ A group that has committed the offset 1 has four offsets ahead of it, but only o
 would be a false alarm. The headers of the batches are enough to find the empty offsets, so no record is decoded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

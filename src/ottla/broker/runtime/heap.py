@@ -1,7 +1,5 @@
 """Return freed memory to the operating system after a peak, which the C allocator does not do by itself."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.clock import Clock, Timers

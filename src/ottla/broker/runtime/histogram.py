@@ -1,7 +1,5 @@
 """A latency histogram that is cheap enough for hot paths: plain counters, without locks or labels."""
 
-from __future__ import annotations
-
 from typing import Final, final
 
 BOUNDS: Final = [0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, float("inf")]

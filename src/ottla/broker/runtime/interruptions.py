@@ -1,7 +1,5 @@
 """`Interruptions`: the periods in which a coordinator could not serve its clients."""
 
-from __future__ import annotations
-
 import math
 from typing import Final, NamedTuple
 

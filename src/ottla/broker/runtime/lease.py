@@ -1,7 +1,5 @@
 """`Lease`: a cluster broker's time-limited right to serve its partitions."""
 
-from __future__ import annotations
-
 import math
 import time
 

@@ -4,8 +4,6 @@
 at most one loop timer.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial

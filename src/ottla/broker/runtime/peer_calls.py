@@ -1,7 +1,5 @@
 """The `Peers` calls of share groups and retention as `Steps`, with timeouts and retries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple, TypeVar

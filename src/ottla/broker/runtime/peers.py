@@ -5,8 +5,6 @@ reply never arrives before the method returns. Calls and replies may be delayed,
 a timeout (`Promise`, `ShardLog.wait`), and receivers are idempotent and fence by epoch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 

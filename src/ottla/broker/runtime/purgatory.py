@@ -4,8 +4,6 @@ A waiter watches keys. `wake(key)` checks each waiter of that key. A waiter is r
 responds, because responding lets its connection continue, and the next request may wake the same key.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable, Sequence
 from typing import Generic, Protocol, TypeVar

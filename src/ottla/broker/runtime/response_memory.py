@@ -9,8 +9,6 @@ builds a response in steps. As their sum nears `ottla.queued.max.response.bytes`
 4. If it still does for long, or doubles the limit, the slowest holders must give theirs up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, Protocol, cast, final
 

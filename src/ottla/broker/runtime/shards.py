@@ -7,8 +7,6 @@ through that log, so unloading stops all of its activity and no state survives i
 Loading is background work. A request for a shard that is still loading waits for it, and moves it ahead of the others.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence

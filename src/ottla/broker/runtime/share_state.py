@@ -1,7 +1,5 @@
 """The stored state of a share partition, and the calls that read and change it."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from enum import Enum

@@ -1,7 +1,5 @@
 """Count and log the pieces of work that block the event loop, so that an operator can find their cause."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import deque

@@ -6,8 +6,6 @@ counting against the limit, and work for other disks gets new threads. Clients r
 each kind of job has a limit of its own too.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict, deque
 from collections.abc import Callable

@@ -9,8 +9,6 @@ request. New objects are collected between slices instead, once each, so that no
 continuous load the collector is re-enabled periodically.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable, Generator
 from typing import Any, Final, TypeVar, cast

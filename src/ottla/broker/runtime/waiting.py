@@ -3,8 +3,6 @@
 Other requests run during a wait. The rules that follow from this are in `docs/design/requests.md`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final, Generic, TypeVar

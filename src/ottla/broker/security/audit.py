@@ -3,8 +3,6 @@
 It never holds a secret.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Decides whether a principal may perform an operation, by the rules of Kafka's StandardAuthorizer."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final, final
 

@@ -1,7 +1,5 @@
 """SCRAM credentials in the metadata log: look them up for logins, and create the first ones."""
 
-from __future__ import annotations
-
 import hmac
 import logging
 import secrets

@@ -1,7 +1,5 @@
 """Delegation tokens (KIP-48, KIP-373). The metadata log stores them; their secrets are derived, as in Kafka."""
 
-from __future__ import annotations
-
 import hmac
 import logging
 from collections.abc import Sequence

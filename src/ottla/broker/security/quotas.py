@@ -4,8 +4,6 @@ Each quota is a leaky bucket that allows the same burst as Kafka's sampling wind
 the client for as long as the excess takes to drain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from math import ceil
 from typing import Final

@@ -1,7 +1,5 @@
 """Warn when the configuration and the stored metadata protect less than they suggest."""
 
-from __future__ import annotations
-
 import logging
 import os
 import stat

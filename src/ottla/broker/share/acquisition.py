@@ -5,8 +5,6 @@ Released records come before new ones. The record limit is rounded up to a whole
 alone. So a record that crashes its consumer does not take its neighbours to the delivery limit.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from itertools import groupby

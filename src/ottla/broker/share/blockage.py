@@ -4,8 +4,6 @@ The window cannot grow beyond `share.partition.max.record.locks`. If its first r
 that renews the lock, the other workers finish the rest of the window and then get nothing, as if the queue were empty.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`ShareCoordinator`: validates and fences the calls that read and change stored share state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ottla.broker.runtime.shards import ShardServices, ShardSet

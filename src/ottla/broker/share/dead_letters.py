@@ -5,8 +5,6 @@ not lose it. If a letter cannot be written, as when its topic is misconfigured, 
 write is repeated. Only a group that has given up its dead letter topic archives such records without a letter.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from contextlib import suppress

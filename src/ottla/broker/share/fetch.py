@@ -4,8 +4,6 @@ A partition that delivers records moves to the end of the session, so that its b
 fetches are served in arrival order, and only as many wake as there are records for.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

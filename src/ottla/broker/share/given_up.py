@@ -4,8 +4,6 @@ A record is given up when its last delivery ends with a release, a lock timeout 
 group and topic are logged at once, and later ones in a sum once a minute.
 """
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """Reads the batches of an offset range into memory. Unlike Fetch, delivery needs their boundaries."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 from operator import attrgetter

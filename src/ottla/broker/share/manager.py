@@ -4,8 +4,6 @@ A session belongs to one member and ends with the connection that opened it, whi
 share partition is loaded on first use, and dropped once it is idle and its group has no sessions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial

@@ -1,7 +1,5 @@
 """The group settings that govern delivery."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ Each has a snapshot record followed by updates, so the topic cannot be compacted
 new snapshots and deletes the records before them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import NamedTuple

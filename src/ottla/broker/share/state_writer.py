@@ -4,8 +4,6 @@ One write is in flight at a time and carries all changes since the previous one,
 it. Changes are never rolled back, since an unconfirmed write may have succeeded: it is repeated until it is fenced.
 """
 
-from __future__ import annotations
-
 from ottla.broker.runtime.peer_calls import PeerCalls
 from ottla.broker.runtime.share_state import ShareKey, ShareState, StateCall, StateOperation, merge_runs
 from ottla.broker.runtime.time_slices import Steps

@@ -4,8 +4,6 @@ It is a gapless list of spans, so its size and the cost of an operation depend o
 are, not on the number of records. It has no clock and does no I/O.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ Every operation waits for its shard to load, and returns only durable results. E
 `CoordinatorLoadInProgress`, and with `InvalidRequest` for an empty transactional id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Deliver a prepared transaction's markers, retrying until every partition has one."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.broker.runtime.peers import PEER_TIMEOUT_MS, PartitionErrors, Peers

@@ -6,8 +6,6 @@ partition (KIP-890). Because a marker can overtake the reply, the leader first t
 changes invalidate, and checks it again immediately before the append.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final, NamedTuple, Protocol

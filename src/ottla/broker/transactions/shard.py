@@ -4,8 +4,6 @@ A transaction ends in three stages, each durable before the next starts: the pre
 completion record. The prepare record decides the outcome, so loading resumes every prepared transaction.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass

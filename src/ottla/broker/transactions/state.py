@@ -1,7 +1,5 @@
 """The state of a transactional id, and its record in `__transaction_state`."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Final, NamedTuple
 

@@ -8,8 +8,6 @@ client. Under KIP-98 a producer keeps its epoch between transactions. Under KIP-
 commit and abort bumps it, so a late request can never join the next transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import NamedTuple
 

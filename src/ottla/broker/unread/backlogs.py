@@ -8,8 +8,6 @@ reviewed only while something in it is due for deletion, and a backlog can end i
 `retention.ms`. So `report` also checks that each backlog still exists, which takes no call to a coordinator.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import NamedTuple
 

@@ -12,8 +12,6 @@ still in the queue. The count would then find no records, the review of the dele
 would report the loss. Therefore reviews still see a group's positions for as long as the group is in the queue.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping
 from typing import NamedTuple

@@ -4,8 +4,6 @@ The engine waits for the review, and a full disk may be waiting for the engine. 
 fails. The engine gets whatever the review has found out by then, and the rest counts as unfinished.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`LogInspector`: reads a log that this broker leads, to tell a search which of its offsets hold no record."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ottla.broker.runtime.empty_offsets import EmptyOffsets, find_empty_offsets

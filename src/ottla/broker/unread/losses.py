@@ -8,8 +8,6 @@ warning sums up all partitions of a topic. An abandoned group misses more record
 pauses between its warnings grow. Each warning gives the count since the previous one, and no record is left out.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from dataclasses import dataclass

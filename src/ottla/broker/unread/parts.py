@@ -1,7 +1,5 @@
 """`UnreadRecords`: creates and connects the parts of this package. A broker has one, as `coordinators.unread`."""
 
-from __future__ import annotations
-
 from ottla.broker.runtime.peers import Peers
 from ottla.broker.unread.backlogs import Backlogs
 from ottla.broker.unread.expired_offsets import ExpiredOffsets

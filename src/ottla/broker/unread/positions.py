@@ -10,8 +10,6 @@ So there are two ways to ask. `durable` waits until a crash can no longer undo t
 allow a deletion. `current` answers at once. A review uses it at the last moment, to notice that a group has moved.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, TypeAlias
 

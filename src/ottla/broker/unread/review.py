@@ -22,8 +22,6 @@ Only this broker's coordinators can be asked without a wait. A group on another 
 nothing, and an offset that was not inspected counts as a record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final

@@ -4,8 +4,6 @@ There are two kinds of search: the review of a deletion, and the count of the re
 other brokers and wait for the answers, while the broker goes on serving requests.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress

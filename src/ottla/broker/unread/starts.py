@@ -7,8 +7,6 @@ The leader is never asked for that offset. A consumer fetches the offsets of all
 unavailable leader would stop it on every partition. The engine stores the offset where every broker can read it.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final

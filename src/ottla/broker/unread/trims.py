@@ -9,8 +9,6 @@ review ends later, the deleted offsets are counted then, and the warning says "u
 The request's handler calls `prepare`, then `note_deleted` for each partition that it has trimmed, and then `finish`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`ottla acls`: add, list, delete and explain access control entries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """`ottla cluster`: brokers, features, and the API versions that the broker and this client support."""
 
-from __future__ import annotations
-
 import click
 
 from ottla.cli.commands.cluster_tools import TOOLS

@@ -1,7 +1,5 @@
 """The subcommands of `ottla cluster`. The optional cluster libraries are imported on use."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final

@@ -3,8 +3,6 @@
 `append` and `export` lock the file and truncate an incomplete last record. The other commands do not modify it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import os

@@ -1,7 +1,5 @@
 """Setting descriptions for `ottla configs explain`, from the same tables as the settings reference."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from typing import NamedTuple

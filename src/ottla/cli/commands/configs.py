@@ -1,7 +1,5 @@
 """`ottla configs`: get, set and unset settings of topics, brokers, groups and loggers."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`ottla console`: the web console for any Kafka-compatible cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import socket

@@ -4,8 +4,6 @@ The input is a `.log` segment or the records field of a Fetch response. Corrupti
 records that precede it, with exit code 1.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

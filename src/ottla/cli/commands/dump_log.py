@@ -1,7 +1,5 @@
 """`ottla dump-log`: print the contents of a log directory's files as text or JSON, without a broker."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 from pathlib import Path

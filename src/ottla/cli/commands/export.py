@@ -1,7 +1,5 @@
 """`ottla export`: write a range of a topic to a Parquet file, a CSV file or a workbook."""
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING, Final, NoReturn
 

@@ -3,8 +3,6 @@
 As in Kafka's tool, an out-of-range offset is clamped to the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 import click

@@ -1,7 +1,5 @@
 """`ottla groups`: list, describe and delete groups, and show members and lag. `group_offsets` changes offsets."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`ottla mirror`: copy another cluster with identical offsets, show the copy's progress, and make it writable."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, aclosing, asynccontextmanager, closing, contextmanager

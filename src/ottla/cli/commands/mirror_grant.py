@@ -1,7 +1,5 @@
 """`ottla mirror grant`: give the mirror's users their permissions on both sides."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 
 import click

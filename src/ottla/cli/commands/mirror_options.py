@@ -1,7 +1,5 @@
 """The options that the `ottla mirror` commands share: the source's address and credentials, and the selection."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import wraps
 from typing import Any, NamedTuple, cast

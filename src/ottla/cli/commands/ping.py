@@ -3,8 +3,6 @@
 The advertised addresses are tested too, because those are what usually fails behind containers and forwarded ports.
 """
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import time

@@ -1,7 +1,5 @@
 """`ottla profiles`: manage named sets of client properties."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

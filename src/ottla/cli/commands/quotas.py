@@ -1,7 +1,5 @@
 """`ottla quotas`: list, set and unset client quotas."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import wraps

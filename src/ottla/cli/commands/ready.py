@@ -5,8 +5,6 @@ partition has a leader, that the cluster is large enough for its replication fac
 outage (`ottla.health.health`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

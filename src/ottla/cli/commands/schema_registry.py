@@ -1,7 +1,5 @@
 """`ottla registry`: the schema registry for any Kafka-compatible cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

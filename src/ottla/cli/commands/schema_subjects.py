@@ -1,7 +1,5 @@
 """Notices a topic's name in place of its subject, for which `schemas check` would call any schema compatible."""
 
-from __future__ import annotations
-
 import shlex
 from contextlib import suppress
 from typing import Final

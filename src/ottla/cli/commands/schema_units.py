@@ -1,7 +1,5 @@
 """Notices a new version of an Avro schema that changes a field's unit, which registries accept."""
 
-from __future__ import annotations
-
 from ottla.client.registry.client import LATEST, RegistryClient, unless_missing
 from ottla.client.registry.errors import RegistryError, RegistryUnavailable
 from ottla.client.registry.model import Schema

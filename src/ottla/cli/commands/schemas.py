@@ -1,7 +1,5 @@
 """`ottla schemas`: manage the subjects of any Confluent-compatible schema registry."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`ottla security`: create the files for a secured development broker."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

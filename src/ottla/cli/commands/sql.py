@@ -1,7 +1,5 @@
 """`ottla sql`: run a query on topics."""
 
-from __future__ import annotations
-
 import codecs
 import os
 import shutil

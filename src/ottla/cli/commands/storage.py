@@ -1,7 +1,5 @@
 """`ottla storage`: inspect, verify and repair a log directory offline."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Collection, Iterator

@@ -1,7 +1,5 @@
 """`ottla topics trim`: delete the oldest records of a topic with DeleteRecords."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import click

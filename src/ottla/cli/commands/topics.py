@@ -1,7 +1,5 @@
 """`ottla topics`: create, list, describe, alter, grow, trim, erase, delete, offsets."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import click

@@ -1,7 +1,5 @@
 """`ottla transactions`: list, describe and abort transactions."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`ottla users`: manage SCRAM credentials."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import BinaryIO, Final
 

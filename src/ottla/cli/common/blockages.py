@@ -1,7 +1,5 @@
 """Finds blocked queues for the commands that print a group's lag or state, since neither shows a blockage."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

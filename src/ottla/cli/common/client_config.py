@@ -4,8 +4,6 @@ In increasing precedence: the command's defaults, OTTLA_BOOTSTRAP and OTTLA_REGI
 `-X`, and dedicated flags such as `-b` and `--acks`.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Options and error handling for commands that use a cluster's database and store instead of a broker."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from contextlib import asynccontextmanager, closing

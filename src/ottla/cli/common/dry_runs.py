@@ -1,7 +1,5 @@
 """Predict the refusals that a change would meet. What a cluster does not reveal is taken to be allowed."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 

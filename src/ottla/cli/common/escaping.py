@@ -1,7 +1,5 @@
 """Escape control characters, so that untrusted text cannot forge a row or a log line, or control the terminal."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

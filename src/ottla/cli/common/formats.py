@@ -9,8 +9,6 @@ Format strings use kcat's placeholders:
 Sizes are bytes, -1 for null. `ottla produce --input json` reads the JSON format.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from string import hexdigits
 from typing import Final

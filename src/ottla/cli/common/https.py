@@ -1,7 +1,5 @@
 """What `ottla console` and `ottla registry` share to protect their port."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from pathlib import Path

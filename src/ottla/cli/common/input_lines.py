@@ -1,7 +1,5 @@
 """Read lines or delimited records from a file, pipe or terminal, in linear time and bounded memory."""
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import json

@@ -1,7 +1,5 @@
 """Protobuf keys and values without a registry's prefix, whose schema is a local `.proto` file."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

@@ -6,8 +6,6 @@ Fields passed as `extra=` follow the message as key=value. Values are quoted and
 untrusted text cannot forge a field or a line.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """Fails a command that reads to the end, if an open transaction has hidden records from it."""
 
-from __future__ import annotations
-
 from ottla.client.consumer.consumer import Consumer, core_of
 from ottla.client.consumer.open_transactions import Offsets, describe_blocked, wait_for_transactions, written_ends
 from ottla.inputs.doubts import doubt

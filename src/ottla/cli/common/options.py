@@ -1,7 +1,5 @@
 """Options shared by commands, and parsers for settings, headers and positions."""
 
-from __future__ import annotations
-
 import inspect
 import math
 import os

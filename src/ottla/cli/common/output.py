@@ -3,8 +3,6 @@
 Everything printed through this module has its control characters escaped, including newlines.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

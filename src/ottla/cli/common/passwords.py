@@ -1,7 +1,5 @@
 """Read a password from a file, a prompt or stdin, so that it does not show in the process list."""
 
-from __future__ import annotations
-
 import sys
 from typing import BinaryIO
 

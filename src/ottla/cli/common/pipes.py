@@ -4,8 +4,6 @@ Standard streams are shared with other processes, so they must not be made non-b
 event loop would do. Windows cannot wait for them at all, so there a thread makes the blocking call.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import os

@@ -1,7 +1,5 @@
 """Process setup: standard streams, broken pipes, and Ctrl-C during imports."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os

@@ -1,7 +1,5 @@
 """A progress bar on stderr for long-running commands."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager

@@ -6,8 +6,6 @@ share of its time. Beyond that, lines queue up. When the queue is full the oldes
 last lines before an exit matter most.
 """
 
-from __future__ import annotations
-
 import atexit
 import io
 import time

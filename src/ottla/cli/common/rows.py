@@ -1,7 +1,5 @@
 """Print the rows of a query as JSON Lines, as CSV, or as a table. Needs the `tables` extra."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Guards against slips in a command's arguments, and --force, which overrides `ottla.client.admin.rules`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final

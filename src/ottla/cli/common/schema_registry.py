@@ -1,7 +1,5 @@
 """The schema registry of the running command, and the schema files and references that commands take."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import AsyncIterator, Iterable

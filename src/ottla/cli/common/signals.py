@@ -4,8 +4,6 @@ Supervisors often deliver a signal twice: `timeout` sends it to the process and 
 SIGTERM with SIGHUP. Repeats are therefore ignored, as in Kafka. Only a later Ctrl-C forces an immediate exit.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

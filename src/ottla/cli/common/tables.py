@@ -1,7 +1,5 @@
 """What `ottla sql` and `ottla export` share: the options that select a table, and its errors."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

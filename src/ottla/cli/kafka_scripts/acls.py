@@ -1,7 +1,5 @@
 """`kafka-acls --add`, with which init services restrict topics. It adds the same ACLs as Kafka's script."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final, NoReturn
 

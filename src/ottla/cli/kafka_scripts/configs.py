@@ -1,7 +1,5 @@
 """The one use of `kafka-configs` that init services need: to create a SCRAM user, or to change its password."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final, NoReturn

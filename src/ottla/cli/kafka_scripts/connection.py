@@ -1,7 +1,5 @@
 """Reach the broker as Kafka's scripts do, with `--bootstrap-server` and `--command-config`."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Parse a command line by the rules of Kafka's scripts, whose messages other scripts may search for."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping, Sequence
 
 from ottla.cli.common.output import USAGE_ERROR, Refused

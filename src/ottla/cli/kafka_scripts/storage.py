@@ -3,8 +3,6 @@
 `format` only leaves a request for the broker, which `cli/serve/format_request.py` describes.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from functools import partial

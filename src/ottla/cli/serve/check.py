@@ -5,8 +5,6 @@ The check therefore does not know the dynamic settings, and finds neither a wron
 `ottla.scram.initial.users`. It does use the network if it has to download the signing keys of an OAuth provider.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

@@ -7,8 +7,6 @@ its own node id without modifying it.
 Startup time matters, so this module imports only what a broker needs.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

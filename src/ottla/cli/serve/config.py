@@ -1,7 +1,5 @@
 """Build the configuration of `ottla serve` from its flags, properties file and environment."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -4,8 +4,6 @@ Only the broker knows all its settings, so it formats its data directory itself.
 places: in memory, for a broker that starts in the same container, and in the data volume, for one in another container.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Mapping

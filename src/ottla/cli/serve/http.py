@@ -1,7 +1,5 @@
 """The broker's side of `ottla serve --http`. Imported only with that option."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

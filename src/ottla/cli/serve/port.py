@@ -1,7 +1,5 @@
 """A port that a child process serves for `ottla serve`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from abc import ABC, abstractmethod

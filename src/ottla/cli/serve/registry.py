@@ -1,7 +1,5 @@
 """The broker's side of `ottla serve --registry`. Imported only with that option."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 from collections.abc import Awaitable, Callable

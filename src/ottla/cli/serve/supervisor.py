@@ -4,8 +4,6 @@ The health socket works whatever the listeners' ports, advertised addresses and 
 connection one line: `ready`, or the reasons why not.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

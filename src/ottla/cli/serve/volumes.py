@@ -17,8 +17,6 @@ The last choice would lose the records. So the broker refuses it if the user has
 one that it may not write, or one with other data, which may be the only copy of Kafka's.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import stat

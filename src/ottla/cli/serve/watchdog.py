@@ -3,8 +3,6 @@
 Appends and renames run on the loop, so a hung disk can block it. Probes then time out, and only a thread can log why.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

@@ -1,7 +1,5 @@
 """Access control lists (`Admin.acls`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, TypeVar
 

@@ -4,8 +4,6 @@ async with Admin("localhost:9092") as admin:
     await admin.create_topic("orders", partitions=6, configs={"retention.ms": "86400000"})
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Value types for configuration resources and entries, and their wire conversion."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum

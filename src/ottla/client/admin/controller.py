@@ -1,7 +1,5 @@
 """Routing of admin requests to the controller or to all brokers, and helpers for per-item results."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import TypeVar

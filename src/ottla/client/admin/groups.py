@@ -3,8 +3,6 @@
 A consumer's own membership is in `client/group/`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress

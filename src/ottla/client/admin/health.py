@@ -1,7 +1,5 @@
 """Collects the health reports of all brokers, for the console and the command line."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -16,8 +16,6 @@ If the user may not read the topics' settings, no group is known to be required.
 counted in `MAX_SECONDS` is taken to lose records.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress

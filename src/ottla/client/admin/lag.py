@@ -1,7 +1,5 @@
 """Measures the lag of one group, or of many groups in a few requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ Only an open transaction takes further requests. Whatever the user may not see, 
 left out, so the search for causes never fails.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections import defaultdict
 from collections.abc import Mapping, Sequence

@@ -7,8 +7,6 @@ A topic's `ottla.*` settings are listed only when they are set. Scripts rely on 
 required groups, or copy all its settings to another topic, whose required groups an empty default would remove.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

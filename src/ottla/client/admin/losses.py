@@ -4,8 +4,6 @@ The counts are of offsets, so they include transaction markers and compacted off
 without a group, or groups that the user may not describe.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field

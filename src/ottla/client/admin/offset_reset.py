@@ -4,8 +4,6 @@ A reset covers every partition of the group's topics, also those in which the gr
 consumer would start there wherever its own settings say, and not where the operator has put the group.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple

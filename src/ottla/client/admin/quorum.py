@@ -1,7 +1,5 @@
 """The metadata quorum, feature levels and broker registrations (`Admin.quorum`)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum

@@ -4,8 +4,6 @@ A broker accepts or refuses each topic, partition or ACL of a request separately
 result of a call that only changes something, so such a call raises unless the caller has asked for the errors.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, TypeVar
 

@@ -1,7 +1,5 @@
 """Log directories, leader elections, reassignments and producer state (`Admin.replicas`)."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

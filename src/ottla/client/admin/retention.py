@@ -1,7 +1,5 @@
 """Which records a change of settings deletes: those that the old settings keep, and the new ones do not."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple

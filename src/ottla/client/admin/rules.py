@@ -3,8 +3,6 @@
 `Admin` sends whatever Kafka's protocol allows. These refuse what would do harm, or nothing, without saying so.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress

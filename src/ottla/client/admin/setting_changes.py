@@ -1,7 +1,5 @@
 """The one check of a change of settings, which the command line and the console make before they send it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from ottla.client.admin.admin import Admin

@@ -1,7 +1,5 @@
 """Reads and changes the settings of one topic or group, for a client that sets up what it works with."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from ottla.client.admin.configs import ConfigEntry, ConfigResource, alteration_rows, config_entries, describe_rows

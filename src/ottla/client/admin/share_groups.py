@@ -1,7 +1,5 @@
 """The offsets of share groups (`Admin.share_groups`). `Admin.groups` lists, describes and deletes the groups."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 

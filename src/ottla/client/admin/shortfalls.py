@@ -1,7 +1,5 @@
 """Compares an existing topic with the one that a command was asked to create."""
 
-from __future__ import annotations
-
 from ottla.client.admin.admin import Admin, NewTopic
 from ottla.client.admin.configs import ConfigEntry
 from ottla.client.admin.topic_settings import topic_settings

@@ -4,8 +4,6 @@ Only the topic's own limit can do that. The protocol reveals the size of a log, 
 records of a log count as equally large.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 

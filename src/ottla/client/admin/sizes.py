@@ -1,7 +1,5 @@
 """The sizes of partitions and topics. Requests are split, so that none occupies a broker for long."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

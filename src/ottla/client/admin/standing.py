@@ -1,7 +1,5 @@
 """`Standing`: what a required group has read of a topic. Where it has no offset, it has read nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial

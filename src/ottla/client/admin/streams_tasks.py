@@ -1,7 +1,5 @@
 """The tasks of a streams group, as task ids and as the partitions that they read."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Delegation tokens (KIP-48): short-lived credentials that a user can hand to its workers."""
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Read the settings of topics where a page or command also works without them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from ottla.client.admin.admin import Admin

@@ -1,7 +1,5 @@
 """Transaction administration (`Admin.transactions`, KIP-664)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple

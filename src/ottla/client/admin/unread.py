@@ -3,8 +3,6 @@
 The counts are of offsets, so like lag they include transaction markers and compacted offsets.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

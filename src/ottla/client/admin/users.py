@@ -1,7 +1,5 @@
 """Client quotas and SCRAM credentials (`Admin.users`). Passwords are sent only as salted hashes (RFC 5802)."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterable, Mapping
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """Arguments that have several accepted forms."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Collection, Iterable, Mapping

@@ -6,19 +6,16 @@ checked parameters must be imported at run time. `Annotated[T, converter]` repla
 A `Literal` beside an enum lists its names for type checkers, and is not checked.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 import operator
-import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import fields
 from enum import Enum
 from functools import cache, partial, wraps
 from numbers import Real
-from types import FunctionType, MethodDescriptorType, NoneType, SimpleNamespace, UnionType
-from typing import Annotated, Any, Final, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from types import FunctionType, MethodDescriptorType, NoneType
+from typing import Annotated, Any, Final, Literal, TypeVar, Union, cast, get_args, get_origin
 
 from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
 from ottla.inputs.times import ExactTime
@@ -98,7 +95,7 @@ def check_settings(settings: Any, **limits: tuple[int, int]) -> None:
                 value = high
             if not low <= value <= high:
                 raise ConfigError(f"{field.name} is {value}; expected {low} to {high}")
-            object.__setattr__(settings, field.name, math.ceil(value) if field.type == "int" else value)
+            object.__setattr__(settings, field.name, math.ceil(value) if field.type is int else value)
     check_fields(settings)
 
 
@@ -111,14 +108,15 @@ def conform(name: str, value: object, annotation: Any) -> Any:
 
 
 def _checked(method: Callable[..., Any]) -> Callable[..., Any]:
-    if method.__annotations__.keys() <= {"return"}:
+    code = method.__code__  # the annotations may name the class, which does not exist yet
+    if code.co_argcount + code.co_kwonlyargcount == 1 and not code.co_flags & inspect.CO_VARARGS:
         return method
     signature = cache(partial(inspect.signature, method))
 
     @cache
     def converter_of(name: str) -> Converter:
         parameter = signature().parameters[name]
-        convert = _declared(method.__module__, parameter.annotation, parameter.default)
+        convert = _declared(parameter.annotation, parameter.default)
         return partial(_items, convert) if parameter.kind is parameter.VAR_POSITIONAL else convert
 
     @wraps(method)
@@ -152,13 +150,12 @@ def _field_converter(cls: Any, name: str) -> Converter | None:
     """Return None for a field that an application's subclass adds."""
     owner = next(base for base in reversed(cls.__mro__) if name in getattr(base, "__dataclass_fields__", ()))
     field = owner.__dataclass_fields__[name]
-    return _declared(owner.__module__, field.type, field.default) if owner.__module__.startswith("ottla.") else None
+    return _declared(field.type, field.default) if owner.__module__.startswith("ottla.") else None
 
 
-def _declared(module: str, annotation: object, default: object) -> Converter:
+def _declared(annotation: object, default: object) -> Converter:
     """Return the converter of a parameter or field. None may stand for an empty default."""
-    holder = SimpleNamespace(__annotations__={"value": annotation})
-    convert = _converter(get_type_hints(holder, vars(sys.modules[module]), include_extras=True)["value"])
+    convert = _converter(annotation)
     if default in ("", ()):
         return lambda name, value: default if value is None else convert(name, value)
     return convert
@@ -171,7 +168,7 @@ def _converter(annotation: Any) -> Converter:
         return _SIMPLE.get(annotation) or _class_converter(annotation)
     if origin is Annotated:
         return cast("Converter", parts[1])
-    if origin in (Union, UnionType):
+    if origin is Union:
         options = [_converter(part) for part in parts if part is not NoneType and get_origin(part) is not Literal]
         return partial(_union, options, NoneType in parts)
     if origin is Callable:
@@ -188,7 +185,7 @@ def _class_converter(cls: Any) -> Converter:
         return partial(_member, cls)
     if hasattr(cls, "_fields"):
         hints, defaults = cls.__annotations__, cls._field_defaults
-        converters = {field: _declared(cls.__module__, hints[field], defaults.get(field)) for field in cls._fields}
+        converters = {field: _declared(hints[field], defaults.get(field)) for field in cls._fields}
         return partial(_named_tuple, cls, converters)
     if hasattr(cls, "__dataclass_fields__"):
         return partial(_instance, cls, ())

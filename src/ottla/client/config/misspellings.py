@@ -1,7 +1,5 @@
 """Tells a misspelled client property from one that only Ottla does not support."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

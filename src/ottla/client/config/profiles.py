@@ -1,7 +1,5 @@
 """Named profiles: client properties files in `$XDG_CONFIG_HOME/ottla/profiles` (default: under `~/.config`)."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

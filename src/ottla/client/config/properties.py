@@ -10,8 +10,6 @@
 To support another property, add a row to `_KAFKA_PROPERTIES`, or for the schema registry to `PROPERTIES`.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

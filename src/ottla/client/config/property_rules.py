@@ -1,7 +1,5 @@
 """How the security properties of a client depend on each other. Names are Java's."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Build a registry client's settings from the properties of Confluent's serializers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, Final

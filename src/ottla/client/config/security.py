@@ -1,7 +1,5 @@
 """Build a connection's TLS context and SASL mechanism from Java or librdkafka client properties."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping
 from dataclasses import replace

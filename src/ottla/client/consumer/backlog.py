@@ -7,8 +7,6 @@ shows a shorter log, the end is looked up again. It may only move back, because 
 An end may lie behind an open transaction. `open_transactions.py` explains how the read waits for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial

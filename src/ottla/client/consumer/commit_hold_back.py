@@ -9,8 +9,6 @@ handler returns, so an automatic commit would move the offset back to 5, and a c
 no commit names a claimed record. A claim is withdrawn if its commit fails or its transaction aborts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from functools import partial

@@ -12,8 +12,6 @@ The handlers of `process` end in any order, so one that commits the offset after
 | `on_assigned`, and anyone outside `process` | Any |
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from ottla.model import NO_OFFSET

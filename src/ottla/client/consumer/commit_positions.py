@@ -3,8 +3,6 @@
 While `process` runs, the positions are ahead of the handlers. The offsets then come from its `HandlerProgress`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

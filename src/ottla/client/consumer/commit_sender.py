@@ -3,8 +3,6 @@
 Commits are sent one at a time and in order, so that a retried commit never overwrites a later one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Mapping

@@ -10,8 +10,6 @@ before a revocation, and on close. `Commits` has three parts, each of which uses
 | `commit_sender.py` | Sends and retries commits, and remembers what is stored |
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 

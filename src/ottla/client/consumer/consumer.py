@@ -13,8 +13,6 @@ This module documents the interface and checks its arguments. The work is done i
 * `worker/consumer_calls.py` runs `process`, `transform` and `replay`, and stops them when the consumer closes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from asyncio import current_task

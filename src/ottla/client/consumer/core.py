@@ -28,8 +28,6 @@ the used ones. So code that needs an exact position recalls the loan first.
 One event loop owns all of this state. A method that does not await is therefore atomic.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence

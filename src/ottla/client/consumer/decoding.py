@@ -1,7 +1,5 @@
 """Applies deserializers to a consumer's record."""
 
-from __future__ import annotations
-
 from ottla.client.consumer.deserializing import Deserializers
 from ottla.client.consumer.records import ConsumerRecord, RecordFields, new_tuple
 from ottla.client.runtime.foreign_errors import add_note, attribute_of

@@ -1,7 +1,5 @@
 """Runs the I/O of `PreparedDeserializer`s beside a consumer's polls, so that no record is taken before it is ready."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import NamedTuple

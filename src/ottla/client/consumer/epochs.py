@@ -4,8 +4,6 @@ An offset alone does not identify a record, because a new leader may lack the en
 offsets. The offset and the leader epoch together do (KIP-320).
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ottla.model import NO_LEADER_EPOCH

@@ -3,8 +3,6 @@
 Batches stay encoded until the application reaches them. A seek invalidates the partition's entries.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 

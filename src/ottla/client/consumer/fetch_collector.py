@@ -4,8 +4,6 @@ Nothing here awaits, so taking a record and advancing past it is atomic under co
 returned batch is parked while its partition is paused and dropped on a seek.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Handles partition errors from fetches and offset lookups: retry, reset the offset, or report."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

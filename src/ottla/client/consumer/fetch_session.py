@@ -1,7 +1,5 @@
 """Client state of an incremental fetch session (KIP-227), in which requests name only changed partitions."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from ottla.model import TopicId, TopicPartition

@@ -1,7 +1,5 @@
 """The settings of a consumer's fetches."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 

@@ -10,8 +10,6 @@ names last the partitions that were served last. Within a fetch session the brok
 Nothing here is a coroutine function, because cancelling a compiled one emits a `DeprecationWarning` since Python 3.12.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping

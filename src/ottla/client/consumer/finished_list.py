@@ -25,8 +25,6 @@ may repeat one record of a key while `process` still skips a later one. Committi
 `Admin` prevents that, because it discards the list.
 """
 
-from __future__ import annotations
-
 import json
 import zlib
 from base64 import b64decode, b64encode

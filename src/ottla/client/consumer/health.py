@@ -1,7 +1,5 @@
 """Finds what keeps a consumer from doing its job, for `ConsumerStatus.problems`. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from typing import TYPE_CHECKING
 

@@ -8,8 +8,6 @@ records from the left of a deque, and a recall removes the rest from the right. 
 one side, and the records that were taken have no gaps.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections import deque

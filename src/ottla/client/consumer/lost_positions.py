@@ -5,8 +5,6 @@ joins again, finds no committed offset, and with "latest" would skip all that wa
 to its own position instead. The leader epoch of that position then leads it back to the first new record.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ottla.client.consumer.subscription import PartitionState

@@ -5,8 +5,6 @@ the log was truncated: the consumer resumes at the divergent offset or raises `L
 once the application polls after its last buffered record, and nothing is fetched for it until then.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence

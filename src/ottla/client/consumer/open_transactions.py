@@ -11,8 +11,6 @@ A read of a range waits first, with `wait_for_transactions`, since the range may
 waits while it polls, because a member must follow rebalances, and the transaction may be that of its own `transform`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Collection, Mapping

@@ -1,7 +1,5 @@
 """A consumer's polls: waits for records, lets the group act in between, and tracks who has the last result."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from functools import partial

@@ -11,8 +11,6 @@ The consumer therefore asks its `ProgressTracker`, and need not know whether a w
 `PollTracker`, except during a worker's call, when it is that worker's `PartitionSource`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Mapping
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """The records and batches that a consumer returns."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Generic, NamedTuple

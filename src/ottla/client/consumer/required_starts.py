@@ -3,8 +3,6 @@
 The leader is asked first, so that the reset of any other group does not depend on its coordinator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """A single Fetch request, for tools that choose their own offsets: the console, the mirror and the registry."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """What `Consumer.status` and `ShareConsumer.status` return."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final

@@ -4,8 +4,6 @@ A partition has two offsets. `position` is the next one to return to the applica
 request from a broker, and runs ahead of the position by the records that are buffered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 

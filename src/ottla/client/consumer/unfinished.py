@@ -9,8 +9,6 @@ tells the application to call `commit`, which settles the question. No set of cl
 `Consumer.process` is the interface that needs no guess.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import signal

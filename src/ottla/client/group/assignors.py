@@ -8,8 +8,6 @@
 Names and wire formats match Kafka's clients, as do the results of the first two.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final

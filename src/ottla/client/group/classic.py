@@ -55,8 +55,6 @@ leader then gives partition 1 to nobody, because A still owns it. A revokes that
 and the second rebalance gives the partition to B.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Coroutine, Iterable, Iterator, Sequence

@@ -4,8 +4,6 @@ The coordinator passes these bytes between the members. Their format is Kafka's 
 this client with others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -4,8 +4,6 @@ The coordinator reassigns a partition only after its revocation is reported. Hea
 waits for the application to poll.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence

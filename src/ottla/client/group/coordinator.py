@@ -1,7 +1,5 @@
 """Finds the coordinator of a group or transactional id, and follows it when it moves."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The meeting point of a group member's background tasks and the application's polls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Says why a coordinator has refused a JoinGroup. The response has only an error code, and no room for a message."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from ottla.client.group.assignors import ASSIGNORS

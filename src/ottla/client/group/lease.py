@@ -9,8 +9,6 @@ The count does not cover every removal. A member notices only later if a hypervi
 together with its clock, or if a second instance has taken over its static id.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import sys

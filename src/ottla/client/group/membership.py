@@ -5,8 +5,6 @@ members process a partition at once, and commits cover only processed records. A
 `max_poll_interval_ms` leaves the group.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence

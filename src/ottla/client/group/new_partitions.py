@@ -4,8 +4,6 @@
 after its first records are written, so it starts such a partition at its beginning.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from ottla.client.group.unmatched import log_missing_topic, log_unmatched_pattern

@@ -1,7 +1,5 @@
 """OffsetCommit and OffsetFetch, shared by the consumer and the admin client."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextvars import ContextVar

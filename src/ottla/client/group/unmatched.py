@@ -1,7 +1,5 @@
 """Says why a subscription reads nothing, which would otherwise look like an idle topic."""
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable, Sequence

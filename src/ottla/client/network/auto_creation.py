@@ -7,8 +7,6 @@ So the client first looks such a topic up without allowing its creation, and cre
 does not depend on the broker's `auto.create.topics.enable`, since a record would be lost or held up without the topic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Final
 

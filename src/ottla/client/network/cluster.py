@@ -5,8 +5,6 @@ Metadata is refreshed on demand and periodically. The client returns to the boot
 it, or after a long time without metadata (KIP-1102).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The settings that all clients of a cluster share."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final
 

@@ -9,8 +9,6 @@ timeout starts again with each response to an earlier request, and when throttli
 Nothing here is a coroutine function, because cancelling a compiled one emits a `DeprecationWarning` since Python 3.12.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import socket

@@ -1,7 +1,5 @@
 """The settings of a single connection."""
 
-from __future__ import annotations
-
 import ssl as tls  # gevent warns of names that were imported from `ssl` before it patches that
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A new connection negotiates API versions, logs in, and checks that it has reache
 `Dialer` adds reconnect backoff (KIP-144).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

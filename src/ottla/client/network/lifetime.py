@@ -1,7 +1,5 @@
 """Whether a client is open, and on which event loop. Its connections and its metadata share this state."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, TypeVar
 

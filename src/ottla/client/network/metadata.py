@@ -1,7 +1,5 @@
 """Value types for cluster metadata, and parsing of bootstrap addresses."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple

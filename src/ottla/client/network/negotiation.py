@@ -1,7 +1,5 @@
 """The first request on a connection: ApiVersions (KIP-35, KIP-511), which may name the intended broker (KIP-1242)."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from typing import Final, NamedTuple, Protocol
 

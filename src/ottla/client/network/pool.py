@@ -8,8 +8,6 @@ Connections are opened by tasks that callers share. A caller that gives up leave
 finds out which address is silent. Nothing here retries or limits the time of a call.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -7,8 +7,6 @@ Settings keep their original `SSLContext`, and a renewal builds a successor to i
 with handshakes on other threads, and would keep an old key of another type in use.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Retry policy: which errors are retried, and exponential backoff with 20% jitter (KIP-580)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum

@@ -5,8 +5,6 @@ cluster's broker that has lost its database does exactly the same. So the client
 listener without SASL answers a SaslHandshake with ILLEGAL_SASL_STATE.
 """
 
-from __future__ import annotations
-
 from typing import Final, TypeVar
 
 from ottla.client.errors import ConnectionLost

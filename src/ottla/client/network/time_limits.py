@@ -15,8 +15,6 @@ A call may reach that limit although the broker has answered every attempt, for 
 part of the client notes the errors that it retries, and a timeout names the last one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -1,7 +1,5 @@
 """The request trace, logged at DEBUG to `ottla.client.trace`. It omits message bodies, which may hold secrets."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Tells the user what a stopping program is waiting for. After Ctrl-C, a silent wait looks like a hang."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

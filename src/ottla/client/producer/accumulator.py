@@ -4,8 +4,6 @@ A batch is due when it is full, has lingered or is flushed, and accepts records 
 reserves memory in steps as it grows, so that thousands of partitions can each have an open one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence

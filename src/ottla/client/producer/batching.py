@@ -1,7 +1,5 @@
 """Producer batches and their per-partition queues."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Mapping, Sequence

@@ -8,8 +8,6 @@ the batch twice. This producer finds out whether the batch was stored, and if so
 it cannot find out, the error says that the records may or may not be written.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from ottla.client.errors import DeliveryExpired, RefusedWithBatch, about_partition

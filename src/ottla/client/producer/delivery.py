@@ -4,8 +4,6 @@ A `Delivery` only points into its batch, so records need no future of their own.
 split, and raises the record's own error if the broker names one (KIP-467).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Generator

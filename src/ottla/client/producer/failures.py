@@ -4,8 +4,6 @@ If the application awaits a record's `Delivery`, the error is raised there. Othe
 that may be much later or never, the error is also logged after a short delay.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Iterable

@@ -6,8 +6,6 @@ It may arrive late, because each task group takes a turn of the loop to pass it 
 an early cancellation.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -5,8 +5,6 @@ other partitions keep their epoch. An exhausted epoch requires a new id. A trans
 its coordinator.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass, field
 from itertools import islice, pairwise

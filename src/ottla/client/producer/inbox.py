@@ -5,8 +5,6 @@ addition, which makes the counter slightly too low. That error cannot accumulate
 whenever it empties the list.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

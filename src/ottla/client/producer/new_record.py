@@ -1,7 +1,5 @@
 """`NewRecord`: an output that a handler of `Consumer.transform` returns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Generic, NamedTuple
 

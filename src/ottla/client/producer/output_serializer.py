@@ -1,7 +1,5 @@
 """Turns the outputs of a stage into records for its transactions. No I/O, and any thread may call it."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Any, final
 

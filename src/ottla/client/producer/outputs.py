@@ -5,8 +5,6 @@ outputs of all partitions for as long as one topic is missing. For the same reas
 shows that one of its topics is gone, although the producer would keep trying.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence, Set
 from typing import Final

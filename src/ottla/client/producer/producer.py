@@ -8,8 +8,6 @@ Defaults match Kafka 4.0 (idempotent, acks=all, 5 ms linger), except that batche
 request dominates in Python.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping

@@ -5,8 +5,6 @@ topic's backlog, where it counts against `buffer_memory` and delays no other top
 records, such as a flush or a commit, first empty the inbox.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import sys

@@ -1,7 +1,5 @@
 """The background tasks that obtain what a producer needs before it can send a batch."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

@@ -4,8 +4,6 @@ A broker that has no room refuses a batch with an error that the producer retrie
 error's message says what is full. Without a warning, the program would seem to hang for those two minutes.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

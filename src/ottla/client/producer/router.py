@@ -6,8 +6,6 @@ If a topic is recreated with fewer partitions, the records for the missing parti
 retries them until the delivery timeout.
 """
 
-from __future__ import annotations
-
 import operator
 import random
 from collections.abc import Callable

@@ -8,8 +8,6 @@ flight. `Readiness` obtains leaders, connections and the producer id in the back
 Nothing here is a coroutine function, because cancelling a compiled one emits a `DeprecationWarning` since Python 3.12.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """Applies a producer's `PreparedSerializer`s, without letting a record overtake one that waits for them."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

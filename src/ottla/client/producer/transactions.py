@@ -5,8 +5,6 @@ failure. With KIP-890 (`transaction.version` 2) brokers register them implicitly
 Brokers tell the two apart by request version, so one transaction never mixes them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager

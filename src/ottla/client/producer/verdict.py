@@ -6,8 +6,6 @@ which the broker no longer recognizes their duplicates. So the epoch is renewed 
 other batch has a number yet.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final, NamedTuple
 

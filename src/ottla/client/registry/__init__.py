@@ -3,8 +3,6 @@
 They need the `schemas` extra, whose libraries are imported on first use.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from ottla.lazy_exports import lazy_exports

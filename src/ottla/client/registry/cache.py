@@ -1,7 +1,5 @@
 """A bounded cache of results that are loaded asynchronously."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Hashable
 from functools import partial

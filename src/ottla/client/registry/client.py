@@ -1,7 +1,5 @@
 """The client of a schema registry's REST API."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial

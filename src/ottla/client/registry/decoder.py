@@ -1,7 +1,5 @@
 """Decodes keys and values for display, where no record may fail or wait for a registry that is down."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Differences between the texts of two schemas, for the command line and the console."""
 
-from __future__ import annotations
-
 import json
 from difflib import unified_diff
 

@@ -1,7 +1,5 @@
 """Errors of a schema registry. They are not `KafkaError`s, because the cluster is unaffected."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Final
 

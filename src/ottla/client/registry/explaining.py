@@ -1,7 +1,5 @@
 """Prints decoded keys and values as JSON, with a description of their schema. This runs for every record."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Schemas as a registry's API carries them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Self, TypeAlias

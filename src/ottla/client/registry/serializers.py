@@ -4,8 +4,6 @@ A serializer can be pickled to pass it to another process. The pickle is not mea
 may not read it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum

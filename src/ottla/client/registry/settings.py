@@ -1,7 +1,5 @@
 """How to reach a schema registry."""
 
-from __future__ import annotations
-
 import ssl as tls  # gevent warns of names that were imported from `ssl` before it patches that
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """HTTP requests to a schema registry: credentials, time limits, failover and retries."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Splits a list, so that no request or response grows with the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TypeVar
 

@@ -1,7 +1,5 @@
 """Routing of per-partition requests to partition leaders, with retries when a leader moves."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping

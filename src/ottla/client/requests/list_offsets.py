@@ -1,7 +1,5 @@
 """Offset lookup by timestamp (ListOffsets), shared by the consumer and the admin client."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from functools import partial

@@ -4,8 +4,6 @@ The commands, the console and `read_topic` all parse, check and resolve them her
 takes, so that a check which is added for one caller also reaches the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from enum import Enum
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Raises the errors that calls on several topics, partitions or groups return in place of a result."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TypeVar
 

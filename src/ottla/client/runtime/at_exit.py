@@ -17,8 +17,6 @@ replacing that process.
 If a quota slows a producer down, its flush can take up to `delivery_timeout_ms`. Ctrl-C ends the wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import os

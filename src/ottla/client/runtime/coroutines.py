@@ -1,7 +1,5 @@
 """Lets compiled code return a coroutine that is not compiled."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 

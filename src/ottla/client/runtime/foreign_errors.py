@@ -4,8 +4,6 @@ A frozen dataclass refuses new attributes. An error that forwards its attributes
 missing one, which breaks `getattr`, `add_note` and, in older Pythons, the formatting of its traceback.
 """
 
-from __future__ import annotations
-
 import traceback
 
 

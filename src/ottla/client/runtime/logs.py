@@ -9,8 +9,6 @@ logging module. The loop and its helper threads need that lock at places beyond 
 a logger, and when any logger first checks its level. So a thread that has the lock gives it up while it waits.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import traceback

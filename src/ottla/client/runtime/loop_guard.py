@@ -1,7 +1,5 @@
 """Ties a client to the event loop that uses it first."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from typing import Any, Final

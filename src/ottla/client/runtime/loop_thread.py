@@ -6,8 +6,6 @@ application threads share no lock with the loop, which rules out waiting on a `c
 schedule callbacks, and the loop keeps the state of each call.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import inspect

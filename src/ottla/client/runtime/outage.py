@@ -4,8 +4,6 @@ Only failures count, and never a wait. One lost connection that is followed by a
 therefore no problem however long that takes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final, NamedTuple
 

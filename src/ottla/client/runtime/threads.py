@@ -5,8 +5,6 @@ calls may fill it for minutes, and a client that waited there could not reconnec
 fault, since a few calls that hang would fill it. These calls are rare, so the cost of a thread does not matter.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import socket

@@ -1,7 +1,5 @@
 """Removes the secrets of URLs from an error's text. HTTP and database libraries quote the URL of a failed call."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

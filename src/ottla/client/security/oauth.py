@@ -1,7 +1,5 @@
 """Sources of bearer tokens: an OAuth 2.0 token endpoint (KIP-768), a file, or unsigned development tokens."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

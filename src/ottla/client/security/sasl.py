@@ -1,7 +1,5 @@
 """Authenticate a connection with SASL. Each mechanism raises `SaslAuthenticationFailed` if the broker refuses."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress

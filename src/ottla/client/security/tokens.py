@@ -3,8 +3,6 @@
 Times are the wall clock's, since tokens also age while the machine is suspended.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from base64 import urlsafe_b64decode

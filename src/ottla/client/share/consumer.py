@@ -7,8 +7,6 @@
 Nothing is prefetched, so a busy worker does not keep records from idle ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import sys

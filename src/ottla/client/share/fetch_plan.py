@@ -5,8 +5,6 @@ workers. So the fetches in flight together ask for no more than is free. With fe
 and each must be short, because a job may be waiting at another broker.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Final, NamedTuple

@@ -16,8 +16,6 @@ at the next jobs with a plain fetch before it acquires any. Members that are alr
 The one with the last delivery does not stop, but looks up whether the job was committed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from collections.abc import Collection

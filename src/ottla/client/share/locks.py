@@ -4,8 +4,6 @@ A lock cannot be renewed if the group has `share.renew.acknowledge.enable=false`
 seconds, and the broker delivers the record again even if its handler is still running.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

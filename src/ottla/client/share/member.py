@@ -1,7 +1,5 @@
 """The background work of a share consumer: heartbeats, a session with each leader, and lock renewal."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Coroutine, Iterable, Mapping

@@ -1,7 +1,5 @@
 """Share group membership. Partitions are not exclusive, so a new assignment applies at once."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """The records of a share consumer, and their extraction from a ShareFetch response."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Generic, NamedTuple, cast
 

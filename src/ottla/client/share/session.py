@@ -5,8 +5,6 @@ once, but confirms them only in the response, which waits for records. So only t
 waits, join a fetch.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import defaultdict

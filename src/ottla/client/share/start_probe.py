@@ -5,8 +5,6 @@ from a member that does not hold the record. So a new member, which holds nothin
 last offset in question.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 from uuid import uuid4

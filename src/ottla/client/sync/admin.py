@@ -1,7 +1,5 @@
 """The blocking admin client."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable
 from functools import cached_property
 from typing import Any, TypeVar

@@ -1,7 +1,5 @@
 """What the blocking clients share. `blocking` derives a method from its asyncio form, so the two cannot differ."""
 
-from __future__ import annotations
-
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator

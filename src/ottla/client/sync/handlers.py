@@ -1,7 +1,5 @@
 """How a blocking consumer waits for a worker, whose handlers run on other threads."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar

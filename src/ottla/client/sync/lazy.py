@@ -7,8 +7,6 @@ would block all greenlets, including the one that holds it.
 The processes must not share a `transactional_id`, because each new producer would fence the previous one.
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 import threading

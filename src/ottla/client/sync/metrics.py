@@ -1,7 +1,5 @@
 """`ConsumerCollector`: serves `Consumer.status` through prometheus-client."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import Future

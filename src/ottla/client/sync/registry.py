@@ -1,7 +1,5 @@
 """The blocking client of a schema registry."""
 
-from __future__ import annotations
-
 from ottla.client.arguments.validation import checked_arguments
 from ottla.client.registry import client as async_client
 from ottla.client.registry.settings import RegistrySettings

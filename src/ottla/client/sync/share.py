@@ -1,7 +1,5 @@
 """The blocking share consumer."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager

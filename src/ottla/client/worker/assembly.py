@@ -1,7 +1,5 @@
 """Composes the parts of a worker for each kind of call."""
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Callable

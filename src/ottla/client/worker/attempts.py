@@ -15,8 +15,6 @@ Four cases leave the usual path:
 * A result is *undone* if it is work that nobody will carry out, such as a generator under `process`. The worker stops.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextvars import ContextVar

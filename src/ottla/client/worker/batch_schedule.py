@@ -16,8 +16,6 @@ as it is, record 2 would overtake record 1. So a waiting batch gives up its reco
 The blocked and paused records join new batches later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from heapq import heappop, heappush
 from operator import attrgetter

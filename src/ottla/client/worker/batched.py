@@ -1,7 +1,5 @@
 """`Batched`: makes a worker call its handler with lists of records."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Annotated, Generic

@@ -10,8 +10,6 @@
 Most of the worker's modules are imported on first use, so that a consumer that only polls starts faster.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING

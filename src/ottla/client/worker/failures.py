@@ -1,7 +1,5 @@
 """What the `on_error` callback of `Consumer.process` receives and returns."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from numbers import Number
 

@@ -1,7 +1,5 @@
 """What a worker keeps for each pending record, for each batch of them, and for each partition that has some. No I/O."""
 
-from __future__ import annotations
-
 import math
 import operator
 from collections import deque

@@ -22,8 +22,6 @@ adds, finishes and removes records, and it calls those methods with the lock hel
 transactions take the lock themselves if they need it.
 """
 
-from __future__ import annotations
-
 import threading
 from abc import abstractmethod
 from collections import deque

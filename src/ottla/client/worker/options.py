@@ -1,7 +1,5 @@
 """The arguments of one call of `process`, `transform` or `replay`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol

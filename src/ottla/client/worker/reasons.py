@@ -1,7 +1,5 @@
 """Describes a failure for a dead letter or the log, with the errors that it wraps. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Lets a source outlast an outage of the schema registry, which keeps it from preparing a record's deserializers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -37,8 +37,6 @@ saved first, and the old one would then overwrite it. With the rule, the new add
 one has returned or found it bad. If the old address kills every replay, the new one waits until somebody fixes that.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from collections import defaultdict

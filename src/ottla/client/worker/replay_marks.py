@@ -39,8 +39,6 @@ A mark looks like the receipt of no letter, so earlier releases and `process` sk
 which keeps them in order. A replay that cannot store a mark goes on without marks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from dataclasses import replace

@@ -6,8 +6,6 @@ switch for each.
 Each attempt still starts with the context variables of the call to `process`, whatever earlier handlers have set.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math

@@ -15,8 +15,6 @@ A handler's error is returned instead of raised. It may be a `SystemExit`, which
 blocking clients share. The public method raises the error on the application's own task or thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext

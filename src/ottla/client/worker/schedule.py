@@ -47,8 +47,6 @@ The methods here run for every record, and a Python call is a noticeable part of
 steps, such as pushing a job on the heap, are repeated instead of being methods.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable

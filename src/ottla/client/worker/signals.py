@@ -9,8 +9,6 @@ and then serves would serve until it is killed. Installing another handler for i
 `loop.add_signal_handler` is not used, because it cannot restore an earlier handler and Windows lacks it.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Stops a worker at a signal or an interruption, and tells the user who has pressed Ctrl-C what it is waiting for."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager

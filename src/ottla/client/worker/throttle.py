@@ -1,7 +1,5 @@
 """Keeps a worker's warnings from flooding the log, since one fault may affect every record."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -5,8 +5,6 @@ starts, the running handlers get `drain_timeout_ms` to end, and the source compl
 others back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Iterable

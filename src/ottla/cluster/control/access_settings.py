@@ -1,7 +1,5 @@
 """Brokers must agree on authorization, because any of them can come to lead any partition."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

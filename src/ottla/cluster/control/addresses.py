@@ -7,8 +7,6 @@ Brokers may share an address on localhost if each has an address of its own too.
 tools on the broker's host, and the clients use the other one.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 

@@ -8,8 +8,6 @@ address, and judges only what it can be sure of: the host is its own machine, an
 the container's host.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

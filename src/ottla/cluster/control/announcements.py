@@ -4,8 +4,6 @@ The writer announces the change with PostgreSQL's NOTIFY. Each broker then catch
 same way. A lost notification costs only time, because brokers also poll.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Brokers should agree on the size cap, because each applies its own settings to the partitions that it leads."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from ottla.cluster.control.reports import Report

@@ -4,8 +4,6 @@ Every broker may write. A decision is made again if another broker appended firs
 have committed, because a replay cannot be undone. One task does all reading and writing, one change at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress

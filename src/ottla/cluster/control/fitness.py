@@ -9,8 +9,6 @@ because a fault that shows only under load, or a host that stalls now and then, 
 returns if its checks pass. Both conditions lapse when no peer can lead, since staying out then helps nobody.
 """
 
-from __future__ import annotations
-
 import math
 from enum import Enum, auto
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Only the broker that made a commit can notice that it is gone. So a loss goes un
 or crashed, or is cut off until the others have deleted its lease, which can take less than a minute.
 """
 
-from __future__ import annotations
-
 from ottla.broker.metadata.image import NO_LEADER
 from ottla.broker.metadata.lost_ids import EPOCH_MARGIN, PRODUCER_ID_MARGIN, mark_restore, skip_epochs
 from ottla.broker.metadata.partition_records import partition_record

@@ -4,8 +4,6 @@ Any broker can come to lead any partition, so one broker without the settings wo
 record therefore belongs to the cluster, and each broker that has joined replaces it with its own settings.
 """
 
-from __future__ import annotations
-
 from ottla.cluster.database.sessions import Connection
 from ottla.cluster.errors import ClusterError
 from ottla.config.broker_config import BrokerConfig

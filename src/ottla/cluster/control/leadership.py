@@ -5,8 +5,6 @@ drained, and is then handed over in a metadata change. One whose uncommitted rec
 steps, although it stays on this broker: it is loaded again, and its offsets are reused only in a new epoch.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Where a cluster's brokers and partition leaders are."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ottla.broker.metadata.image import NO_LEADER, MetadataView

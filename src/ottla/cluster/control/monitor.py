@@ -1,7 +1,5 @@
 """Gathers the facts that `Fitness` decides on, reports them to the cluster and to `Health`, and acts on the verdict."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

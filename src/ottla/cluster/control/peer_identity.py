@@ -4,8 +4,6 @@ Each process generates a TLS key and a SCRAM password, which never leave it. It 
 password's verifier in its lease row, so write access to the database defines who is a broker.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 from typing import Final, NamedTuple, Self

@@ -1,7 +1,5 @@
 """Authenticated connections to the other brokers' peer listeners."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

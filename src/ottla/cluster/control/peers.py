@@ -1,7 +1,5 @@
 """`ClusterPeers`: routes the calls of coordinators and partition leaders to the brokers that own their targets."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
 from functools import partial

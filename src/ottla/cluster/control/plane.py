@@ -5,8 +5,6 @@ ends, the broker drops all its partitions, and joins again when `fitness.py` say
 its node id meanwhile, as when a lost host was replaced and then returns, the broker exits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

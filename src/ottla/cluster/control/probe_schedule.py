@@ -3,8 +3,6 @@
 A large probe in every round would be most of an idle broker's traffic, which providers charge for between zones.
 """
 
-from __future__ import annotations
-
 import math
 
 from ottla.cluster.limits import Limits

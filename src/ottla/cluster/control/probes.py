@@ -4,8 +4,6 @@ Probes are larger than a packet, because a link with the wrong MTU passes lease 
 gets such a probe only while real work fails or is slow, since its requests cost money.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import AsyncExitStack, closing, suppress

@@ -1,7 +1,5 @@
 """What each broker process says about itself in the database, also while it holds no lease."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

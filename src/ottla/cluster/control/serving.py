@@ -5,8 +5,6 @@ timeout, from the last moment at which it knows that no peer could see its lates
 response would be wrong: a broker that paused before it read the response would serve after it had been replaced.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 A broker counts only the time in which it could commit itself, so an outage of the database fences nobody.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from typing import NamedTuple

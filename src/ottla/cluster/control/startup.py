@@ -1,7 +1,5 @@
 """What a starting broker must establish about its database and its store before it makes a claim."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """A bounded disk cache of the blocks of sealed segments, evicting the least recently used."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

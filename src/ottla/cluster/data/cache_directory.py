@@ -1,7 +1,5 @@
 """A cluster broker's data directory, which holds nothing that must survive the process."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

@@ -4,8 +4,6 @@ A sealed segment is read through the block cache. A miss raises `Pending` throug
 repeats the operation after the download.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

@@ -5,8 +5,6 @@ would store them all once the commit ends. A database that is steadily slow must
 records would then miss the next commit. So the limit grows with the duration of the previous commit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

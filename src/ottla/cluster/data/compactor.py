@@ -1,7 +1,5 @@
 """Compaction of sealed segments: download them, run the single broker's pass, upload the result and swap the rows."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

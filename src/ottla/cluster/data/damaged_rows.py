@@ -15,8 +15,6 @@ The size of a payload is known only if it is inline. The row stays until `ottla 
 partitions, and has cut the directory to its intact entries.
 """
 
-from __future__ import annotations
-
 from itertools import takewhile
 from typing import Final, NamedTuple
 from uuid import UUID

@@ -4,8 +4,6 @@ A partition seals a segment at least every hour, so its rows would eventually fi
 every failover. The leader keeps only the newest, and a summary of each page of older ones. `pager.py` loads the rest.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass

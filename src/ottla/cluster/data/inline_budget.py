@@ -4,8 +4,6 @@ The live brokers share one rate equally. Each uses less of its share while the d
 space of deleted rows, as during a backup.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Everything that a broker holds under one lease. None of it outlives the lease."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Restores the partitions that a broker has been assigned. Those requested together share their queries and GETs."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

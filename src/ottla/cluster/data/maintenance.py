@@ -1,7 +1,5 @@
 """The periodic work on the partitions of one lease."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """What the database knows about a partition's log: its sealed segments, its checkpoint and the runs of its tail."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Container, Iterable, Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Notices a backup or another long transaction whose snapshot keeps old rows from being vacuumed."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

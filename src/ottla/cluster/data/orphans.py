@@ -1,7 +1,5 @@
 """Orphans: objects that no row references and that can no longer be committed."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from datetime import timedelta

@@ -13,8 +13,6 @@ For example, three rows hold the runs `A:0-9 B:0-4`, `A:10-19` and `B:5-7 A:20-2
 Their pack is one row with the two runs `A:0-29 B:0-7`, unless a segment was rolled in between.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final

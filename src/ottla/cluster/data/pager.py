@@ -1,7 +1,5 @@
 """Loads the rows of partitions' histories when they are needed, into a cache of bounded size."""
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_right
 from collections import OrderedDict

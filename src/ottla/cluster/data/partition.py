@@ -8,8 +8,6 @@ log start        local start      sealed end       high watermark     log end
 Everything from the local start on is an ordinary `PartitionLog` in the cache directory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

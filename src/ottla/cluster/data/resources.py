@@ -1,7 +1,5 @@
 """What the data plane keeps from one lease to the next."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import NamedTuple
 

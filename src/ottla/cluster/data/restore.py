@@ -1,7 +1,5 @@
 """Rebuilds the unsealed segments of logs from the WAL, byte for byte as their previous leader had them."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections import defaultdict

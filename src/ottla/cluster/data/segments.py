@@ -1,7 +1,5 @@
 """Sealed segments: their objects in the store and their rows in the database."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

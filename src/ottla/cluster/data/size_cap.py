@@ -32,8 +32,6 @@ during a check, phase 4 deletes nothing more, and the next check begins at once.
 Unlike a single broker's cap, this one's policy `delete` can delete the records of a transaction that is still open.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Collection, Iterator, Mapping, Sequence, Set

@@ -1,7 +1,5 @@
 """Background tasks, retries and tickets for asynchronous work."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterable

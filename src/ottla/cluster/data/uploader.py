@@ -1,7 +1,5 @@
 """Uploads the objects that producers wait for."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from typing import Final

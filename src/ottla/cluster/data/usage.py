@@ -3,8 +3,6 @@
 Within one snapshot no record is counted twice or missed, whichever broker is sealing, deleting or handing it over.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Final, NamedTuple
 

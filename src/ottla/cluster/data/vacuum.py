@@ -5,8 +5,6 @@ that it is the first to touch after a checkpoint. Autovacuum comes up to a minut
 after their insertion and after their deletion. Before the next checkpoint, the same work logs almost nothing.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

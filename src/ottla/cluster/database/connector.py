@@ -1,7 +1,5 @@
 """Finds the primary among a database's hosts, and gives each connection the settings that durability depends on."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from contextlib import suppress

@@ -6,8 +6,6 @@ later than that from now was written before the clock was set back, and does not
 another.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 # This searches the text, because PostgreSQL refuses JSON in which a problem quotes a NUL character.

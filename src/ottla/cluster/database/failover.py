@@ -1,7 +1,5 @@
 """Recognises the states that a database failover leaves behind: no standby, a read-only server, a second primary."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress

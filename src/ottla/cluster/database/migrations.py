@@ -5,8 +5,6 @@ nothing that they need. It may add tables, triggers, and trailing columns that h
 because its locks hold up commits. Never edit a released migration; append another.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -4,8 +4,6 @@ If the first name server is silent, the resolver asks the second after 5 s. A li
 would end every attempt just before it succeeds. libpq does not count the lookup either.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Finds what else uses the cluster's database in a way that harms the cluster or itself."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -4,8 +4,6 @@ There are two signs of progress: bytes move on the connection, or the server say
 still working on the statement. Neither is looked at before a third of the limit has passed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import socket

@@ -3,8 +3,6 @@
 Lock order: cluster, leases, partitions.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 FORMAT_VERSION: Final = 1

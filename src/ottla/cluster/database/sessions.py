@@ -64,8 +64,6 @@ One failure is normal, since connections break now and then. A failure is *lasti
 `control/monitor.py` asks `Database.lasting_failure` for such a failure, and judges whether the broker can still lead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -11,8 +11,6 @@ Every broker looks for such sessions when it renews its lease. So if a broker pa
 other brokers' changes wait for the stall limit and one more renewal, which is up to 7 s with the default lease.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator

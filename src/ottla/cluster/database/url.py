@@ -1,7 +1,5 @@
 """Translates a libpq connection URL for asyncpg, which would send the parameters that it lacks to the server."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ The server must support `If-None-Match`, and must answer a request that has a `R
 `SSL_CERT_FILE` only when the client is created, so a new CA needs a restart.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from datetime import timedelta

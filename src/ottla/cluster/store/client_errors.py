@@ -4,8 +4,6 @@ obstore raises the same class for most failures, so they can be told apart only 
 bucket's message is never shown whole, because S3 echoes access keys and session tokens in its errors.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -5,8 +5,6 @@ records waits for at most one chunk per connection instead of whole objects. An 
 object that no row references, which is collected like any other orphan.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections import deque

@@ -16,8 +16,6 @@ So the folder counts as mounted only while it holds the cluster's *marker*, whic
 the marker, a request fails with an error that its caller retries.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

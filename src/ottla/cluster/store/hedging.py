@@ -7,8 +7,6 @@ is a second attempt with a short limit, and whichever attempt completes first en
 On a slow link, a hedge would take the bandwidth that the first attempt needs. So a small sample must pass first.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

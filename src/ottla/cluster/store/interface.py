@@ -4,8 +4,6 @@ The methods are of two kinds. `put` and `get_range` are *transfers*: they carry 
 The others are *small requests*. `object_store.py` explains why the two kinds have different time limits.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections import Counter

@@ -49,8 +49,6 @@ ask for more evidence, and otherwise raise `StoreError`, which callers retry. An
 in the same two ways, which `folder.py` prevents.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -4,8 +4,6 @@ Transfers that all start at once all finish late. If they are then abandoned and
 and delivers nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable

@@ -4,8 +4,6 @@ The view holds every segment's row in memory, so `check`, `export` and `accept-l
 rows. An active partition adds at least one row an hour, and the database store up to 1,300 for each GB of records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

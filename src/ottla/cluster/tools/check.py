@@ -1,7 +1,5 @@
 """Checks the database against itself and against the store. It writes nothing, and brokers may keep running."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple

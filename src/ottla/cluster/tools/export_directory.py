@@ -1,7 +1,5 @@
 """The log directory that an export fills. A marker file keeps brokers from serving it until it is complete."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

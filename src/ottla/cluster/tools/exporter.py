@@ -3,8 +3,6 @@
 The cluster is not locked, so an abandoned export leaves it usable; see `stopped.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A cluster's health according to its database, which is available even when no broker is."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

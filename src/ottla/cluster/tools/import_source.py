@@ -1,7 +1,5 @@
 """A stopped broker's logs, presented as the sealed segments that an import uploads."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ottla.broker.metadata.state import MetadataState

@@ -4,8 +4,6 @@ The cluster is `importing`, so that no broker starts, until one transaction adds
 attempt fences earlier ones, and reuses their segments only if the checksums match: the source may have run meanwhile.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import AsyncIterator, Mapping

@@ -1,7 +1,5 @@
 """What import and export share: their result, and the metadata that moves with the data."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

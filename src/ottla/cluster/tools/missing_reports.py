@@ -7,8 +7,6 @@ healthy only if it publishes a report while the command watches.
 A slow database delays renewals as much as reports, so the wait is counted in renewals as well as in seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Collection

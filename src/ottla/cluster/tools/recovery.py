@@ -3,8 +3,6 @@
 The cluster is halted while it is changed, so an interrupted attempt starts no broker and can be repeated.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Removes a stopped broker from the cluster's metadata."""
 
-from __future__ import annotations
-
 import asyncio
 from uuid import UUID
 

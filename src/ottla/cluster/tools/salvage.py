@@ -1,7 +1,5 @@
 """Replaces the corrupt parts of a halted cluster's logs with sealed segments that hold whatever is intact."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import AsyncIterator, Callable
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ With all leases fenced, no broker can write without registering. An unchanged `m
 is unchanged, so the cluster need not be locked.
 """
 
-from __future__ import annotations
-
 from ottla.cluster.control.leases import find_silent_leases
 from ottla.cluster.database.sessions import DatabaseSession
 from ottla.cluster.errors import ClusterError

@@ -5,8 +5,6 @@ the format version, provided that no broker has joined. From then on a trigger r
 kind of store.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import NamedTuple
 

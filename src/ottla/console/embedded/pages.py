@@ -1,7 +1,5 @@
 """The console's process, which gets its requests from `relay`. It exits when the HTTP process does."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

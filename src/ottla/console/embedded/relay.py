@@ -4,8 +4,6 @@ That process calls `accept` for the next request, then `receive` and `send` as i
 Each call waits for the browser, so nothing queues up here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

@@ -1,7 +1,5 @@
 """Point the console at its own broker."""
 
-from __future__ import annotations
-
 import ssl
 from functools import partial
 

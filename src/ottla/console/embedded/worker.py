@@ -1,7 +1,5 @@
 """The HTTP process: /metrics, /healthz, /readyz and the way to the console. It exits when its broker does."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from typing import Final

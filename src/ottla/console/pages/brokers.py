@@ -1,7 +1,5 @@
 """Brokers, their settings and their connected clients."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

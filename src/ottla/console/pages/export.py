@@ -1,7 +1,5 @@
 """Download all matches of a search. They are streamed, so memory does not depend on their number."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -1,7 +1,5 @@
 """Groups of all types: lag, members, offset resets and deletion."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from typing import Final
 

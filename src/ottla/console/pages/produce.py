@@ -1,7 +1,5 @@
 """The form that produces one record."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial

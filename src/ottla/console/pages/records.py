@@ -1,7 +1,5 @@
 """Records: browsing, the live tail, and one record."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

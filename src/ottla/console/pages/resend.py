@@ -1,7 +1,5 @@
 """Resend one record, edited or not, or all matches of a search."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

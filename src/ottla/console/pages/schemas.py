@@ -1,7 +1,5 @@
 """Schemas: the subjects, a subject's versions, the differences between two, and a schema by its id."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable

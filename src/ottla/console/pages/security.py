@@ -1,7 +1,5 @@
 """SCRAM users and ACLs."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import TypeVar
 

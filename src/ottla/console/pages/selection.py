@@ -1,7 +1,5 @@
 """Which records a URL selects: its partitions, its starting point and its filter."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Topics: the list, partitions, consumers and settings."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

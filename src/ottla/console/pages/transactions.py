@@ -1,7 +1,5 @@
 """Transactions."""
 
-from __future__ import annotations
-
 import asyncio
 
 from starlette.responses import Response

@@ -1,7 +1,5 @@
 """Throughput and lag over time. Samples are taken only while the overview is open, so an idle console is free."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, deque
 from typing import Final

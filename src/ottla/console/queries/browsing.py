@@ -12,8 +12,6 @@ A record has arrived after those before it, so that merge sorts it by the latest
 that it *looks back* up to a page of records beyond each window, of which it keeps only the timestamps.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -1,7 +1,5 @@
 """The brokers' problems, which every page shows above its own content."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Lag for the group tables, and lag as time."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple

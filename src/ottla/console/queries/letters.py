@@ -4,8 +4,6 @@ A replay stores a receipt in each partition that has the letter, and a queue's w
 provisional letter. So only the rest of a letter's partition matters.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncIterator, Mapping
 from contextlib import aclosing, suppress

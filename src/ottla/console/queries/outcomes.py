@@ -4,8 +4,6 @@ A partition's producer state names the open transactions. Below the first of the
 aborted ones. Above it no response does, so the log is read up to each transaction's marker.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Topics, offsets and sizes. Requests are split, so that none occupies a broker for long."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Connect to the schema registry as a visitor."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from ottla.client.network.cluster_settings import ClusterSettings

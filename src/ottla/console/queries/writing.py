@@ -1,7 +1,5 @@
 """The schemas with which keys and values are written."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ is an `i16` length (-1 for null) and UTF-8. There are no versions, correlation i
 request are ignored.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ earlier responses. Requests run in time slices and finish even if the client dis
 is suspended or the client does not read its responses.
 """
 
-from __future__ import annotations
-
 import logging
 from abc import ABC, abstractmethod
 from typing import Final

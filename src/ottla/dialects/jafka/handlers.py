@@ -11,8 +11,6 @@ Ottla also differs from Jafka on purpose in these cases:
 * DELETE forgets the topic's number of partitions, which Jafka keeps until it exits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final

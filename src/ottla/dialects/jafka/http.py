@@ -5,8 +5,6 @@ ignored. The response is 200 `OK`, also for other request keys, which do nothing
 connection, and a method other than POST gets 405.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.broker.runtime.time_slices import Steps

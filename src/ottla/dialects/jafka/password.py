@@ -3,8 +3,6 @@
 Clients send it in clear text, so it only prevents accidental deletion.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable
 from hashlib import md5

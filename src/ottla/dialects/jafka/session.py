@@ -1,7 +1,5 @@
 """Framing of Jafka's binary protocol. An invalid size prefix closes the connection immediately."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.broker.runtime.time_slices import Steps

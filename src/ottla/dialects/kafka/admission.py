@@ -4,8 +4,6 @@ Authentication, authorization, quotas, metrics and injected faults attach here a
 request pays only for checking `Admission.is_active`. All hooks run on the event loop and must not block.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from time import perf_counter
 from typing import cast

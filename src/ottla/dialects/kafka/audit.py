@@ -1,7 +1,5 @@
 """Turn the results of administrative requests into lines of the audit log."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum

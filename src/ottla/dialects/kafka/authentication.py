@@ -4,8 +4,6 @@ While a connection is not authenticated, its session passes every frame here and
 point or the Produce fast path. A failure is final: the response is delayed (KIP-306) and the connection is closed.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable, Mapping, Sequence

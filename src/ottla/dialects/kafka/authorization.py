@@ -1,7 +1,5 @@
 """Enforces the whole-request requirements of `served_apis`, and provides the checks that handlers share."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.acls import CLUSTER_NAME, Operation, Resource

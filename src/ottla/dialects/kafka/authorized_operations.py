@@ -1,7 +1,5 @@
 """The authorized-operations fields of Metadata and the describe APIs: bit sets of ACL operation codes (KIP-430)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.acls import CLUSTER_NAME, OPERATIONS, Operation, Resource

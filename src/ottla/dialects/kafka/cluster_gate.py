@@ -14,8 +14,6 @@ The fast path checks the same conditions before it appends the first batch of a 
 the general path, the gate lets that rest pass. A refusal would also cover the batches that are stored already.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator
 from functools import partial
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """State shared by all Kafka connections of a broker."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

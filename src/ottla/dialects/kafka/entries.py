@@ -1,7 +1,5 @@
 """Recognizes the topics and partitions in a message of any API, by the names that Kafka's schemas give their fields."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from functools import cache
 from typing import Final

@@ -4,8 +4,6 @@ The error goes into the top-level field if the version has one, and into an entr
 item of the request if the API reports errors that way.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, cast
 

@@ -1,7 +1,5 @@
 """Maps exceptions to error codes."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

@@ -3,8 +3,6 @@
 The group coordinator's methods do not wait, so the router puts the wait in front of every handler that needs it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from typing import Any, Final
 

@@ -9,8 +9,6 @@ mentions another topic that the client may not describe, or a log directory whil
 settings. That search for words can err, as when a topic is called "delivery", so it never hides the problem itself.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from typing import Final

@@ -1,7 +1,5 @@
 """Leader hints (KIP-951): a response names the new leader and its address, which saves a Metadata request."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.dialects.kafka.handlers.fetch_encoding import LEADER_ERRORS, LEADER_FROM_VERSION, fetched_partitions

@@ -1,7 +1,5 @@
 """Per-partition results that may have to wait until data is loaded (`engine.Pending`)."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ A requirement for the whole request is enforced by `authorization` before the ha
 on the request's contents, typically on each topic or group in it, and is enforced by the handler.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ottla.acls import Operation as Op

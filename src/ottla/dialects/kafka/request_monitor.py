@@ -1,7 +1,5 @@
 """The interceptor behind the request metrics and the console's list of clients. It keeps no payloads."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Request counters by API and by connection. They exist only while a `RequestMonitor` is attached."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple, final
 
 from ottla.broker.runtime.histogram import Histogram

@@ -1,7 +1,5 @@
 """Finds the errors in a response of any API, with the topic and partition that each belongs to."""
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple, cast, final
 
 from ottla.broker.broker import Broker

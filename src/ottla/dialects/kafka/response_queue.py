@@ -14,8 +14,6 @@ A place owns two things, which must be given back even if its response is never 
   keeps that file open, even after retention has deleted the segment.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import cast, final

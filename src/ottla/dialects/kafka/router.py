@@ -4,8 +4,6 @@ To keep startup short, a handler is imported on first use. The rest are imported
 that serving them later depends neither on a free file descriptor nor on files that an upgrade may have replaced.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from importlib import import_module
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A password is checked only at the login, and a consumer's connection is never id
 reading for ever. Every broker of a cluster replays the deletion, and closes its own connections.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ Routing, ApiVersions, authorization, error responses, the cluster gate, injected
 this table. It names handlers instead of importing them, to keep startup short.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import Final, NamedTuple

@@ -108,8 +108,6 @@ If the connection is lost, `lost` cancels the waits in the queue and releases th
 cannot be cancelled, because they may be halfway through a change. They run to their end, and their result is discarded.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Generator, Sequence
 from functools import partial

@@ -7,8 +7,6 @@ Request time is the time spent handling a client's requests. Only admin requests
 created automatically does not. Lite and Jafka listeners enforce only `connection_creation_rate`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.acls import Operation, Resource

@@ -1,7 +1,5 @@
 """Convert in steps between the nested topic lists of messages and flat lists of partitions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TypeVar

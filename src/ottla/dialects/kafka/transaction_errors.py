@@ -1,7 +1,5 @@
 """Transaction errors for request versions that predate them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.dialects.kafka.responses import RequestContext

@@ -4,8 +4,6 @@ Requests have no length prefix, so `read_request` is a generator: it yields the 
 sent exactly those. No memory is allocated for a length that a client merely declares.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass

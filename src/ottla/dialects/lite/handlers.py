@@ -4,8 +4,6 @@ Records are reduced to their values, and a null value is empty. Fetch responses 
 compacted topics need the Offsets request.
 """
 
-from __future__ import annotations
-
 import logging
 import struct
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Unless `keep_alive` is set, it closes after one response, because clients may re
 that half-closes still gets its response. With `errors_close`, an error closes the connection silently.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -3,8 +3,6 @@
 Made by `tools.flatten` from the declarations; change those and run it, not this.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final, TypeAlias
 

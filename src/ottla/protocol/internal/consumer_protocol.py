@@ -3,8 +3,6 @@
 Brokers parse subscriptions only to see which topics a group needs. It is prefixed with its version.
 """
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int32, octets, string
 
 

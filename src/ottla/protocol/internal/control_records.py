@@ -4,8 +4,6 @@ A control record's key is a `ControlRecordTypeSchema` with its version in front:
 snapshot header, 4 snapshot footer, 5 KRaft version, 6 voters.
 """
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, int64, string, struct, uint16, uuid
 
 

@@ -9,8 +9,6 @@ Types and versions that are not known come back as `RawRecord` and `RawCoordinat
 state machine can carry them unread. Control records' bodies have nothing in front: plain `codec` serves them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cache
 from importlib import import_module

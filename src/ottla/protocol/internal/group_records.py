@@ -3,8 +3,6 @@
 A record with a null value is a tombstone for its key.
 """
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int8, int32, int64, octets, string, struct, uuid
 
 

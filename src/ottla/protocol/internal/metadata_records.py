@@ -3,8 +3,6 @@
 The key is the record type; `framing` writes it and the version in front. Types 6, 13 and 16 were removed from Kafka.
 """
 
-from __future__ import annotations
-
 from ottla.protocol.schema import (
     Message,
     Struct,

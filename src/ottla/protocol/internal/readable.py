@@ -1,7 +1,5 @@
 """Records of internal topics as JSON types, for `ottla dump-log` and the console."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Mapping
 from enum import Enum

@@ -1,7 +1,5 @@
 """Share groups in `__consumer_offsets`: keys 10 to 15 (KIP-932)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int8, int32, int64, string, uuid
 
 

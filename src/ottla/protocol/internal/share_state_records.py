@@ -1,7 +1,5 @@
 """Records of `__share_group_state`: the delivery state of share partitions (KIP-932)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int8, int16, int32, int64, string, uuid
 
 

@@ -6,8 +6,6 @@ Kafka 2.1 and later write. Anything else takes the general path, `framing.decode
 agree.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from librt.strings import read_i16_be, read_i32_be, read_i64_be

@@ -1,7 +1,5 @@
 """Streams groups in `__consumer_offsets`: keys 17 to 23 (KIP-1071)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int8, int16, int32, int64, string, struct, uint16
 
 

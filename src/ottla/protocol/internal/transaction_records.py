@@ -1,7 +1,5 @@
 """Records of `__transaction_state`: the latest record of a transactional id holds its state."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int8, int16, int32, int64, string
 
 

@@ -1,7 +1,5 @@
 """AddOffsetsToTxn: add a group's offsets to a transaction (API key 25)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, int16, int32, int64, string
 
 

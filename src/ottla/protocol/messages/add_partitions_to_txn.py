@@ -1,7 +1,5 @@
 """AddPartitionsToTxn: add partitions to a transaction (API key 24)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int16, int32, int64, string
 
 

@@ -1,7 +1,5 @@
 """AddRaftVoter: add a voter to the metadata quorum (KIP-853; API key 80)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int16, int32, string, uint16, uuid
 
 

@@ -1,7 +1,5 @@
 """AlterClientQuotas: set or remove quotas (KIP-546; API key 49)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, float64, int16, int32, string
 
 

@@ -1,7 +1,5 @@
 """AlterConfigs: replace all settings of a resource (API key 33)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int8, int16, int32, string
 
 

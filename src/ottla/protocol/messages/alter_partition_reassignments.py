@@ -1,7 +1,5 @@
 """AlterPartitionReassignments: move partitions to other brokers (KIP-455; API key 45)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int16, int32, string
 
 

@@ -1,7 +1,5 @@
 """AlterReplicaLogDirs: move replicas between a broker's directories (API key 34)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, string
 
 

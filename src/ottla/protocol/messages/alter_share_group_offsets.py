@@ -1,7 +1,5 @@
 """AlterShareGroupOffsets: set a share group's start offsets (KIP-932; API key 91)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, int64, string, uuid
 
 

@@ -1,7 +1,5 @@
 """AlterUserScramCredentials: set or remove SCRAM credentials (KIP-554; API key 51)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int8, int16, int32, octets, string
 
 

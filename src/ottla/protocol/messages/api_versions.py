@@ -1,7 +1,5 @@
 """ApiVersions: list a broker's supported APIs and versions (API key 18)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int16, int32, int64, string
 
 

@@ -1,7 +1,5 @@
 """ConsumerGroupDescribe: state and members of groups of the new protocol (KIP-848; API key 69)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int8, int16, int32, string, struct, uuid
 
 

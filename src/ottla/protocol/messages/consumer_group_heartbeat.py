@@ -1,7 +1,5 @@
 """ConsumerGroupHeartbeat: join, stay in or leave a consumer group (KIP-848; API key 68)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, string, struct, uuid
 
 

@@ -1,7 +1,5 @@
 """CreateDelegationToken: get a token to authenticate with (API key 38)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, int64, octets, string
 
 

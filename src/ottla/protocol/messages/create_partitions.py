@@ -1,7 +1,5 @@
 """CreatePartitions: give topics more partitions (API key 37)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int16, int32, string
 
 

@@ -1,7 +1,5 @@
 """CreateTopics: create topics (API key 19)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int8, int16, int32, string, uuid
 
 

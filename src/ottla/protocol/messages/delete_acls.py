@@ -1,7 +1,5 @@
 """DeleteAcls: remove ACLs (API key 31)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int8, int16, int32, string
 
 

@@ -1,7 +1,5 @@
 """DeleteGroups: delete empty groups (API key 42)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, string
 
 

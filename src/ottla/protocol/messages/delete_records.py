@@ -1,7 +1,5 @@
 """DeleteRecords: advance log start offsets (API key 21)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, int64, string
 
 

@@ -1,7 +1,5 @@
 """DeleteShareGroupOffsets: delete a share group's start offsets (KIP-932; API key 92)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, string, uuid
 
 

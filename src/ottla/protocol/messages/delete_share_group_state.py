@@ -1,7 +1,5 @@
 """DeleteShareGroupState: drop a share partition's stored state (KIP-932; API key 86)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, string, uuid
 
 

@@ -1,7 +1,5 @@
 """DeleteTopics: remove topics (API key 20)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, string, uuid
 
 

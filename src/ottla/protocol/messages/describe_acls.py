@@ -1,7 +1,5 @@
 """DescribeAcls: list ACLs (API key 29)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int8, int16, int32, string
 
 

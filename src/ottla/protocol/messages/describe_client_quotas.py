@@ -1,7 +1,5 @@
 """DescribeClientQuotas: list client quotas (KIP-546; API key 48)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, float64, int8, int16, int32, string
 
 

@@ -1,7 +1,5 @@
 """DescribeCluster: the cluster's id and brokers, without topics (KIP-700; API key 60)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int8, int16, int32, string
 
 

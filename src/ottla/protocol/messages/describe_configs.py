@@ -1,7 +1,5 @@
 """DescribeConfigs: settings of topics, brokers and others (API key 32)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int8, int16, int32, string
 
 

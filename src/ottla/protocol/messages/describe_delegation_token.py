@@ -1,7 +1,5 @@
 """DescribeDelegationToken: list delegation tokens (API key 41)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, int64, octets, string
 
 

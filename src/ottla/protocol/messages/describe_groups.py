@@ -1,7 +1,5 @@
 """DescribeGroups: state and members of classic groups (API key 15)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int16, int32, octets, string
 
 

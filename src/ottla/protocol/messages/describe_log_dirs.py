@@ -1,7 +1,5 @@
 """DescribeLogDirs: list the replicas in a broker's log directories (API key 35)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int16, int32, int64, string
 
 

@@ -1,7 +1,5 @@
 """DescribeProducers: list the active producers of partitions (KIP-664; API key 61)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, int64, string
 
 

@@ -1,7 +1,5 @@
 """DescribeQuorum: the voters of the metadata quorum and their progress (KIP-595; API key 55)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, int64, string, uint16, uuid
 
 

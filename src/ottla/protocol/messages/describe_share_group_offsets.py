@@ -1,7 +1,5 @@
 """DescribeShareGroupOffsets: the start offsets of share groups (KIP-932; API key 90)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, int64, string, uuid
 
 

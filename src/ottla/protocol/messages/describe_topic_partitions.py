@@ -1,7 +1,5 @@
 """DescribeTopicPartitions: topics page by page (KIP-966; API key 75)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int16, int32, string, struct, uuid
 
 

@@ -1,7 +1,5 @@
 """DescribeTransactions: state of transactional ids (KIP-664; API key 65)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, int64, string
 
 

@@ -1,7 +1,5 @@
 """DescribeUserScramCredentials: list users with SCRAM credentials (KIP-554; API key 50)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int8, int16, int32, string
 
 

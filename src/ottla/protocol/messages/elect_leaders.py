@@ -1,7 +1,5 @@
 """ElectLeaders: trigger leader elections (API key 43)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int8, int16, int32, string
 
 

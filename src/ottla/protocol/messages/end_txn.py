@@ -1,7 +1,5 @@
 """EndTxn: commit or abort a transaction (API key 26)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, boolean, int16, int32, int64, string
 
 

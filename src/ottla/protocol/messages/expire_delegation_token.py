@@ -1,7 +1,5 @@
 """ExpireDelegationToken: expire a delegation token early (API key 40)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, int16, int32, int64, octets
 
 

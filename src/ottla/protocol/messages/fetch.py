@@ -1,7 +1,5 @@
 """Fetch: read record batches from partitions (API key 1)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import (
     Message,
     Records,

@@ -1,7 +1,5 @@
 """FindCoordinator: find the coordinator of a group, transaction or share partition (API key 10)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int8, int16, int32, string
 
 

@@ -1,7 +1,5 @@
 """GetTelemetrySubscriptions: the metrics that a client should push (KIP-714; API key 71)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, array, boolean, int8, int16, int32, string, uuid
 
 

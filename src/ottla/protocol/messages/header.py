@@ -3,8 +3,6 @@
 `ottla.protocol.headers` has faster, equivalent codecs, because every frame needs one.
 """
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, int16, int32, string
 
 

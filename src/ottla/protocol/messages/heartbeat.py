@@ -1,7 +1,5 @@
 """Heartbeat: keep a classic group member's session alive (API key 12)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, int16, int32, string
 
 

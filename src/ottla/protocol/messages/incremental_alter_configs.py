@@ -1,7 +1,5 @@
 """IncrementalAlterConfigs: change single settings (KIP-339; API key 44)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int8, int16, int32, string
 
 

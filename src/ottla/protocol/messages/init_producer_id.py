@@ -1,7 +1,5 @@
 """InitProducerId: get a producer id, or fence earlier users of a transactional id (API key 22)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, boolean, int16, int32, int64, string
 
 

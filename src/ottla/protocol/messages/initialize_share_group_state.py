@@ -1,7 +1,5 @@
 """InitializeShareGroupState: begin a share partition's stored state (KIP-932; API key 83)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, int64, string, uuid
 
 

@@ -1,7 +1,5 @@
 """JoinGroup: join or rejoin a classic group (API key 11)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int16, int32, octets, string
 
 

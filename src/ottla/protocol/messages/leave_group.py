@@ -1,7 +1,5 @@
 """LeaveGroup: leave a classic consumer group (API key 13)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, string
 
 

@@ -1,7 +1,5 @@
 """ListConfigResources: resources that have settings of their own (KIP-1142; API key 74)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int8, int16, int32, string
 
 

@@ -1,7 +1,5 @@
 """ListGroups: the groups that a broker coordinates (API key 16)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, string
 
 

@@ -1,7 +1,5 @@
 """ListOffsets: find the offset for a time, or an end of a log (API key 2)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int8, int16, int32, int64, string
 
 

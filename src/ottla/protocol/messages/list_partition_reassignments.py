@@ -1,7 +1,5 @@
 """ListPartitionReassignments: list reassignments in progress (KIP-455; API key 46)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, string
 
 

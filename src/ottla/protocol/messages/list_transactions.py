@@ -1,7 +1,5 @@
 """ListTransactions: transactional ids that a broker coordinates (KIP-664; API key 66)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, int64, string
 
 

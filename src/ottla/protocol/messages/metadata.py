@@ -1,7 +1,5 @@
 """Metadata: brokers, topics and partition leaders (API key 3)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int16, int32, string, uuid
 
 

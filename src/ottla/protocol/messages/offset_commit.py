@@ -1,7 +1,5 @@
 """OffsetCommit: commit a group's offsets (API key 8)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, int64, string, uuid
 
 

@@ -1,7 +1,5 @@
 """OffsetDelete: delete committed offsets (KIP-496; API key 47)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, string
 
 

@@ -1,7 +1,5 @@
 """OffsetFetch: fetch the committed offsets of groups (API key 9)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int16, int32, int64, string, uuid
 
 

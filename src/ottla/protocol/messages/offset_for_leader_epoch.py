@@ -1,7 +1,5 @@
 """OffsetForLeaderEpoch: where a leader's epoch ended (API key 23)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, int64, string
 
 

@@ -1,7 +1,5 @@
 """Produce: append record batches to partitions (API key 0)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Records, Struct, array, int16, int32, int64, record_set, string, struct, uuid
 
 

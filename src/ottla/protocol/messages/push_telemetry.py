@@ -1,7 +1,5 @@
 """PushTelemetry: a client's metrics (KIP-714; API key 72)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, boolean, int8, int16, int32, octets, uuid
 
 

@@ -1,7 +1,5 @@
 """ReadShareGroupState: load a share partition's stored state (KIP-932; API key 84)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int8, int16, int32, int64, string, uuid
 
 

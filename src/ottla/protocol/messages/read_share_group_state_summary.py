@@ -1,7 +1,5 @@
 """ReadShareGroupStateSummary: only the start of a share partition's state (KIP-932; API key 87)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, int64, string, uuid
 
 

@@ -1,7 +1,5 @@
 """RemoveRaftVoter: remove a voter from the metadata quorum (KIP-853; API key 81)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, int16, int32, string, uuid
 
 

@@ -1,7 +1,5 @@
 """RenewDelegationToken: extend a delegation token's lifetime (API key 39)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, int16, int32, int64, octets
 
 

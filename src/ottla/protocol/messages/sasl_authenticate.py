@@ -1,7 +1,5 @@
 """SaslAuthenticate: one step of an authentication (API key 36)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, int16, int64, octets, string
 
 

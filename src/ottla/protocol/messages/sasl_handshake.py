@@ -1,7 +1,5 @@
 """SaslHandshake: choose how to authenticate (API key 17)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, array, int16, string
 
 

@@ -1,7 +1,5 @@
 """ShareAcknowledge: acknowledge acquired records (KIP-932; API key 79)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int8, int16, int32, int64, string, struct, uuid
 
 

@@ -1,7 +1,5 @@
 """ShareFetch: acquire records for a share group's member (KIP-932; API key 78)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import (
     Message,
     Records,

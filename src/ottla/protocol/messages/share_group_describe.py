@@ -1,7 +1,5 @@
 """ShareGroupDescribe: state and members of share groups (KIP-932; API key 77)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int16, int32, string, struct, uuid
 
 

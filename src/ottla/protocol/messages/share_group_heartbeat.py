@@ -1,7 +1,5 @@
 """ShareGroupHeartbeat: join, stay in or leave a share group (KIP-932; API key 76)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, string, struct, uuid
 
 

@@ -1,7 +1,5 @@
 """StreamsGroupDescribe: state, topology and members of streams groups (KIP-1071; API key 89)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int8, int16, int32, int64, string, struct, uint16
 
 

@@ -1,7 +1,5 @@
 """StreamsGroupHeartbeat: join, stay in or leave a streams group (KIP-1071; API key 88)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int8, int16, int32, int64, string, struct, uint16
 
 

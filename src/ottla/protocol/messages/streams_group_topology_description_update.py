@@ -1,7 +1,5 @@
 """StreamsGroupTopologyDescriptionUpdate: upload a human-readable topology description (API key 93)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int8, int16, int32, string, struct
 
 

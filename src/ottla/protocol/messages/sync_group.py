@@ -1,7 +1,5 @@
 """SyncGroup: distribute a generation's assignment (API key 14)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, octets, string
 
 

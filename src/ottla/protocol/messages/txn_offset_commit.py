@@ -1,7 +1,5 @@
 """TxnOffsetCommit: commit a group's offsets with a transaction (API key 28)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int16, int32, int64, string, uuid
 
 

@@ -1,7 +1,5 @@
 """UnregisterBroker: remove a broker's registration (API key 64)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, int16, int32, string
 
 

@@ -1,7 +1,5 @@
 """UnregisterController: remove a controller's registration (API key 94)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, int16, int32, string
 
 

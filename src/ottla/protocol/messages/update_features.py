@@ -1,7 +1,5 @@
 """UpdateFeatures: raise or lower the cluster's feature levels (KIP-584; API key 57)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int8, int16, int32, string
 
 

@@ -1,7 +1,5 @@
 """WriteShareGroupState: store a share partition's state (KIP-932; API key 85)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, int8, int16, int32, int64, string, uuid
 
 

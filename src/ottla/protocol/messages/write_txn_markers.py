@@ -1,7 +1,5 @@
 """WriteTxnMarkers: write commit or abort markers to partitions (API key 27)."""
 
-from __future__ import annotations
-
 from ottla.protocol.schema import Message, Struct, array, boolean, int8, int16, int32, int64, string
 
 

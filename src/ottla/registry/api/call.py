@@ -1,7 +1,5 @@
 """One request, with its path, query and body checked and converted."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """/schemas."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import islice
 

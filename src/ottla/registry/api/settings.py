@@ -1,7 +1,5 @@
 """/config, /mode and /contexts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 from typing import Final

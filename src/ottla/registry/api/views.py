@@ -1,7 +1,5 @@
 """Schemas as the API shows them."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 
 from ottla.registry.api.call import Call

@@ -1,7 +1,5 @@
 """The topic on a single broker, reached without requests, so that the broker's own registry needs no credentials."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The topic on any Kafka-compatible cluster, reached as a client."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 

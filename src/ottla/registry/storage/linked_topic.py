@@ -1,7 +1,5 @@
 """Carries a `SchemasTopic` across the link between a broker and its registry's process."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ottla.errors import BrokerNotAvailable, KafkaError, error_for_code

@@ -3,8 +3,6 @@
 Compaction compares keys as bytes, so the order of their fields and the lack of spaces are part of the format.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict
 from typing import Any, Final, NamedTuple, TypeVar

@@ -1,7 +1,5 @@
 """The registry's state in memory, indexed so that no lookup depends on the number of schemas."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Hashable, Iterator
 from dataclasses import replace

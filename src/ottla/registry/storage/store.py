@@ -1,7 +1,5 @@
 """Keeps the state up to date with the topic, and changes it by compare-and-set."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """The interface to the topic. `kafka_topic` implements it with a client, and `broker_topic` inside a broker."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 

@@ -5,8 +5,6 @@ No rule is decided here: any other column goes through its writer, and if a valu
 encodes the records one by one.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise, repeat

@@ -4,8 +4,6 @@ Each type of a schema gets a `_Reader` once, so that reading a value decides not
 avro library reads the logical types, and whatever is damaged, for which it has the messages.
 """
 
-from __future__ import annotations
-
 import time
 from io import BytesIO
 from typing import Any, Final

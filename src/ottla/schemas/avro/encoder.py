@@ -1,7 +1,5 @@
 """Encodes Avro values. Each type is turned into a function once, so that a record costs no look-ups in its schema."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

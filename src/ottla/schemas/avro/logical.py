@@ -3,8 +3,6 @@
 The avro library reads dates and times. It has no local timestamps, and ignores the scale when it writes a decimal.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from datetime import UTC, date, datetime, time, timedelta

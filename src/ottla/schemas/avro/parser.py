@@ -4,8 +4,6 @@ The library is given one level at a time. Its own descent takes quadratic time, 
 the field, ignores an empty namespace, and changes or warns about logical types.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Prints an Avro schema as Avro's Java library does, so that a schema gets the same GUID in every registry."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from decimal import Decimal
 from typing import Any

@@ -4,8 +4,6 @@ The avro library judges names and types without parts. Its own walk loses the fi
 wrong assumptions about recursive types, and accepts a field whose aliases are ambiguous.
 """
 
-from __future__ import annotations
-
 from avro.compatibility import ReaderWriterCompatibilityChecker, schema_name_equals
 from avro.schema import ArraySchema, EnumSchema, FixedSchema, MapSchema, NamedSchema, RecordSchema, Schema, UnionSchema
 

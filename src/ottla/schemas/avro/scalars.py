@@ -1,7 +1,5 @@
 """Makes the functions that check and write Avro's single values."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 from decimal import Decimal

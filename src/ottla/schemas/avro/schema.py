@@ -1,7 +1,5 @@
 """An Avro schema with its references resolved."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Self
 

@@ -8,8 +8,6 @@ other branch holds it.
 A model's instance takes the branch with its name, or else with its tag. Failing that, exactly one branch must hold it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
 from typing import Any, Final, NamedTuple

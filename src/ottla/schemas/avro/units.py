@@ -4,8 +4,6 @@ Avro's resolution ignores logical types, and so does Confluent's registry. If a 
 both call the change compatible, but a program that reads old records with the new schema takes 12.50 for 1.250.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from avro.schema import Schema

@@ -1,7 +1,5 @@
 """Compatibility of the JSON Schema keywords that have no subschemas: the reader's may not be stricter."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Finds what a `$ref` points to, within a schema and its references. Nothing is ever fetched or read."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field

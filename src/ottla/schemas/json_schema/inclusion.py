@@ -7,8 +7,6 @@ Three changes that can break a reader therefore pass:
 * A property is removed from an object that combines `unevaluatedProperties` with alternatives, conditions or patterns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Checks a JSON schema's keywords and builds its graph of nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """A JSON schema as a graph in the vocabulary of draft 2020-12, whichever draft it was written in."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from decimal import Context
 from fractions import Fraction

@@ -1,7 +1,5 @@
 """Takes JSON schemas apart into the simple pieces that the compatibility rules are written for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Matches a schema's regular expressions with RE2, which takes linear time where Python's `re` can take years."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import lru_cache

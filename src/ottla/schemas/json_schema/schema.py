@@ -1,7 +1,5 @@
 """A JSON schema with its references resolved."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable

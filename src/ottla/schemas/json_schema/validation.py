@@ -4,8 +4,6 @@ The keywords defined here replace those that the library checks by backtracking,
 without naming the field.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar

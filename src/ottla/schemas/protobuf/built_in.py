@@ -1,7 +1,5 @@
 """The files that a schema may import without a reference."""
 
-from __future__ import annotations
-
 from functools import cache
 from importlib.resources import files
 from typing import Final

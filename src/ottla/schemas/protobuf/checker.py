@@ -6,8 +6,6 @@ As in Confluent's registry, two changes that can break a reader pass:
 * A repeated number becomes a proto3 field without a label, or the reverse.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Compiles a schema and its references, each given as text or as a base64 descriptor."""
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Iterable, Mapping

@@ -4,8 +4,6 @@ Each message type is turned into a function once. It checks a value and returns 
 constructor, so that the library sets all fields in one call.
 """
 
-from __future__ import annotations
-
 import reprlib
 from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """A compiled schema with its imports, and the names that they declare."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from enum import Enum, auto
 from typing import Final

@@ -3,8 +3,6 @@
 They are zigzag varints, the first of which counts the others. A single 0 stands for the first message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from librt.strings import BytesWriter

@@ -1,7 +1,5 @@
 """Prints options, custom ones included."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Finds what must be known about a schema's text before protoc sees it."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Final

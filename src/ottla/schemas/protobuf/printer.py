@@ -4,8 +4,6 @@ The text has shortened type names and sorted options. It can therefore differ fr
 GUID, which is a hash of the text.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Sequence
 from itertools import groupby

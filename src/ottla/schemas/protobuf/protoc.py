@@ -4,8 +4,6 @@ It runs in a child process, which starts on first use and is reused. In this pro
 nothing could interrupt it, and capturing its messages would take stderr away from the other threads.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import json

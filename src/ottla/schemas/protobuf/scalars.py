@@ -1,7 +1,5 @@
 """Converts the values of fields that are not messages. JSON follows Protobuf's JSON mapping."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import math

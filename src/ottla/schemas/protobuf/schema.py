@@ -1,7 +1,5 @@
 """A parsed Protobuf schema."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterable, Iterator
 from functools import cached_property

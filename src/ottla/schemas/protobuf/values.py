@@ -13,8 +13,6 @@ The less common parts of a message have these forms, which the encoder accepts t
 A field that the schema does not declare is left out. So is a field that is not set, if Protobuf can tell that.
 """
 
-from __future__ import annotations
-
 import sys
 from datetime import UTC
 from typing import Any, Final

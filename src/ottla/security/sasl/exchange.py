@@ -1,7 +1,5 @@
 """The interface of a SASL mechanism's server side."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 

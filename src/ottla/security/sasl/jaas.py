@@ -3,8 +3,6 @@
 Errors give a position and never quote the input, which contains passwords.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Mapping, Sequence

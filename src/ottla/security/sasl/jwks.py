@@ -1,7 +1,5 @@
 """Fetch and cache an identity provider's signing keys (JWKS, RFC 7517)."""
 
-from __future__ import annotations
-
 import json
 import logging
 import threading

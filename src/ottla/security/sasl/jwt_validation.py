@@ -3,8 +3,6 @@
 PyJWT checks signature, issuer and audience. Times are checked here because PyJWT cannot use the broker's clock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

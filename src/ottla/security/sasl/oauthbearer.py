@@ -1,7 +1,5 @@
 """SASL/OAUTHBEARER messages (RFC 7628, with the extensions of KIP-342)."""
 
-from __future__ import annotations
-
 import json
 import logging
 import re

@@ -4,8 +4,6 @@ Kafka departs from the RFC in ways that conforming libraries such as scramp reje
 salts and multi-letter extensions (`tokenauth=true`), and ignores the channel binding attribute.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

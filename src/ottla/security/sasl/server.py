@@ -1,7 +1,5 @@
 """Build a listener's SASL mechanisms from the broker configuration."""
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Issue certificates from a private CA, for development, tests and traffic between brokers."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Sequence
 from dataclasses import dataclass, field

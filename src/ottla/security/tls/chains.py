@@ -1,7 +1,5 @@
 """Java's rules for the roles of certificates: which form a key's chain, which are trusted, and which may log in."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Final, TypeVar

@@ -1,7 +1,5 @@
 """Build `ssl.SSLContext` objects from Kafka's `ssl.*` properties."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from collections.abc import Mapping, Sequence

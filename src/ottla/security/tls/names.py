@@ -4,8 +4,6 @@ The text depends on each value's ASN.1 type, which cryptography hides, and it re
 those in Latin-1. So this reads the DER encoding, of certificates that a library has already parsed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Map a client certificate to a principal with `ssl.principal.mapping.rules` (KIP-371)."""
 
-from __future__ import annotations
-
 import re
 from typing import Final, NamedTuple
 

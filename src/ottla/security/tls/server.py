@@ -1,7 +1,5 @@
 """A listener's TLS context, reloaded when its stores change."""
 
-from __future__ import annotations
-
 import logging
 import math
 import os

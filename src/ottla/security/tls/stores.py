@@ -3,8 +3,6 @@
 The format is detected from the content. `ssl.keystore.type` defaults to JKS, and Java reads PKCS12 under that type too.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """Finds out whether clients would accept a server's certificate, by TLS handshakes in memory."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 

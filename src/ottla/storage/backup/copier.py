@@ -1,7 +1,5 @@
 """Puts single files into a new backup, and keeps the list of them for its manifest."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Callable, Iterator

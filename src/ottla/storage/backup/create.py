@@ -4,8 +4,6 @@ What is wrong with the destination fails the backup. What is wrong with a part o
 copied, and the result names the part. Otherwise one bad partition would leave all the others without a backup.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Callable, Collection, Sequence

@@ -4,8 +4,6 @@ Files up to the cut are what a kill in that turn would have left, so ordinary re
 are described from memory. The others cannot change until they are opened, so a thread lists their files beforehand.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

@@ -5,8 +5,6 @@ would pass, and the last one with the intact segment would be rotated away. So e
 and each log is compared with its inventory and its recovery point.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import closing
 from itertools import pairwise

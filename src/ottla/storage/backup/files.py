@@ -1,7 +1,5 @@
 """The file work that creating, verifying and restoring a backup share."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

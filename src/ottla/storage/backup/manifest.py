@@ -4,8 +4,6 @@ This is a stored format. A change that an earlier release would misread needs a 
 must still read the earlier ones. `checksum` is the SHA-256 of the other fields, as JSON with sorted keys and no spaces.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -5,8 +5,6 @@ The files are in the log directory that has the metadata. The command keeps `LOC
 is restarted, so a release may add optional fields to an answer, but must not change the others.
 """
 
-from __future__ import annotations
-
 import json
 from enum import StrEnum
 from typing import Any, Final, NamedTuple

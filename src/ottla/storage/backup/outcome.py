@@ -1,7 +1,5 @@
 """The files beside the metadata log whose times a broker reports as those of its last backup and last failure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ottla.model import METADATA_PARTITION

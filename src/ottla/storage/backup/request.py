@@ -1,7 +1,5 @@
 """The command's side of the conversation that `responder` describes."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from contextlib import suppress
 from typing import Final, TypeAlias, TypeVar

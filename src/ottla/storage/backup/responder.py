@@ -13,8 +13,6 @@ code can end it at any time, and the session follows in the next `_advance`. A s
 `OVER` at once: its cut came from an earlier process.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Verifies a backup, and turns it or a snapshot into log directories. Raises `BackupError` or `OSError`."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack

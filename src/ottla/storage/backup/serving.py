@@ -4,8 +4,6 @@ A read-only broker cannot end a transaction that was open in the directory, so `
 partition that the backup left out as corrupt is served empty, and only this broker's log warns of that.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

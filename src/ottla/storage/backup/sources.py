@@ -1,7 +1,5 @@
 """Finds the log directories that a backup reads, and checks that they are all those of one broker."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@
 of `config/retention_settings.py`, because the properties file is not in a backup.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

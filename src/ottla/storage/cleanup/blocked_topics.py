@@ -4,8 +4,6 @@ Commits are never refused, and neither are records for mirrors or for topics in 
 report a refusal, so a Jafka client that writes to any other refused topic loses both the record and its connection.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Set
 

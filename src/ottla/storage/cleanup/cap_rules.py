@@ -45,8 +45,6 @@ is estimated from the offsets, as if the segment's records were equally large.
 The facts can change before an engine acts on the choice. So it asks `deletable_end` again just before it deletes.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections import Counter

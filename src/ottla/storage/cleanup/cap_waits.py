@@ -7,8 +7,6 @@ A check is no coroutine, because the storage layer does not depend on asyncio. I
 `Offload`, which tests and the simulation advance one callback at a time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Mapping
 from functools import partial
 from typing import TypeAlias, TypeVar

@@ -7,8 +7,6 @@ once, but considers only the logs that were just compacted until `log.cleaner.ba
 in `cleaner-offset-checkpoint`. A log whose compaction fails is reported, and skipped for a while.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import partial

@@ -5,8 +5,6 @@ section's keys into the offset map until that is full, groups segments up to the
 through `compaction_filter`. `swap` installs the result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 

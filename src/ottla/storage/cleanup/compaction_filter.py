@@ -9,8 +9,6 @@
 * Records without a key, written before the topic was compacted, are removed.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Mapping
 from typing import Final, final

@@ -6,8 +6,6 @@ horizon. The active segment, records at or above the last stable offset, and rec
 `min.compaction.lag.ms` are never touched.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import takewhile
 from typing import NamedTuple, Protocol

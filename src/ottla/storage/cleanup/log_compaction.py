@@ -1,7 +1,5 @@
 """The broker's side of a compaction pass: describes a log to a worker, and opens the segments that it has written."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ottla.storage.cleanup.compaction import Compaction, CompactionInput, CompactionPlan, InputSegment, WrittenSegment

@@ -7,8 +7,6 @@ The hash combines Python's `hash`, whose per-process secret prevents crafted col
 accidental ones as rare as with Kafka's MD5.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from librt.strings import read_i64_be

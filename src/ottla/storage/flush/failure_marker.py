@@ -9,8 +9,6 @@ renamed; if that fails, it stays closed. The marker needs no sync: if it is lost
 file.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from contextlib import closing, suppress

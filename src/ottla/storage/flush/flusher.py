@@ -25,8 +25,6 @@ A log stays `SCHEDULED` outside the queue while it waits for its prerequisite, o
 its files. It stays `RUNNING` during a pause after its sync could not start.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import OrderedDict, deque

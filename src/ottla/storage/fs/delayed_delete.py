@@ -4,8 +4,6 @@ They are renamed first (`.deleted`, `-delete`), so the next startup deletes what
 readable anyway; the delay is for external tools.
 """
 
-from __future__ import annotations
-
 import heapq
 import os
 from collections.abc import Callable, Collection, Sequence

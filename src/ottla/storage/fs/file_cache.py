@@ -4,8 +4,6 @@ Files open on first use. Eviction uses the clock algorithm, so an access costs o
 never closed: a fetch can finish even if retention or topic deletion removes the file.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable

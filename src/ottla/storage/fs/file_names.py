@@ -4,8 +4,6 @@ A partition directory can hold others, such as `gc.log` or macOS's `._*` files. 
 log asks here which files belong to it, so a new kind of file needs only a name and a row in `_ROLES`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ Tests substitute one that tears writes. Data is durable after `File.sync`. A cre
 is durable after `sync_directory`. `replace` does both.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """Hard and symbolic links that operators create in data directories."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -5,8 +5,6 @@ succeed but are lost, and the path may lead to another broker's data. So the hol
 first loss until the lock is released, `LocalFileSystem` refuses to use any path in that directory.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -8,8 +8,6 @@ Underlying files are opened read-only, so read-only mounts work, and directory l
 not created: a directory in use always has one.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ for the old directory must not reach the new one, so threads use `run`, and the 
 directory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from threading import Lock
 

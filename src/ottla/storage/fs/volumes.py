@@ -1,7 +1,5 @@
 """Syncs whole volumes, which is faster than syncing hundreds of files one by one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 

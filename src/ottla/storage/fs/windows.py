@@ -5,8 +5,6 @@ concerned are therefore closed, and they reopen under their new names on their n
 name continues on a temporary copy. Virus scanners open files too, but briefly, so a refused change is retried.
 """
 
-from __future__ import annotations
-
 import sys
 
 assert sys.platform == "win32"  # type checkers for other systems stop here

@@ -4,8 +4,6 @@ Entries are 28 bytes, in order: position, Kafka offset of the next record, time 
 written after its data is on disk. The first entry is the log start, which `begin_at` makes durable.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from bisect import bisect_right

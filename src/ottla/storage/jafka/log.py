@@ -5,8 +5,6 @@ A segment is named after the position of its first byte, and positions never rep
 indexing.
 """
 
-from __future__ import annotations
-
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence

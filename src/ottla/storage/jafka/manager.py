@@ -4,8 +4,6 @@ A topic's log is opened on first use. A mirror of a Kafka-format log is opened w
 retention needs it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -8,8 +8,6 @@ mirror instead of repairing it, by removing the partition's `*.jafka` files and 
 stopped. The positions of the new mirror then start again at 0.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Finds the invalid ranges of a Jafka segment, and the intact messages after them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A Jafka segment: a file of raw messages, named after the position of its first byte."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Final
 

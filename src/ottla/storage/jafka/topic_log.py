@@ -14,8 +14,6 @@ Older segments written by a Jafka server are not truncated: Kafka clients skip t
 get the bytes.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """A journal's entries, merged by segment, and the rules for writing them back."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

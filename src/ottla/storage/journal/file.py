@@ -1,7 +1,5 @@
 """The blocking operations on a journal file: creation, release of a generation and removal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, closing, suppress
 from typing import Final

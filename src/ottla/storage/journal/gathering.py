@@ -5,8 +5,6 @@ four need a second sync. Their responses then leave in two groups, so the next f
 well. If the frame waits until all five have arrived, each round takes one sync instead of two.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 MAX_WAIT_SECONDS: Final = 0.002

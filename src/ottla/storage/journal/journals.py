@@ -1,7 +1,5 @@
 """The journals of all log directories, from their replay at startup to their removal at shutdown."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import partial

@@ -11,8 +11,6 @@ ones to the second. A half holds frames, one per sync, padded to whole blocks so
 A checksum covers what follows it, without padding. The journal id is random, so no record can imitate a frame.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ then syncs the segments. Only then does it remove the journal, or move what was 
 an entry twice does no harm, so a replay can be interrupted anywhere.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress

@@ -6,8 +6,6 @@ records. `replay.py` gathers the facts, and `judge_entry` chooses between these 
 neither restored nor dropped is kept in an `.unapplied` file. docs/design/journal.md has the reasons.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import NamedTuple
 

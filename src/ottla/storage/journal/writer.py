@@ -9,8 +9,6 @@ flushes the logs that have entries in the old one. The old generation is then *r
 and its half may be overwritten. docs/design/journal.md has the rules.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import deque

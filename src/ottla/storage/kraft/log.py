@@ -15,8 +15,6 @@ Invariants:
 * Voter records are copied unchanged into new snapshots.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Iterable, Iterator, Sequence

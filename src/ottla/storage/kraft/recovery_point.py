@@ -8,8 +8,6 @@ Every flush appends a 16-byte big-endian entry: offset (8), leader epoch (4), CR
 applies if `quorum-state` has the same epoch; otherwise another broker has written since.
 """
 
-from __future__ import annotations
-
 import struct
 from contextlib import suppress
 from typing import Final, NamedTuple

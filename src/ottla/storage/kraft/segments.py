@@ -4,8 +4,6 @@ Opening a log repairs it. A startup that fails because of the metadata must chan
 and loaded from here first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from itertools import pairwise

@@ -4,8 +4,6 @@ A snapshot has a header control batch (with the voters, if any), the records, an
 own offsets start at 0 and have no meaning. As in Kafka, files have mode 0400.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Both leave gaps, so missing offsets prove nothing. But compaction keeps a marker
 transaction, and the producer snapshot at the next segment's base offset shows which transactions had ended by then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Final

@@ -4,8 +4,6 @@ That is a segment's indexes, batch headers, and the records of a small read. A l
 loaded when it is sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial

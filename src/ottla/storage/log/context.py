@@ -1,7 +1,5 @@
 """The services that all logs of a `LogManager` share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 

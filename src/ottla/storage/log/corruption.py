@@ -1,7 +1,5 @@
 """What recovery and repair leave in a partition directory when they find corruption. Kafka ignores these files."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from itertools import count

@@ -4,8 +4,6 @@ Kafka's format, the metadata log and Jafka's format each gather the facts in the
 all three. docs/design/storage.md has the reasons.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum, auto
 from typing import NamedTuple

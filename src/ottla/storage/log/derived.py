@@ -3,8 +3,6 @@
 The segments that it validates get theirs from `replay`. Functions raise `OSError`, and `KafkaError` for corruption.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Recovers from a write error that `close` has reported, as it can on NFS when a quota is exceeded."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from ottla.errors import KafkaError

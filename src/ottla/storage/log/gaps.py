@@ -7,8 +7,6 @@ every client verifies checksums either. So a read ends before a gap, and a read 
 A gap ends when its file is restored or repaired, or when the log's start offset passes it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """`GuardWithoutBroker`: the `RetentionGuard` and `DeletionReview` of logs that no broker serves."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from ottla.engine import DeletionReview, PlannedDeletion

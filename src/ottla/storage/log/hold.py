@@ -5,8 +5,6 @@ when the hold ends. That keeps the backup going, but its correctness does not de
 `note_removal` where they let go of their files, and a backup that needs those files then fails.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

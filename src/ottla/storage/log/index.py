@@ -13,8 +13,6 @@ The active segment's entries thus take 20 bytes of memory for each `index.interv
 batch if batches are larger. With the defaults, that is 5 MiB for a full segment.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ An index is read whole once, to validate it. After that, a lookup reads only the
 a miss costs the same however large the index is and however many readers share the cache.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

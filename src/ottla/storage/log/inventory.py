@@ -24,8 +24,6 @@ Here is the file of a log whose segment 100 has been lost, and which has a corru
     checksum 3f0b1c2a
 """
 
-from __future__ import annotations
-
 import zlib
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping

@@ -5,8 +5,6 @@ update describes the whole log at one moment on the event loop, and gets a numbe
 has been written. Otherwise a slow flush could list a segment again that retention has deleted meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial

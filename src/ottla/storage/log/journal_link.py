@@ -1,7 +1,5 @@
 """The journal as one log sees it."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 
 

@@ -4,8 +4,6 @@ Epochs and offsets both increase; a new entry replaces conflicting ones. After a
 so recovery calls `truncate_from_end`.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ottla.engine import EpochEndOffset

@@ -1,7 +1,5 @@
 """A log that is being loaded, and recovery's first pass, which finds its files."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from itertools import pairwise

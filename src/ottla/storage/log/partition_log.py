@@ -4,8 +4,6 @@ Under `ottla.flush.policy=os` the high watermark advances with the append. Under
 or a flush has made the append durable, and then the tickets complete. `write_guard` handles failed writes.
 """
 
-from __future__ import annotations
-
 import logging
 import struct
 from collections.abc import Callable, Sequence

@@ -3,8 +3,6 @@
 That is rolled segments, new files and directory entries, leader epochs, finished indexes and the inventory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ottla.storage.flush.flusher import FlushWork

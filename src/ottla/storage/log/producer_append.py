@@ -1,7 +1,5 @@
 """The effect of one append on producer state."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from ottla.model import AppendOrigin

@@ -16,8 +16,6 @@ without an open transaction expire `producer.id.expiration.ms` after their last 
 timestamp, and so forgets an active producer of old records.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple, final

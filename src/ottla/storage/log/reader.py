@@ -1,7 +1,5 @@
 """Fetch reads: from an offset to file spans and the aborted transactions that overlap them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

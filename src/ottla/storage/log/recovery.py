@@ -52,8 +52,6 @@ being written. `_run_passes` then takes these steps:
 * If the log is flagged for a failed flush, the affected segments are first copied to new files (`failure_marker.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from contextlib import suppress
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Validates the batches of a segment, and rebuilds what is derived from them."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 

@@ -9,8 +9,6 @@ A point has a version, a checksum and the header of its last batch, and is ignor
 header at that position. A flush stores one after each 1 MiB, or after 16 KiB per producer if that is more.
 """
 
-from __future__ import annotations
-
 import struct
 from contextlib import closing, suppress
 from typing import Final, NamedTuple

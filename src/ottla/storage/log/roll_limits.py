@@ -1,7 +1,5 @@
 """When the active segment rolls: by size, age, offset range or a full index."""
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from ottla.config.log_config import LogConfig

@@ -45,8 +45,6 @@ records that were synced and damaged later. Two facts from this module help it t
   sectors read as zeros, so a whole batch that fails its checksum without having zeros was damaged in another way.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Iterator

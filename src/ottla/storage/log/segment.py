@@ -4,8 +4,6 @@ Positions count bytes in the file; offsets count records. Recently appended batc
 headers are scanned from the position that the offset index gives.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from contextlib import suppress

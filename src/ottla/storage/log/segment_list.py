@@ -1,7 +1,5 @@
 """The segments of one log in offset order."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 

@@ -9,8 +9,6 @@
 At startup, `finish_swaps` completes committed swaps and rolls back the others.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence

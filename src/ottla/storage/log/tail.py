@@ -3,8 +3,6 @@
 Functions raise `CorruptLog` before they change a segment, and `OSError`.
 """
 
-from __future__ import annotations
-
 import logging
 
 from ottla.health.health import Problem, ProblemKind

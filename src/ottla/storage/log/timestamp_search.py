@@ -8,8 +8,6 @@ start of a segment, the index says nothing about the older ones behind it, and a
 runs in steps: it notes its progress in the segment and raises `SearchPaused`, and the caller repeats the search.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from typing import Final

@@ -7,8 +7,6 @@ scan can stop at the first whose last stable offset is past the range.
 The entries of an open partition also take those 34 bytes each in memory.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator

@@ -8,8 +8,6 @@
 The probe is needed because a load balancer sends no producer to a broker that is not ready.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from contextlib import suppress

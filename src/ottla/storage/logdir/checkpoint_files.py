@@ -4,8 +4,6 @@ A checkpoint has a version line ("0"), a row count and the rows; an empty file h
 atomically. An invalid file raises `CorruptCheckpoint`, and the caller decides whether that fails startup.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final

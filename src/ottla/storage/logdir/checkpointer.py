@@ -8,8 +8,6 @@ durable. Until then a power cut can restore a deleted topic, which would return 
 had already dropped its rows.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -12,8 +12,6 @@ Partition directories are named `topic-partition`. The suffix `-delete` marks on
 of a move. `-stray` directories are ignored.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

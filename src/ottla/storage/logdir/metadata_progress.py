@@ -7,8 +7,6 @@ Kafka or an earlier release of Ottla has made. A copy that lacks only such chang
 restores a copy also creates the file `CUT_MARKER`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ It is one line of JSON without a trailing newline. Clusters with voters in their
 existing version 0 file keeps its version.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Final, NamedTuple
 

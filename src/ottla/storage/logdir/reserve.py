@@ -3,8 +3,6 @@
 The file is empty, with preallocated blocks, so it costs neither writes nor space in a backup.
 """
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from typing import Final
 

@@ -5,8 +5,6 @@ block other connections for seconds. A directory that is needed early is created
 those that a shutdown skipped.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from typing import Final

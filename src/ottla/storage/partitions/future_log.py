@@ -11,8 +11,6 @@ so both sides have identical segments. Invariants:
 So `recover_futures` promotes a future log that extends its original, or that is complete and has no original.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress

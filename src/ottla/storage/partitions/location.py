@@ -1,7 +1,5 @@
 """A partition's location and checkpointed state, read from directory names and small files without opening its log."""
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -9,8 +9,6 @@ Steps 3 and 4 wait for flushes that access files by path. After a crash, `future
 moves to resume.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress

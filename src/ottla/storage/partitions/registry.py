@@ -4,8 +4,6 @@ The registry scans the directories at startup, assigns new partitions to one, an
 log.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

@@ -11,8 +11,6 @@ The facts do not settle every case. If a topic was deleted and created again sho
 missing partition can still be a false alarm.
 """
 
-from __future__ import annotations
-
 from ottla.model import ZERO_TOPIC_ID, TopicPartition
 from ottla.storage.fs.file_names import LOG_SUFFIX, PARTITION_METADATA, file_offsets
 from ottla.storage.fs.files import FileSystem

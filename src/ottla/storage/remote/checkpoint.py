@@ -4,8 +4,6 @@ Kafka's producer snapshot keeps one batch per producer, which would reject four 
 checkpoint therefore consists of the epochs, that snapshot, and all retained batches of each of its producers.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

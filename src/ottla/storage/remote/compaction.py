@@ -1,7 +1,5 @@
 """A compaction pass over downloaded copies of sealed segments. It leaves the log itself unchanged."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Completes downloaded logs into a log directory, as a cleanly stopped broker leaves it."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple

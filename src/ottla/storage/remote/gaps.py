@@ -4,8 +4,6 @@ An empty batch takes the place of lost records. A gap may also have held transac
 records would become visible or a transaction would stay open for ever, so abort markers are written into it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """Presents the log of a stopped broker as segments that are ready to be sealed."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Generator
 from tempfile import TemporaryDirectory

@@ -1,7 +1,5 @@
 """Reads of sealed segments through a function that returns parts of their objects."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 from typing import TypeAlias

@@ -1,7 +1,5 @@
 """Opens downloaded files as a log. Unlike recovery after a crash, it truncates nothing: every byte was committed."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Builds valid segments, ready to be uploaded, from what is left of a log. All methods raise `OSError`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, closing, contextmanager

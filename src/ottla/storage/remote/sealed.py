@@ -1,7 +1,5 @@
 """A sealed segment: Kafka's `.log`, `.index` and `.timeindex` files, concatenated into one immutable object."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import NamedTuple

@@ -5,8 +5,6 @@ metadata. In a log without a current inventory, missing offsets prove nothing, b
 import leave gaps too. Only an index without its segment, or a recovery point beyond the end, then shows a loss.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from typing import NamedTuple

@@ -5,8 +5,6 @@ text files yield lines. A `RecordReader` decodes records. Corruption yields a `{
 dump of a log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """What the offline tools report."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

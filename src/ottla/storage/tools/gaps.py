@@ -4,8 +4,6 @@ A transaction without its marker would be decided by its producer's next one, so
 records. A transaction that is open at a gap is therefore *in doubt*, unless the evidence rules out a lost marker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Describes a log directory without opening its logs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ottla.model import METADATA_PARTITION, TopicPartition, format_uuid

@@ -1,7 +1,5 @@
 """Keeps a log directory usable for the broker's user after root has run a tool on it."""
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

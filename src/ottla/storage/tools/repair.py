@@ -7,8 +7,6 @@ Offsets that are given up get an empty batch, also at the start of the log. So a
 the next record, instead of being told that its offset is out of range.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ The format cannot express a gap: Jafka clients address messages by byte position
 corrupt range is overwritten with the same number of bytes and records, whose values are empty or all zeros.
 """
 
-from __future__ import annotations
-
 import gzip
 from collections.abc import Iterator
 from contextlib import closing

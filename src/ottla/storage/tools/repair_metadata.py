@@ -4,8 +4,6 @@ Every record depends on all earlier ones, so the log is cut at the first offset 
 in a snapshot. Invalid bytes that lose no such offset are removed alone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Empty batches take the lost offsets, so that none is reused and consumers pass o
 lost its marker is aborted, with a marker at a lost offset or, if there are too few, by removing its records.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Sequence
 from contextlib import closing

@@ -4,8 +4,6 @@ This finds what startup after a clean shutdown does not check: flipped bits, wro
 transactions missing from the transaction index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ The rewritten schema has the same encoding. Times lose their logical type and st
 latest version, and each branch of a mixed union becomes a record of one field, so that the value shows its branch.
 """
 
-from __future__ import annotations
-
 import os
 from decimal import Decimal
 from io import BytesIO

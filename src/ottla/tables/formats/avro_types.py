@@ -1,7 +1,5 @@
 """Which Avro types are times or decimals: by their logical type, or by the name that Kafka Connect's converter adds."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

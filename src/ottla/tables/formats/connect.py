@@ -1,7 +1,5 @@
 """The envelopes of Kafka Connect's JSON converter, which Debezium writes: a schema and a payload in each record."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import pyarrow as pa

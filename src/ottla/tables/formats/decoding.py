@@ -1,7 +1,5 @@
 """Turn the keys or the values of many records into one array, and find the records that do not fit."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import cache, reduce

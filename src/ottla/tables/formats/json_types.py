@@ -1,7 +1,5 @@
 """Infer the type of JSON values. The result does not depend on the order or the grouping in which they are seen."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """JSON values as columns. Arrow's parser reads them in bulk, and Python reads those that it would refuse or round."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """Protobuf messages as columns. An unset field is null, unless it cannot be told from its default."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from operator import attrgetter
 from typing import Any, Final

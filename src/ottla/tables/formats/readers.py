@@ -1,7 +1,5 @@
 """The interface of a format's decoder, and its forms for text and bytes."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from contextlib import suppress

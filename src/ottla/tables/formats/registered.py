@@ -1,7 +1,5 @@
 """Finds the reader for a key or value that names its schema in a registry."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

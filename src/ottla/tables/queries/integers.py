@@ -5,8 +5,6 @@ inner expression, because it does not export the plan of a query that reads a st
 expressions are listed here. Any other function is taken to give an integer if all its arguments are integers.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final

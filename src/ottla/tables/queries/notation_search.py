@@ -1,7 +1,5 @@
 """Find the notations that fit all strings of a field. They are only ever suggested: the user chooses."""
 
-from __future__ import annotations
-
 import calendar
 import re
 from typing import Final

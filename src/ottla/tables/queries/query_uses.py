@@ -5,8 +5,6 @@ of a local file, it counts a use of every field that could be meant. It loses a 
 and in text that the query computes.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence

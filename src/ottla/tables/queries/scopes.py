@@ -4,8 +4,6 @@ The columns of a topic are known, but not those of a local file or a PIVOT. A na
 mean, and those that do not exist are dropped later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias

@@ -4,8 +4,6 @@ A topic's columns come from a sample. If the query or a record does not fit them
 the query runs again. So the result waits in a file until it is complete.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress

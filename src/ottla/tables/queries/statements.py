@@ -1,7 +1,5 @@
 """The tokens and the parse tree of a query, both from DuckDB, and whether it only reads."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Codes such as `007` and `+49123` count as text, and so do dates among other words.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final

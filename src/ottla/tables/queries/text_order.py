@@ -4,8 +4,6 @@ They do if they are written alike: postal codes of five digits, or times in ISO 
 that sorts those is right as it is. The decision goes by each string's *shape*, which has a zero for every digit.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from typing import Final

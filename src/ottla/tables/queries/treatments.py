@@ -1,7 +1,5 @@
 """What SQL's functions and operators do with their operands, as far as the checks of a query depend on it."""
 
-from __future__ import annotations
-
 import re
 from enum import Flag, auto
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """What a query does with each field of one topic."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 

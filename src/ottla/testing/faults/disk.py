@@ -1,7 +1,5 @@
 """The file system of an embedded broker: real files that are never synced, on a disk that can become full."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Sequence
 from random import Random

@@ -1,7 +1,5 @@
 """Puts an injected error where a real broker would report it, and lets the rest of the request succeed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import copy
 from functools import partial

@@ -1,7 +1,5 @@
 """An injected fault, its effect and the requests that it applies to."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NamedTuple, Self
 

@@ -4,8 +4,6 @@
 and so does every later one. The wrapped file system then shows what survived.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable, Sequence

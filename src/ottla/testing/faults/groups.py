@@ -1,7 +1,5 @@
 """Finds the groups that a request of any API names, and fails it for some of them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from copy import copy
 from functools import partial

@@ -1,7 +1,5 @@
 """The base of interceptors that decide during a request how to change its response."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

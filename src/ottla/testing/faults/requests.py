@@ -1,7 +1,5 @@
 """The interceptor that matches requests against injected faults."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

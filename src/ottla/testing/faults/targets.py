@@ -1,7 +1,5 @@
 """Finds the topics and partitions that a message of any API refers to."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

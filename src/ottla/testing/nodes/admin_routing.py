@@ -1,7 +1,5 @@
 """Serves the requests that are about a node itself, and carries out elections and reassignments."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Names the coordinator of each group and transactional id, and fails their requests on the other nodes."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

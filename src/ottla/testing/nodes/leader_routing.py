@@ -1,7 +1,5 @@
 """Fails the partitions of a request that another node leads."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

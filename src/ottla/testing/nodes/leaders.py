@@ -1,7 +1,5 @@
 """Records nodes and leaders in the broker's metadata, so that its handlers describe and validate a real cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from ottla.broker.broker import Broker

@@ -1,7 +1,5 @@
 """The nodes of one run of a server: their listeners, and stopping and starting them."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from ottla.dialects.kafka.router import Router

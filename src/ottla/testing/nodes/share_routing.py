@@ -1,7 +1,5 @@
 """Gives a share consumer a separate session on each node, limited to the partitions that the node leads."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from functools import partial
 from hashlib import blake2b

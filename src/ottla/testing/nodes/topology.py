@@ -1,7 +1,5 @@
 """Which nodes exist and run, and which of them coordinates what. It outlives restarts."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 from zlib import crc32

@@ -3,8 +3,6 @@
 `_socket` is used instead of `socket`, which gevent, pytest-socket and mocks replace.
 """
 
-from __future__ import annotations
-
 import _socket
 from _io import BytesIO
 from pickle import Pickler, loads

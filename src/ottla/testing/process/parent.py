@@ -4,8 +4,6 @@ A test may have patched threads, time, files, `os`, `socket` or `subprocess`, so
 call in progress has a channel of its own: calls need no lock, and an interrupted one just closes its channel.
 """
 
-from __future__ import annotations
-
 import atexit
 import sys
 from collections import deque

@@ -1,7 +1,5 @@
 """Lets the child process read the time of the test's process, which the test may have changed."""
 
-from __future__ import annotations
-
 import _socket
 import threading
 import time

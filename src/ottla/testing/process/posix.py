@@ -3,8 +3,6 @@
 The parent's side uses `posix` and `_socket`, because a test may have patched `os`, `socket` or `subprocess`.
 """
 
-from __future__ import annotations
-
 import sys
 
 assert sys.platform != "win32"  # type checkers for other systems stop here

@@ -1,7 +1,5 @@
 """The state of the test's process that a starting broker depends on, and that may differ from test to test."""
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Advertises and enforces lower API versions than the broker has."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from copy import copy
 from typing import Final

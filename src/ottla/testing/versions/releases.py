@@ -1,7 +1,5 @@
 """The highest API versions of Apache Kafka's releases. A test compares them with those that kafka-python recorded."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

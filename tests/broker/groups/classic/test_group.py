@@ -1,7 +1,5 @@
 """Classic groups: states, protocols, members, and their one record."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

@@ -1,7 +1,5 @@
 """Joining, syncing and leaving: when a generation begins, who is in it, and the responses to its members."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.errors import (

@@ -1,7 +1,5 @@
 """Consumer groups of the new protocol (KIP-848): joining, epochs, reconciliation, static members, time, restarts."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Consumer groups in a `__consumer_offsets` log that Apache Kafka wrote, as Kafka described them after a start."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import tarfile

@@ -1,7 +1,5 @@
 """Live migration (KIP-848): classic groups become consumer groups and back, and members of both kinds share one."""
 
-from __future__ import annotations
-
 import pytest
 
 from ottla.broker.groups.classic.group import ClassicState

@@ -1,7 +1,5 @@
 """One member's next step towards its target, state by state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import pytest

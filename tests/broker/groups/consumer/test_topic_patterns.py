@@ -1,7 +1,5 @@
 """Patterns of subscriptions, in RE2 syntax."""
 
-from __future__ import annotations
-
 import sys
 import time
 

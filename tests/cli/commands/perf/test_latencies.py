@@ -1,7 +1,5 @@
 """Figures of many times, chosen as Kafka's tools choose them."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Loads are as large as was asked for, and what is counted is what Kafka's tools count."""
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A broker without sockets, for handlers: metadata in memory, logs in a temporary directory."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from pathlib import Path
 from typing import Any, TypeVar

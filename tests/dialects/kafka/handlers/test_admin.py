@@ -1,7 +1,5 @@
 """The handlers that administrators' tools ask, beside the recordings."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

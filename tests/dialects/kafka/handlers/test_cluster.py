@@ -1,7 +1,5 @@
 """Metadata, DescribeCluster, DescribeTopicPartitions, InitProducerId and FindCoordinator, beside the recordings."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

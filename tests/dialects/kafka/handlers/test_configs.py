@@ -1,7 +1,5 @@
 """DescribeConfigs, IncrementalAlterConfigs, AlterConfigs and ListConfigResources, beside the recordings."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from pathlib import Path

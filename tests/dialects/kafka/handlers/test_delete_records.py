@@ -1,7 +1,5 @@
 """DeleteRecords, beside the recordings: what stands twice, what is the broker's own, and policies."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

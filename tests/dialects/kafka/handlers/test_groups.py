@@ -1,7 +1,5 @@
 """The handlers of groups, beside the recordings: where errors stand, what waits, and what a stopping server says."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

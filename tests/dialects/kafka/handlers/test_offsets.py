@@ -1,7 +1,5 @@
 """Fetch and ListOffsets: unusual requests that the recordings do not cover."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Produce, beside the recordings: to a log that is corrupt, and to a partition that one request names several times."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

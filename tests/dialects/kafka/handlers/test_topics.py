@@ -3,8 +3,6 @@
 That the responses are Kafka's in all versions is shown by the recorded conversations; here is what they don't show.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -7,8 +7,6 @@ are stored in one record, so a restart during a rebalance restores the previous 
 sessions exist only in memory. `rebalance` implements the protocol.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field

@@ -6,8 +6,6 @@ first waits `group.initial.rebalance.delay.ms`. Each member must then send SyncG
 leader's request carries the assignment, which is returned once durable.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace

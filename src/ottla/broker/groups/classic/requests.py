@@ -1,7 +1,5 @@
 """Version-independent requests and results of the classic protocol. Each reply callback is called once."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

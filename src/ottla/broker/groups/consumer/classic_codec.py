@@ -1,7 +1,5 @@
 """Codecs for classic subscriptions and assignments, needed only in groups that mix both protocols."""
 
-from __future__ import annotations
-
 from ottla.broker.groups.assignors import Assignment
 from ottla.broker.groups.consumer.member import by_topic, of_topics
 from ottla.broker.groups.group_topics import GroupTopics

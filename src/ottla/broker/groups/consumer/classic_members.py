@@ -5,8 +5,6 @@ returns its assignment, and Heartbeat asks it to rejoin when another step is pos
 within its rebalance timeout is removed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The description of a consumer group: epochs, members, and current and target assignments."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -5,8 +5,6 @@
 `heartbeat` makes the decisions, and `service` runs the timers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final

@@ -9,8 +9,6 @@ A `Draft` replays each record as it is added, so later steps see earlier ones. A
 5. Reconcile the member one step towards its target (`reconciliation`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """An immutable consumer group member (KIP-848) and its two records: metadata and current assignment."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import repeat

@@ -5,8 +5,6 @@ consumer group is *downgraded* when only classic members remain; its epoch becom
 then rebalances, unless a static member has only changed its protocol and the assignment is complete.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.broker.groups.classic.group import ClassicGroup, ClassicMember, ClassicState

@@ -1,7 +1,5 @@
 """What consumer groups add to `modern.reconciliation`: a subscription can change before the target does."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from dataclasses import replace

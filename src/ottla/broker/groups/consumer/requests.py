@@ -1,7 +1,5 @@
 """Version-independent ConsumerGroupHeartbeat requests and results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass

@@ -5,8 +5,6 @@
 * Patterns are matched outside heartbeats, at most every ten seconds per group.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Pattern subscriptions (KIP-848), matched by the broker against whole topic names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

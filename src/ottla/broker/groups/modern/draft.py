@@ -1,7 +1,5 @@
 """`Draft`, in which decisions collect their records, and the decisions that all modern groups make alike."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, Generic, TypeVar
 

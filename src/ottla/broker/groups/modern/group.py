@@ -4,8 +4,6 @@ The *group epoch* increases when members, subscriptions or topics change. The *a
 the target assignment. A *member epoch* is the assignment epoch that a member has reached.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from copy import copy
 from dataclasses import dataclass, field

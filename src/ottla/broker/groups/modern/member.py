@@ -1,7 +1,5 @@
 """The base of immutable members, which are stored as two records: metadata and current assignment."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """Joining, fencing and static membership in consumer and streams groups."""
 
-from __future__ import annotations
-
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
 from typing import Any, Generic, TypeVar

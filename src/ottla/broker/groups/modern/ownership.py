@@ -1,7 +1,5 @@
 """The base of consumer and streams groups, whose members own units of work (partitions or tasks) and commit offsets."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

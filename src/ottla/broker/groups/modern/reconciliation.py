@@ -4,8 +4,6 @@ A member first revokes partitions or tasks and acknowledges that (UNREVOKED_PART
 epoch and receives new ones as other members release them (UNRELEASED_PARTITIONS), so none ever has two owners.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import replace

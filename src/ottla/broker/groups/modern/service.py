@@ -1,7 +1,5 @@
 """`ModernProtocol`: finds, commits and replays one shard's groups of one type, and removes members that time out."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import partial

@@ -5,8 +5,6 @@ the group, while heartbeats keep the old target. The result gets the group epoch
 meanwhile, another assignment is then due, so a group that never stops changing still makes progress.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection
 from itertools import starmap

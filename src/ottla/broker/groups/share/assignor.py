@@ -3,8 +3,6 @@
 Topics with the same subscribers are balanced together, and members keep their partitions where the balance allows.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from heapq import heapify, heappop, heappush

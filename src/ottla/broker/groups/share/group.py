@@ -1,7 +1,5 @@
 """A share group: its members, and which of its partitions have state at the share coordinator."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from itertools import repeat

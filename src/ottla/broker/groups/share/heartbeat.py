@@ -1,7 +1,5 @@
 """The decision for a share group heartbeat. A member takes its target assignment at once."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import replace
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 Changes to one group run one at a time. Each records its intention, calls the share coordinators and records the result.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence

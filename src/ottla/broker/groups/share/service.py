@@ -1,7 +1,5 @@
 """`ShareProtocol`: serves the share groups of one shard."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 

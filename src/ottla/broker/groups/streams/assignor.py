@@ -8,8 +8,6 @@ In order of priority:
 4. The remaining tasks go to the least loaded members, spread over processes.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The partitions behind each member's endpoint, by which applications route interactive queries."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ottla.broker.groups.group_topics import GroupTopics

@@ -5,8 +5,6 @@
 A group is NotReady while topics are missing or have the wrong partition counts.
 """
 
-from __future__ import annotations
-
 from copy import copy
 from dataclasses import dataclass, field
 from typing import Final

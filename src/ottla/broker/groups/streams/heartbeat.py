@@ -1,7 +1,5 @@
 """Streams group decisions for a heartbeat. They produce records and change nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple

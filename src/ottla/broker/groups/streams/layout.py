@@ -3,8 +3,6 @@
 The counts must equal Kafka's, or the internal topics that one broker created would be rejected by the other.
 """
 
-from __future__ import annotations
-
 from collections import ChainMap
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """An immutable streams group member (one stream thread) and its two records: metadata and current assignment."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 A process has at most one copy of a task, and a task that changes its role on one member keeps its state stores open.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import replace

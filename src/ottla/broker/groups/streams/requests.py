@@ -1,7 +1,5 @@
 """Version-independent StreamsGroupHeartbeat requests and results."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """`StreamsProtocol`: commits the decisions of `heartbeat` for one shard and runs the initial rebalance delay."""
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 

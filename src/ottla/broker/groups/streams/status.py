@@ -1,7 +1,5 @@
 """Conditions that a successful heartbeat reports to the application."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import IntEnum
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Tasks, and their form in messages and records: one list per role, grouped by subtopology."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import IntEnum

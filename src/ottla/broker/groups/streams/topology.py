@@ -1,7 +1,5 @@
 """An application's topology: which topics each subtopology reads, repartitions and logs its state to."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.broker.metadata.topic_names import INTERNAL_TOPICS, is_legal_topic_name

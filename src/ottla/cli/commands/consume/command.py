@@ -1,7 +1,5 @@
 """The options of `ottla consume`. The readers are imported lazily to keep `--help` fast."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import replace
 from functools import partial

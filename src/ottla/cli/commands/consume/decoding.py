@@ -1,7 +1,5 @@
 """`ottla consume --decode` and `--proto`: replace keys and values that have a schema with JSON."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`ottla consume --group`: read as a group member, and commit only what has been written to stdout."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

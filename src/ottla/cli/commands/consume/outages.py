@@ -1,7 +1,5 @@
 """Keep a following consumer running through broker outages and topic changes, and report outages."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

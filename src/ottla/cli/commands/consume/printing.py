@@ -1,7 +1,5 @@
 """Write records to stdout at the reader's pace, while heartbeats and signals are still handled."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import select

@@ -1,7 +1,5 @@
 """Decide which of the fetched records `ottla consume` prints, and decode them."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from collections.abc import Coroutine, Sequence

@@ -1,7 +1,5 @@
 """`ottla consume --share-group`: read from a work queue, and accept only what has been written to stdout."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

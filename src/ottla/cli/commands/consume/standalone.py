@@ -1,7 +1,5 @@
 """`ottla consume` without a group: read a range of offsets, or follow new records."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

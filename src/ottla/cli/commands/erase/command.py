@@ -1,7 +1,5 @@
 """The options and the report of `ottla topics erase`."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Sequence
 from contextlib import aclosing

@@ -4,8 +4,6 @@ Only a scan of the whole topic that finds no value ends an erasure with success.
 allow for a key that is written again, for new partitions, or for an earlier run that was interrupted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -4,8 +4,6 @@ Compaction compares keys byte by byte, and so does an erasure. But a schema id o
 bytes than its user knows. Such a key is reported and never erased on a guess, because it may be another person's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ Keys are compared by their content, whether or not a schema id precedes it. Plai
 `customer-7` resembles `{"id": "customer-7"}`, but not `customer-70`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import suppress

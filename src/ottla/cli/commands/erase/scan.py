@@ -4,8 +4,6 @@ It reads uncommitted records too, because the values of aborted and open transac
 Whatever it cannot read is an error, so that a failed read never passes for an erased key.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 

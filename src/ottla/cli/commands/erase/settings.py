@@ -8,8 +8,6 @@ That offset is -1, which means none, so that the group has no lag to raise an al
 The copier would overwrite these settings on a mirror, so a mirror gets one setting of Ottla's instead.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 

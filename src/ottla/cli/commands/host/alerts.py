@@ -3,8 +3,6 @@
 Both programs listen only on loopback, because they have no login and show the names of topics and groups.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import secrets

@@ -1,7 +1,5 @@
 """`ottla host init`: the settings of a secured broker, and its administrator's login."""
 
-from __future__ import annotations
-
 import re
 import secrets
 import shutil

@@ -1,7 +1,5 @@
 """The broker's certificate: its check, its copies in /etc/ottla, and their renewal by `ottla host certificate`."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator, Mapping
 from pathlib import Path

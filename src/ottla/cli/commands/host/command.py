@@ -1,7 +1,5 @@
 """The arguments of `ottla host`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

@@ -4,8 +4,6 @@ The latest one is not always the right one. A replaced host that is switched on 
 repository, and so does a broker that has started on an empty directory. The metadata in each backup tells them apart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The end of `ottla host init`: logging in to the running broker as its administrator."""
 
-from __future__ import annotations
-
 import json
 import os
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The files and programs of this host."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """How alerts are mailed."""
 
-from __future__ import annotations
-
 import smtplib
 import ssl
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """`ottla host backup`: turn the nightly job on. A restore turns it off."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Final

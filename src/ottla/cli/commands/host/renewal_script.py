@@ -1,7 +1,5 @@
 """The script /etc/ottla/copy-certificate, which certbot or the operator runs after a renewal."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

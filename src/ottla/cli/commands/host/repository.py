@@ -1,7 +1,5 @@
 """The restic repository that `ottla-backup.service` fills."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -3,8 +3,6 @@
 The fetched copy is removed last. While it exists, a repeated command knows that the restored data is its own work.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import shutil

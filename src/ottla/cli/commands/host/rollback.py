@@ -9,8 +9,6 @@ Two further kinds of line name limits that delete protected records in 0.14.0. I
 that is subject to the broker's `log.retention.bytes`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The options and reports of `ottla perf`. `workloads` is imported lazily to keep `--help` fast."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import click

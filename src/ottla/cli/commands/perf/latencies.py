@@ -1,7 +1,5 @@
 """Latency statistics, computed as in Kafka's tools: mean, percentiles and maximum."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Mapping
 from typing import Final

@@ -1,7 +1,5 @@
 """The bounded workloads of `ottla perf`."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 import time

@@ -4,8 +4,6 @@ A field that is declared as a string keeps its cell as it is. But a consumer's m
 `Decimal`, so a cell that such a model could not read is a likely mistake.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -1,7 +1,5 @@
 """`ottla produce`: check its options, and connect the input to the sender."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -5,8 +5,6 @@ But a correct file must load, so a row counts as a header only if the rows below
 such as `Amount` above a column that otherwise holds only numbers or dates.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ Empty rows, empty columns at the right and repetitions of the header are skipped
 becomes LF.
 """
 
-from __future__ import annotations
-
 import csv
 import re
 from collections import Counter

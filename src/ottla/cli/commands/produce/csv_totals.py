@@ -5,8 +5,6 @@ only if it has two of three signs: a label such as `Total`, a number that is the
 other rows do not have. A row with an id or a date of its own, such as `3,Total Recall`, needs more than such a word.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Collection, Sequence

@@ -1,7 +1,5 @@
 """Encode the keys and values of `ottla produce` with schemas from a registry."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache, lru_cache
 from typing import Any, Final, TypeAlias, cast

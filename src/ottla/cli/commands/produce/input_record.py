@@ -1,7 +1,5 @@
 """The records that the readers of `ottla produce` pass to its sender, singly and in runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final

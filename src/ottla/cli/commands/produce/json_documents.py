@@ -4,8 +4,6 @@ The first line alone proves little: a test may send broken JSON such as `{` on p
 an array. So an object is doubted only if the second line continues it, and an array only if it is cut or alone.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Parse the JSON lines of `ottla consume --json` into records."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping, Set
 from dataclasses import dataclass, field

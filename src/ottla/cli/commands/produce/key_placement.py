@@ -8,8 +8,6 @@ Reading a whole topic before each send would be slow, so there are two steps. A 
 place, which in most topics none is. Only then is the topic searched, so that no record is doubted without cause.
 """
 
-from __future__ import annotations
-
 from contextlib import aclosing, suppress
 from itertools import starmap
 from typing import Final

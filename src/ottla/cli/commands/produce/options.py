@@ -1,7 +1,5 @@
 """The options of `ottla produce` for CSV and for schemas. Each group reaches the command as one argument."""
 
-from __future__ import annotations
-
 from functools import wraps
 from typing import Any, NamedTuple, cast
 

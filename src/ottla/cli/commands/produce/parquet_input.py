@@ -4,8 +4,6 @@ The column `_timestamp` may hold timestamps of any unit, dates, or milliseconds 
 milliseconds, and count as UTC if they have no zone.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterator, Sequence

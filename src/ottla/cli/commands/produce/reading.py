@@ -1,7 +1,5 @@
 """Turn the input files of `ottla produce` into records."""
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import os

@@ -1,7 +1,5 @@
 """Notice a file whose columns are those of an exported record, and would become fields of the values."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Sequence
 

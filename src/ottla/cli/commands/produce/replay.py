@@ -1,7 +1,5 @@
 """Find the schema for a key or value that `ottla consume --decode --json` printed."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """The final report of `ottla produce`: what was sent and, after an error, how to go on."""
 
-from __future__ import annotations
-
 import time
 
 from ottla.cli.commands.produce.sending import REJECTIONS, TopicSender

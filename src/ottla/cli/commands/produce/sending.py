@@ -1,7 +1,5 @@
 """Send input records to a topic so that a failure or a signal leaves a known prefix of the input delivered."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from collections.abc import AsyncIterator, Iterable

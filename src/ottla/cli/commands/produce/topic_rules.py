@@ -1,7 +1,5 @@
 """Predict from a topic's settings which records the broker or the producer will reject, or retention delete."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.cli.commands.produce.input_record import InputRecord, InputRun

@@ -1,7 +1,5 @@
 """Make a record's key and value from a JSON document or a row of CSV, with or without schemas."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field

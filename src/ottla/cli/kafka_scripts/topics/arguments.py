@@ -1,7 +1,5 @@
 """Parse the command line by the rules of Kafka's script, whose messages scripts may search for."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final

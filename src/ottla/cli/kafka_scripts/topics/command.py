@@ -1,7 +1,5 @@
 """The actions. As in Kafka, a failed action is reported on stdout, and every failure has exit code 1."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The output of `--describe`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Prepares a model, or a union of models, for a reader or a writer."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from pydantic import VERSION, BaseModel, RootModel, TypeAdapter

@@ -5,8 +5,6 @@ validator, and where `__init__` finds the validator. If any of that changed, Pyd
 model that fits. So before a program's union is read, a small example is read whose answer is known.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Annotated, Any
 

@@ -16,8 +16,6 @@ A single model is no union, so it takes every record that fits, whatever the rec
 list[Refunded]`, one model is chosen for the whole list.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Finds mistakes in a model's declaration that would change values without an error."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from inspect import getattr_static
 from typing import Any

@@ -8,8 +8,6 @@ those objects, so their `id` leads back to the record. A dict without them is ma
 values, or else the same position. Unless values and position agree, `Chooser` refuses it where the name matters.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, Iterator
 from copy import copy

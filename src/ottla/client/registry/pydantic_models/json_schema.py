@@ -1,7 +1,5 @@
 """Derives the JSON Schema that describes what Pydantic writes: aliases as names, and decimals as text."""
 
-from __future__ import annotations
-
 import json
 import operator
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Recognises a Pydantic model, or a union of models, without importing Pydantic."""
 
-from __future__ import annotations
-
 from types import NoneType, UnionType
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar, Union, get_args, get_origin
 

@@ -3,8 +3,6 @@
 The core schema has generics, forward references and aliases resolved, which annotations do not.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum

@@ -14,8 +14,6 @@ Two core schemas are read side by side. A `part` of the model's schema says what
 `rule` of `SchemaCheck` says what the JSON Schema allows there. They can differ, as under `WithJsonSchema`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import date, datetime, time

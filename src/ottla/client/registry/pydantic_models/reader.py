@@ -1,7 +1,5 @@
 """Reads records of any format as instances of models."""
 
-from __future__ import annotations
-
 import codecs
 from typing import Any
 

@@ -4,8 +4,6 @@ What Pydantic dumps no longer says which class each dict came from. So the dump 
 each model's dict becomes a `ModelRecord`, by whose names the encoder finds its branch.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import is_dataclass
 from datetime import date, time, timedelta

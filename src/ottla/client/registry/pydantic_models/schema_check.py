@@ -6,8 +6,6 @@ Pydantic's own validator, and none of the program's code runs. Other keywords ar
 `anyOf`: the check may miss a fault, but must not refuse a valid record.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any, Final
 

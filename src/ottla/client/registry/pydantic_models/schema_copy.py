@@ -7,8 +7,6 @@ Pydantic builds a validator for each class, and gives the enums, aliases and typ
 configuration. So there is also a copy for each class.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextvars import ContextVar

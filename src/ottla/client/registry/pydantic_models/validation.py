@@ -1,7 +1,5 @@
 """Builds a record's instance: with Pydantic alone if no model has to be chosen, and otherwise with a `SchemaCopy`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 Later releases must read both, so the names of the headers and the bytes that `letter_id` hashes never change.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from typing import Final

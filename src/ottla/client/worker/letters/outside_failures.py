@@ -4,8 +4,6 @@ A deserializer that lacks a service, file or module would fail for any record, s
 an outage would move a whole topic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from http import HTTPStatus
 from typing import Final

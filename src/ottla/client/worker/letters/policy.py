@@ -4,8 +4,6 @@ By default only the type of its error makes a record bad. With a limit on attemp
 the attempts of every record, and moves a whole topic.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Annotated, Final, NamedTuple
 

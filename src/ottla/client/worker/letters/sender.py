@@ -1,7 +1,5 @@
 """Sends dead letters to their topic, with producers that last for one call of `process`."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Final, Protocol

@@ -1,7 +1,5 @@
 """Counts a consumer's dead letters, for its status. No I/O."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -3,8 +3,6 @@
 A limit that the topic has of its own is somebody's choice, and stays. One that it inherits from the broker is lifted.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from typing import Final

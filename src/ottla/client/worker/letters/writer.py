@@ -7,8 +7,6 @@
 | Any other, including a failure to store the letter | `Retry` |
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

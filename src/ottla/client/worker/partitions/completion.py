@@ -1,7 +1,5 @@
 """What a worker on partitions needs of the part that makes its finished records permanent."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Protocol
 

@@ -7,8 +7,6 @@ If a new group starts at "latest", `process` also commits that position before i
 worker that was killed early would start again at a later end, and skip the records in between.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from ottla.client.consumer import finished_list

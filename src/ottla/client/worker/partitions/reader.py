@@ -4,8 +4,6 @@ It polls all the time, and takes records only when the runner could run out. So 
 follows rebalances however long a handler takes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

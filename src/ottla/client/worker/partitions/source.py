@@ -9,8 +9,6 @@ The worker drives the source from start to stop. The consumer's group asks it wh
 handlers of revoked partitions. The consumer asks it how far the handlers have got.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Collection, Iterable

@@ -1,7 +1,5 @@
 """Logs what holds up a worker on partitions: a group that does not confirm its membership, or a stuck record."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

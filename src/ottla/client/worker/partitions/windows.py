@@ -4,8 +4,6 @@ A partition's position runs ahead of the handlers. So commits and the applicatio
 end the positions move back to those offsets, and later polls and commits need not know of the worker.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Iterable
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A dead letter's job is accepted too. If it were rejected, the broker would count
 second dead letter if the group has a topic for those.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
 from typing import Final

@@ -4,8 +4,6 @@ Apache Kafka tells the limit only to a user with DESCRIBE_CONFIGS on the group. 
 read the group.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from contextlib import suppress

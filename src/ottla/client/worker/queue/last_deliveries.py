@@ -44,8 +44,6 @@ trying for `STOP_STORE_SECONDS`. It cannot save the job after that, because the 
 back. So it logs each job that has no letter, with the command that sends the job again, and `process` raises.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from collections.abc import Awaitable, Callable

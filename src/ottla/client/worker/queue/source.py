@@ -16,8 +16,6 @@ A job with many deliveries is a *suspect*: it may have crashed its earlier worke
 this worker a delivery. So the worker acquires no more jobs until the suspect's handler has returned or raised.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection

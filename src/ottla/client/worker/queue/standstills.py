@@ -21,8 +21,6 @@ Once the worker has gone on without a letter, the topic counts as *broken* until
 broken, a refusal ends a standstill at once. Otherwise each further last delivery would stop the worker as long.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 from enum import Enum, auto

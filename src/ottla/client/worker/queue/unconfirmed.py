@@ -4,8 +4,6 @@ A broker's restart ends all locks. A long job goes on meanwhile, and the broker 
 worker. That worker knows that the job is finished, and accepts the second delivery without running the handler.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Logs what holds up a queue's worker: a job that hangs or keeps failing, or a reason to acquire no more jobs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable

@@ -8,8 +8,6 @@ rebalance takes every partition away, and usually gives most of them back. So th
 assignment, and a record that is read again unchanged gets them without another call of the handler.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Sequence
 

@@ -3,8 +3,6 @@
 They are serialized as a part of the attempt, so `on_error` gets a serializer's error like one of the handler.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable

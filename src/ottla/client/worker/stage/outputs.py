@@ -9,8 +9,6 @@ of its records. A result is handled in two passes:
    them up, on the loop or from a thread, and then resumes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Iterable, Iterator
 from copy import deepcopy
 from types import GeneratorType

@@ -4,8 +4,6 @@ A transaction that has timed out is repeated. But Apache Kafka with a `transacti
 timeout as `ProducerFenced` or `InvalidProducerEpoch`, which stops the worker. A restart then loses and repeats nothing.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final
 

@@ -15,8 +15,6 @@ A missing topic needs no such search. Before a transaction begins, each run is c
 for that topic. The record is refused once it is the first of its window, and those behind it keep their outputs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Collection, Mapping, Sequence

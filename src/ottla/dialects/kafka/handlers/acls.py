@@ -3,8 +3,6 @@
 As in Kafka, the code 0 (UNKNOWN) for a type or an operation closes the connection.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from ottla.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource

@@ -1,7 +1,5 @@
 """AddOffsetsToTxn v0 to v4: add a group's `__consumer_offsets` partition to a transaction."""
 
-from __future__ import annotations
-
 from ottla.broker.runtime.peers import AddPartitions
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.responses import RequestContext

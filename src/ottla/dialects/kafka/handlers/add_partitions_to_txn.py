@@ -3,8 +3,6 @@
 Clients use v0 to v3. Later versions come from brokers, batch several transactions and can verify without adding.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """AddRaftVoter v0 and v1 (KIP-853). Always fails: this node is the metadata quorum's only voter."""
 
-from __future__ import annotations
-
 from ottla.broker.metadata.quorum import QuorumListener, Voter, refuse_new_voter
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.protocol.messages.add_raft_voter import AddRaftVoterRequest, AddRaftVoterResponse

@@ -1,7 +1,5 @@
 """AlterClientQuotas v0 and v1: set and remove quotas of users, client ids and IP addresses (KIP-546)."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from ottla.broker.metadata.alter_client_quotas import QuotaAlteration, QuotaResults

@@ -1,7 +1,5 @@
 """AlterConfigs v0 to v2: replace all settings of a resource. Old clients still send it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """AlterPartitionReassignments v0 and v1: change the replicas of partitions (KIP-455, KIP-860)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

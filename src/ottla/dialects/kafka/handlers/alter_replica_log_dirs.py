@@ -3,8 +3,6 @@
 A partition that is listed twice gets one result, for the last directory.
 """
 
-from __future__ import annotations
-
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext

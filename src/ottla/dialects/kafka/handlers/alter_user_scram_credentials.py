@@ -1,7 +1,5 @@
 """AlterUserScramCredentials v0: set and delete SCRAM credentials (KIP-554)."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from ottla.broker.metadata.alter_scram_users import (

@@ -3,8 +3,6 @@
 For an unsupported version the session responds in version 0, with the range that the client can retry with (KIP-511).
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

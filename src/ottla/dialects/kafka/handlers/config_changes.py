@@ -1,7 +1,5 @@
 """What AlterConfigs and IncrementalAlterConfigs share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 

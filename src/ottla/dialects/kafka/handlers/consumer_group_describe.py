@@ -3,8 +3,6 @@
 Version 1 also reports which members use the classic protocol.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

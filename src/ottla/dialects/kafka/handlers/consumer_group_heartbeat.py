@@ -3,8 +3,6 @@
 From v1, members generate their own ids and may subscribe by regular expression.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """CreatePartitions v0 to v3: add partitions to topics. The response waits until the change is durable."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from functools import partial

@@ -4,8 +4,6 @@ The response waits until the topics are durable; a very large request is written
 less creates nothing. As in Kafka, it is ignored if no topic is left to create.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from functools import partial

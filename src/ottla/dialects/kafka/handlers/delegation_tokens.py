@@ -1,7 +1,5 @@
 """The delegation token APIs (KIP-48, KIP-373). They require a client that authenticated without a token."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """DeleteGroups v0 to v3: delete empty groups and their offsets. The response waits until that is durable."""
 
-from __future__ import annotations
-
 from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import overlap

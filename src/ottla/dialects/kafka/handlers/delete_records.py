@@ -4,8 +4,6 @@ A partition that is listed twice gets one result, for its last offset. The respo
 durable, or for the timeout. Records that a group had not read are reported as its loss.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from itertools import chain

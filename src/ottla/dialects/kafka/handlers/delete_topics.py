@@ -1,7 +1,5 @@
 """DeleteTopics v1 to v6: by name, and from v6 by id. The response waits until the deletion is durable."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """DescribeClientQuotas v0 and v1: the quotas of matching users, client ids and IP addresses (KIP-546)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from ottla.broker.metadata.client_quotas import QuotaEntity, QuotaFilter

@@ -3,8 +3,6 @@
 A broker listener rejects requests for controller endpoints (KIP-919).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.acls import Resource

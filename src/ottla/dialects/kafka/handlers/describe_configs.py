@@ -4,8 +4,6 @@ This module resolves the resource; `ottla.config.describe` builds the entries. G
 to have settings. An unknown resource type fails the whole request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final

@@ -3,8 +3,6 @@
 A missing or non-classic group is "Dead" without an error up to v5, and GROUP_ID_NOT_FOUND in v6 (KIP-1043).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.acls import Operation, Resource

@@ -4,8 +4,6 @@ Unknown partitions are omitted. A partition that is being moved also appears in 
 replica with its lag. Version 5 reports whether a directory is cordoned (KIP-1066).
 """
 
-from __future__ import annotations
-
 from ottla.broker.admin.administration import Administration
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.errors import error_code

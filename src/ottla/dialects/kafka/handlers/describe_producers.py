@@ -1,7 +1,5 @@
 """DescribeProducers v0: the active idempotent and transactional producers of partitions (KIP-664)."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from ottla.acls import Operation, Resource

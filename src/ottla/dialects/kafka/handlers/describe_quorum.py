@@ -3,8 +3,6 @@
 A request must name exactly the metadata partition; otherwise all its partitions get the same error.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.broker.metadata.quorum import QuorumImage

@@ -4,8 +4,6 @@ A page ends at the partition limit, with a cursor to the next. An empty topic li
 operations are always included.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

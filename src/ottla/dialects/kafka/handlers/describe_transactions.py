@@ -1,7 +1,5 @@
 """DescribeTransactions v0: the state of transactional ids. Topics that the client may not describe are omitted."""
 
-from __future__ import annotations
-
 from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.responses import RequestContext

@@ -1,7 +1,5 @@
 """DescribeUserScramCredentials v0: users' SCRAM mechanisms and iteration counts, never their secrets (KIP-554)."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from ottla.broker.metadata.scram_users import ScramUsers

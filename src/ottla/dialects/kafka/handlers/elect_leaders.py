@@ -4,8 +4,6 @@ A single broker leads all its partitions, so each result explains why nothing ch
 reports only those that need an election.
 """
 
-from __future__ import annotations
-
 from ottla.broker.metadata.elect_leaders import (
     ElectionType,
     check_election_type,

@@ -1,7 +1,5 @@
 """EndTxn v0 to v5: commit or abort a transaction. From v5 this bumps the producer's epoch (KIP-890)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.broker.runtime.time_slices import Steps

@@ -4,8 +4,6 @@ Topics are identified by name up to v12 and by id from v13. An incremental respo
 (KIP-227). There are no follower replicas, so a replica's fetch is rejected. Large or slow ones are processed in steps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from functools import partial
 from typing import Final, final

@@ -4,8 +4,6 @@ Message objects cost more than reading an idle partition, so a consumer's usual 
 declared codec handles the rest and reports all errors. A test compares both results in every version.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from mypy_extensions import i64

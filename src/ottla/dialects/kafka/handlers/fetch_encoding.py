@@ -4,8 +4,6 @@ A sessionless response lists every requested partition, and building four messag
 more than reading it. A test compares these bytes with the declared codec's in every version.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final, cast, final
 

@@ -4,8 +4,6 @@ The coordinator is the leader of the key's partition in an internal topic. The f
 its response waits until the creation is durable. From v4 a request has several keys.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from ottla.acls import Operation, Resource

@@ -1,7 +1,5 @@
 """GetTelemetrySubscriptions v0: always an empty subscription (KIP-714). Handled but not advertised."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.broker.admin.telemetry import PUSH_INTERVAL_MS, SUBSCRIPTION_ID, TelemetryCompression

@@ -1,7 +1,5 @@
 """Authorization and error rows for the Describe APIs of consumer, share and streams groups."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Protocol, TypeVar
 

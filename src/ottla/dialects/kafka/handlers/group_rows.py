@@ -1,7 +1,5 @@
 """Helpers shared by the group handlers."""
 
-from __future__ import annotations
-
 from ottla.dialects.kafka.responses import DeferredResponse, RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.schema import Message

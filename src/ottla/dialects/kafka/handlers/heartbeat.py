@@ -1,7 +1,5 @@
 """Heartbeat v0 to v4: keeps a classic group member alive and tells it when to rejoin."""
 
-from __future__ import annotations
-
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import CoordinatorLoadInProgress, KafkaError
 from ottla.protocol.messages.heartbeat import HeartbeatRequest, HeartbeatResponse

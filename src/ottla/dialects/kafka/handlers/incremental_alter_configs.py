@@ -1,7 +1,5 @@
 """IncrementalAlterConfigs v0 and v1: set, delete, append to and subtract from single settings (KIP-339)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -4,8 +4,6 @@ An idempotent producer always gets a new id. A transactional one gets the next e
 fences earlier producers.
 """
 
-from __future__ import annotations
-
 from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.responses import RequestContext

@@ -1,7 +1,5 @@
 """JoinGroup v0 to v9: join a classic group. The response is sent when the next generation begins."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.broker.groups.classic.requests import AssignmentProtocol, JoinOutcome, JoinRequest

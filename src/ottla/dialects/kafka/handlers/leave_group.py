@@ -1,7 +1,5 @@
 """LeaveGroup v0 to v5: remove members from a group. Up to v2 there is one member, with a top-level error."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.broker.groups.classic.requests import LeavingMember

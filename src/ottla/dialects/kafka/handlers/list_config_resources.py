@@ -3,8 +3,6 @@
 Version 0 lists only client metrics. All topics and brokers are listed; other resources only if they have settings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

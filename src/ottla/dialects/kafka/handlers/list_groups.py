@@ -1,7 +1,5 @@
 """ListGroups v0 to v5: list groups, optionally filtered by state (v4) and type (v5)."""
 
-from __future__ import annotations
-
 from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, RequestContext

@@ -4,8 +4,6 @@ A special timestamp that the request's version does not define is UNSUPPORTED_VE
 gets one error. A topic without partitions is omitted.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.acls import Operation, Resource

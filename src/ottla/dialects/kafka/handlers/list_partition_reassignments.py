@@ -3,8 +3,6 @@
 Only a data directory taken from a larger cluster can have any.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from ottla.broker.metadata.image import MetadataView, PartitionImage

@@ -1,7 +1,5 @@
 """ListTransactions v0 to v2: list transactional ids by state, producer id, duration (v1) and pattern (v2)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -7,8 +7,6 @@ A missing topic is created if both the broker and the client allow it. As in Kaf
 unknown, and the client retries. With `ottla.auto.create.topics.at.once`, the topic is created before it is looked up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from itertools import compress
 from typing import Final

@@ -4,8 +4,6 @@ The cache holds single topics and not whole responses, so every request is still
 `TopicImage` is immutable and replaced on every change, so its identity shows whether an entry is current.
 """
 
-from __future__ import annotations
-
 from typing import Final
 from weakref import WeakKeyDictionary
 

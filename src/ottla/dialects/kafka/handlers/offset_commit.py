@@ -4,8 +4,6 @@ From v10 topics are identified by id. A group or member error is reported for ev
 large request is committed in several batches, one per step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, TypeVar
 

@@ -1,7 +1,5 @@
 """OffsetDelete v0: delete committed offsets, except for topics that the group is subscribed to (KIP-496)."""
 
-from __future__ import annotations
-
 from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.audit import log_request

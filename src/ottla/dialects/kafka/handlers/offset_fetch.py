@@ -13,8 +13,6 @@ partition that the response lacks, and so would skip the backlog. Where a requir
 the log start offset with the metadata `NOT_COMMITTED`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """OffsetForLeaderEpoch v2 to v4: the end offset of a leader epoch, which clients use to detect log truncation."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from ottla.acls import Operation, Resource

@@ -15,8 +15,6 @@ once (`produce_duplicates`).
 A request with the mirror's tagged field goes to `produce_mirror` instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast

@@ -4,8 +4,6 @@ No Kafka client sends such a request. As in Kafka 4.4, the last well-formed reco
 partition also has malformed records, the response reports the error of the last of those.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import cast, final
 

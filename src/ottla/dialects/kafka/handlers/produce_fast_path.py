@@ -5,8 +5,6 @@ request with a batch that cannot be appended stays in the receive buffer. The ge
 that batch on, and reports the error. It also takes over when the time slice ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, final
 

@@ -3,8 +3,6 @@
 Describing needs DESCRIBE on the topic, and all else CLUSTER_ACTION. The response waits until the copies are durable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, cast
 

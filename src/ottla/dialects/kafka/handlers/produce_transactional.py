@@ -3,8 +3,6 @@
 The connection handles no other request during verification, which keeps its batches in order.
 """
 
-from __future__ import annotations
-
 from typing import Final, TypeVar
 
 from ottla.broker.runtime.time_slices import Steps

@@ -1,7 +1,5 @@
 """PushTelemetry v0: client metrics are validated and discarded (KIP-714). Handled but not advertised."""
 
-from __future__ import annotations
-
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import KafkaError
 from ottla.protocol.messages.push_telemetry import PushTelemetryRequest, PushTelemetryResponse

@@ -1,7 +1,5 @@
 """RemoveRaftVoter v0 (KIP-853). Always fails: the only voter cannot be removed."""
 
-from __future__ import annotations
-
 from ottla.broker.metadata.quorum import refuse_voter_removal
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.protocol.messages.remove_raft_voter import RemoveRaftVoterRequest, RemoveRaftVoterResponse

@@ -1,7 +1,5 @@
 """SaslAuthenticate outside a login, which is always an error. `authentication` handles logins."""
 
-from __future__ import annotations
-
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import IllegalSaslState
 from ottla.protocol.messages.sasl_authenticate import SaslAuthenticateRequest, SaslAuthenticateResponse

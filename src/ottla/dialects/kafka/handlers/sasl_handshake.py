@@ -1,7 +1,5 @@
 """SaslHandshake outside a login, which can only start re-authentication. `authentication` handles logins."""
 
-from __future__ import annotations
-
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.errors import IllegalSaslState
 from ottla.protocol.codec import Message

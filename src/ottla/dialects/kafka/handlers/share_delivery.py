@@ -4,8 +4,6 @@ Both belong to a share session. Acknowledgements are durable before any records 
 renewal (KIP-1222) and a strict record limit (KIP-1206).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final, TypeVar

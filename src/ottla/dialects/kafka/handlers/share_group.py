@@ -1,7 +1,5 @@
 """ShareGroupHeartbeat and ShareGroupDescribe v1: the members of a share group (KIP-932)."""
 
-from __future__ import annotations
-
 from ottla.acls import Operation, Resource
 from ottla.broker.groups.consumer.member import by_topic
 from ottla.broker.groups.share import assignor

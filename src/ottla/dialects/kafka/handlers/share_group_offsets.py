@@ -1,7 +1,5 @@
 """Describe, Alter and DeleteShareGroupOffsets. DescribeShareGroupOffsets v1 adds the lag (KIP-1226)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ottla.acls import Operation, Resource

@@ -1,7 +1,5 @@
 """Initialize, Read, Write and DeleteShareGroupState, and ReadShareGroupStateSummary: calls to the share coordinator."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from ottla.broker.runtime.share_state import ShareKey, ShareState, StateCall, StateOperation

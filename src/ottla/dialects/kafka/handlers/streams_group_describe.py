@@ -4,8 +4,6 @@ Kafka stores descriptions of processor graphs only through a Java plugin. The re
 one, which is its default; applications then never send a description.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

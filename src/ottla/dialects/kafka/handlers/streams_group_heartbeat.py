@@ -3,8 +3,6 @@
 Missing internal topics are created with the member's permissions and quota. Tasks follow in a later heartbeat.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sized
 from typing import Final
 

@@ -3,8 +3,6 @@
 From v5 a member must state the group's protocol type and name (KIP-559).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.broker.groups.classic.requests import SyncOutcome, SyncRequest

@@ -4,8 +4,6 @@ The group's `__consumer_offsets` partition is verified like a produced one; from
 (KIP-890). From v3 the group also checks the member (KIP-447), and from v6 topics are identified by id.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ottla.broker.groups.group import MemberClaim

@@ -1,7 +1,5 @@
 """UnregisterController v0: remove the registration of a decommissioned controller."""
 
-from __future__ import annotations
-
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.runtime.waiting import durably
 from ottla.dialects.kafka.responses import RequestContext, Settled

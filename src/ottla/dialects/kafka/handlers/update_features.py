@@ -1,7 +1,5 @@
 """UpdateFeatures v0 to v2: upgrade or downgrade feature levels atomically (KIP-584, KIP-778)."""
 
-from __future__ import annotations
-
 from ottla.broker.metadata.features import KRAFT_VERSION, METADATA_VERSION
 from ottla.broker.metadata.update_features import FeatureUpdate, UpgradeType
 from ottla.broker.runtime.time_slices import Steps

@@ -1,7 +1,5 @@
 """WriteTxnMarkers v1 and v2: append markers, for a coordinator or to abort a hanging transaction (KIP-664)."""
 
-from __future__ import annotations
-
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.audit import log_request
 from ottla.dialects.kafka.handlers.group_rows import code_of
