@@ -59,7 +59,7 @@ SETTINGS: Final = (
 BACKUP: Final = (sys.executable, "-m", "ottla", "backup")
 ONLY_ON_OTTLA: Final = ("scrubbing", "backup")
 
-Samples = list[tuple[float, float]]
+type Samples = list[tuple[float, float]]
 """When each response arrived, and how long it took."""
 
 

@@ -19,7 +19,7 @@ LINGER_MS: Final = 5
 RECORDS: Final = 50_000
 BATCH_BYTES: Final = 65_536
 
-Timing = Callable[[str, str, int, int], float]
+type Timing = Callable[[str, str, int, int], float]
 """Bootstrap, topic, records, batch size to seconds."""
 
 

@@ -17,7 +17,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from itertools import cycle, islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from uuid import uuid4
 
 from benchmarks.report import Sheet
@@ -34,15 +34,13 @@ RECORDS: Final = [
     for number in range(1000)
 ]
 
-T = TypeVar("T")
-
 
 class Stopwatch:
     """Counts CPU time from the first record on."""
 
     started = 0.0
 
-    def over(self, records: Iterable[T]) -> Iterator[T]:
+    def over[T](self, records: Iterable[T]) -> Iterator[T]:
         for record in islice(records, COUNT):
             self.started = self.started or time.process_time()
             yield record
@@ -63,7 +61,7 @@ class BusyStopwatch(Stopwatch):
         while not self._is_over.is_set():
             sum(range(1000))
 
-    def over(self, records: Iterable[T]) -> Iterator[T]:
+    def over[T](self, records: Iterable[T]) -> Iterator[T]:
         for count, record in enumerate(islice(records, COUNT)):
             if count == 0:
                 for thread in self._threads:
@@ -133,7 +131,7 @@ async def asyncio_consume(address: str, topic: str, watch: Stopwatch) -> None:
                 return
 
 
-Loop = Callable[[str, str, Stopwatch], Any]
+type Loop = Callable[[str, str, Stopwatch], Any]
 
 COMPARED: Final[dict[Loop, dict[str, Loop]]] = {
     confluent_produce: {"blocking producer, `enqueue`": blocking_produce, "asyncio producer": asyncio_produce},

@@ -33,7 +33,7 @@ WORDS: Final = ("tea", "cake", "Zürich", "no sugar, please", "to go")
 _WITH_DUCKDB: Final = "import duckdb, sys; duckdb.read_parquet(sys.argv[1]).write_csv(sys.argv[2])"
 _PEER: Final = (sys.executable, "-m", "benchmarks.command_peers")
 
-Command = Sequence[object]
+type Command = Sequence[object]
 
 
 def write_files(folder: Path, count: int, kinds: Mapping[str, str], words: int, draw: random.Random) -> None:

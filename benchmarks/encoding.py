@@ -40,7 +40,7 @@ TYPES: Final = {  # in Avro, Protobuf and JSON Schema
     str: ("string", "TYPE_STRING", "string"),
 }
 
-Serializer = Callable[[Any], object]
+type Serializer = Callable[[Any], object]
 
 
 def avro_type(value: Any, name: str = "Order") -> Any:

@@ -43,7 +43,7 @@ NOT_READY: Final = (14, 15, 16)
 """Error codes of a coordinator that is still getting ready: loading, not available, not this one."""
 RESPONSE_TIMEOUT_S: Final = 60.0
 
-ResponseCallback = Callable[[memoryview], None]
+type ResponseCallback = Callable[[memoryview], None]
 
 
 def encode_frame(request: Message, version: int) -> bytes:
@@ -249,7 +249,7 @@ async def run_load(
     for first in range(0, groups, concurrent):
         formed = all_groups[first : first + concurrent]
         places = [joining[number * size : (number + 1) * size] for number in range(len(formed))]
-        await asyncio.gather(*map(form, formed, places))
+        await asyncio.gather(*map(form, formed, places, strict=False))
         for member in (member for members in formed for member in members):
             beating.add(member)
     forming_s = time.monotonic() - began

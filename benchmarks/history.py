@@ -60,7 +60,7 @@ PIPELINED: Final = 100
 FIRST_PRODUCER_ID: Final = 10**9
 SETTINGS: Final = ("log.cleaner.enable=false", "transaction.partition.verification.enable=false")
 
-Route = Callable[[str, int], Connection]
+type Route = Callable[[str, int], Connection]
 """Returns a connection to a partition's leader."""
 
 

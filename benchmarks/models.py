@@ -24,7 +24,7 @@ from benchmarks.report import Sheet, publish
 from ottla.client.registry import RegistryClient, RegistryDeserializer, RegistrySerializer
 from tests.support.registry import serve_with_registry
 
-Function = Callable[[Any], object]
+type Function = Callable[[Any], object]
 
 
 class Flat(BaseModel):

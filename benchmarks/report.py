@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-Cells = dict[str, list[float]]
+type Cells = dict[str, list[float]]
 """One system's measurements by row, with one value per round."""
 
 ROOT: Final = Path(__file__).resolve().parents[1]

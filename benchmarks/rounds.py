@@ -28,7 +28,7 @@ class Sample:
     latencies: Mapping[str, float] = field(default_factory=dict)
 
 
-Run = Callable[[float], Sample]
+type Run = Callable[[float], Sample]
 """Applies a load for about this many seconds."""
 
 

@@ -83,7 +83,7 @@ VERSIONS: Final = {"PRODUCE": 12, "FETCH": 12, "OFFSET_COMMIT": 9, "OFFSET_FETCH
 TOPICS: Final = [f"t{number}" for number in range(SIZE // WIDTH)]
 NAMES: Final = [f"n{number}" for number in range(SIZE)]
 
-Work = Callable[[], object]
+type Work = Callable[[], object]
 
 
 def _frame(api: str, **fields: Any) -> Frame:

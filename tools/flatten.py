@@ -24,7 +24,7 @@ PLAIN: Final = {"bool": "boolean"}
 SIZED: Final = {"string": "string", "bytes": "octets", "records": "records"}
 ALWAYS: Final = ""
 LINE_LENGTH: Final = 120
-Lines = Iterator[str]
+type Lines = Iterator[str]
 
 
 def main() -> None:
@@ -53,7 +53,7 @@ Made by `tools.flatten` from the declarations; change those and run it, not this
 """
 
 from collections.abc import Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from mypy_extensions import i64
 
@@ -64,7 +64,7 @@ from ottla.protocol.plans import {used}
 from ottla.protocol.primitives import Reader, Writer
 from ottla.protocol.schema import ZERO_UUID, Records, UnknownTag
 
-Tags: TypeAlias = Sequence[UnknownTag]
+type Tags = Sequence[UnknownTag]
 
 _new: Final[Any] = object.__new__
 

@@ -20,7 +20,7 @@ from benchmarks.report import describe_machine, page_of, progress, write_into
 from benchmarks.systems import available
 from tests.cluster.services import Postgres, isolated_seaweedfs
 
-Results = Iterator[tuple[str, float]]
+type Results = Iterator[tuple[str, float]]
 
 
 class Measurement:

@@ -23,7 +23,7 @@ from ottla.protocol.messages.describe_log_dirs import DescribeLogDirsRequest
 from tests.cluster.services import Postgres
 from tests.support.polling import wait_until
 
-Results = Iterator[tuple[str, float]]
+type Results = Iterator[tuple[str, float]]
 
 SEGMENT_BYTES: Final = 100_000
 _AGE: Final = """

@@ -37,7 +37,7 @@ WARM_UP_SECONDS: Final = 2
 SPARE_WAL_FILES: Final = 20
 MEMORY_FOLDER: Final = "/dev/shm"
 
-Figures = dict[str, float]
+type Figures = dict[str, float]
 
 
 def warm_up(java: DefaultProducer, target: Target, partitions: int) -> str:

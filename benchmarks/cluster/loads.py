@@ -14,7 +14,7 @@ from benchmarks.wire import TIMEOUT_S, Frame, check_produced, fetch_request, pro
 from ottla.records.batch import split_batches
 from ottla.records.builder import BatchBuilder
 
-Leaders = Mapping[int, Sequence[int]]
+type Leaders = Mapping[int, Sequence[int]]
 
 STEADY_REQUESTS_PER_SECOND: Final = 10
 STEADY_REQUEST_KILOBYTES: Final = 334

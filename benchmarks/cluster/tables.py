@@ -7,7 +7,7 @@ from benchmarks.report import format_table
 from ottla.cluster.data.committer import BUSY_LINGER_SECONDS
 from ottla.config.broker_config import BrokerConfig
 
-Figures = dict[str, float]
+type Figures = dict[str, float]
 
 ROWS: Final = {
     "small_p50": "Produce 100 B, median, ms",

@@ -7,7 +7,7 @@ from typing import Final, Literal
 
 from ottla._version import __version__
 
-BuildKind = Literal["compiled", "pure"]
+type BuildKind = Literal["compiled", "pure"]
 
 WITNESS: Final = "ottla.records.batch"
 """The module to inspect. `setup.py` compiles either all hot modules or none."""

@@ -14,7 +14,7 @@ which `tests/engine/` checks:
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple, Protocol, TypeAlias, final
+from typing import Final, NamedTuple, Protocol, final
 
 from mypy_extensions import mypyc_attr
 
@@ -270,7 +270,7 @@ class ReadLimit:
         self.at_least_one_batch = at_least_one_batch
 
 
-StartOffsetsReply: TypeAlias = Callable[[dict[TopicPartition, int]], None]
+type StartOffsetsReply = Callable[[dict[TopicPartition, int]], None]
 
 
 class RecordLog(Protocol):
@@ -476,7 +476,7 @@ class RetentionGuard(Protocol):
 
 
 UNLIMITED_BYTES: Final = 1 << 60
-SpaceGuard: TypeAlias = Callable[[TopicPartition, LogConfig, int], int]
+type SpaceGuard = Callable[[TopicPartition, LogConfig, int], int]
 """Takes a batch's partition, its topic's settings and its size, and raises `OutOfSpace` to refuse the batch.
 
 Otherwise it returns how many more bytes, for any partitions, may be accepted before it must be asked again.
@@ -649,7 +649,7 @@ class Syncable(Protocol):
         """Block until the file's data and size would survive a power loss. Raises `OSError`."""
 
 
-Sync: TypeAlias = tuple[Syncable, Callable[[BaseException | None], None]]
+type Sync = tuple[Syncable, Callable[[BaseException | None], None]]
 """A file to sync, and a callback that receives the error or None on the event loop."""
 
 

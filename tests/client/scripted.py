@@ -13,7 +13,7 @@ import asyncio
 from collections import defaultdict, deque
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from ottla.client import ClusterSettings, ConnectionSettings
 from ottla.errors import KafkaError
@@ -76,8 +76,6 @@ SERVED: Final = (
     ApiKey.INIT_PRODUCER_ID,
     ApiKey.OFFSET_FOR_LEADER_EPOCH,
 )
-
-T = TypeVar("T")
 
 
 # ---- brokers
@@ -379,14 +377,14 @@ class ScriptedCluster:
         """Write one batch to a partition."""
         self.logs[partition].append(bytes(writable_batch(*values, timestamp_ms=1)))
 
-    def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def run[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a test's coroutine to its end on a scripted loop."""
         with asyncio.Runner(loop_factory=lambda: ScriptedLoop(self)) as runner:
             return runner.run(work())
 
     # ---- what a test asks
 
-    def sent(self, request_type: type[T]) -> list[tuple[int, T]]:
+    def sent[T](self, request_type: type[T]) -> list[tuple[int, T]]:
         """Return the requests of one type, each with the broker that received it."""
         return [(node_id, request) for node_id, request in self.requests if isinstance(request, request_type)]
 

@@ -11,15 +11,13 @@ import tracemalloc
 import warnings
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final, TypeVar
+from typing import Final
 
 from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis import strategies as st
 from hypothesis.errors import HypothesisWarning
 
 from tests.support.collector import without_full_collections
-
-T = TypeVar("T")
 
 SECONDS: Final = float(os.environ.get("FUZZ_SECONDS", "0.4"))
 """How long each target runs."""
@@ -155,7 +153,7 @@ def _splice(place: float, other: bytes, other_place: float) -> Edit:
     return edit
 
 
-def fuzz(strategy: st.SearchStrategy[T], check: Callable[[T], object]) -> None:
+def fuzz[T](strategy: st.SearchStrategy[T], check: Callable[[T], object]) -> None:
     """Call `check` with inputs of `strategy` until the time is over. A failure names the seed of its round."""
     end = time.monotonic() + SECONDS
     number = random.SystemRandom().getrandbits(32)
@@ -166,7 +164,7 @@ def fuzz(strategy: st.SearchStrategy[T], check: Callable[[T], object]) -> None:
             return
 
 
-def run_round(strategy: st.SearchStrategy[T], check: Callable[[T], object], number: int) -> None:
+def run_round[T](strategy: st.SearchStrategy[T], check: Callable[[T], object], number: int) -> None:
     """Call `check` with the inputs that belong to a seed."""
 
     @seed(number)

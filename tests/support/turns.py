@@ -1,13 +1,10 @@
 """Counts event-loop iterations, on a clock that advances whenever it is read, so that no test has to sleep."""
 
 from collections.abc import Generator
-from typing import TypeVar
 
 from ottla.broker.runtime.time_slices import SLICE_SECONDS
 from ottla.errors import KafkaError
 from ottla.testing.clock import START_WALL_MS, ManualClock
-
-T = TypeVar("T")
 
 
 class BusyClock(ManualClock):
@@ -22,7 +19,7 @@ class BusyClock(ManualClock):
         return super().monotonic()
 
 
-def finish(steps: Generator[None, None, T], on_wait=None) -> tuple[T, int]:
+def finish[T](steps: Generator[None, None, T], on_wait=None) -> tuple[T, int]:
     """Do steps to their end; returns what came of them, and how often they could have been put off."""
     yields = 0
     while True:

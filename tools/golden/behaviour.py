@@ -97,7 +97,7 @@ async def _record(scenarios: list[Scenario], port: int) -> dict[str, list[Json]]
     for outcome in outcomes:
         if outcome.difference not in (None, "differs"):
             raise SystemExit(f"ottla: {outcome.scenario.name} could not be sent: {outcome.difference}")
-    return {scenario.name: list(map(_common, *runs[scenario.name])) for scenario in scenarios}
+    return {scenario.name: list(map(_common, *runs[scenario.name], strict=False)) for scenario in scenarios}
 
 
 async def _wait_for_coordinator(port: int, key_type: int) -> None:
@@ -181,5 +181,5 @@ def _common(first: Json, *others: Json) -> Json:
     if isinstance(first, dict) and all(isinstance(other, dict) and other.keys() == first.keys() for other in others):
         return {key: _common(first[key], *(other[key] for other in others)) for key in first}
     if isinstance(first, list) and all(isinstance(other, list) and len(other) == len(first) for other in others):
-        return list(map(_common, first, *others))
+        return list(map(_common, first, *others, strict=False))
     return "$any"

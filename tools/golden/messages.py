@@ -17,7 +17,7 @@ from pathlib import Path
 from tools.golden.files import Folder, differences
 from tools.golden.schemas import Json, layout, read_schemas, versions_of
 
-Ask = Callable[..., Json]
+type Ask = Callable[..., Json]
 SAMPLE_FILES = {"Request": "requests.jsonl.gz", "Response": "responses.jsonl.gz", "": "internal.jsonl.gz"}
 CASES = ("default", "nulls", "filled-1", "filled-2", "filled-3", "filled-4")
 

@@ -6,7 +6,7 @@ Fields may be added but never renamed. A shape is the JSON with types instead of
 
 from typing import Final
 
-Shape = str | list["Shape"] | dict[str, "Shape"]
+type Shape = str | list["Shape"] | dict[str, "Shape"]
 
 OUTCOMES: Final[Shape] = [{"name": "text", "error": "text?"}]
 RANGE: Final[Shape] = ["number"]

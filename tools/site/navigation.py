@@ -12,7 +12,7 @@ from typing import Final
 from tools.site import SiteError, dialect
 from tools.site.pages import DOCS, INDEX, linked_file, place_of
 
-Entry = str | dict[str, list["Entry"]]
+type Entry = str | dict[str, list["Entry"]]
 """A page, or a title with the entries below it."""
 
 HEADING: Final = re.compile(r"^## (.+?)(?:: `(.+)/`)?$", re.MULTILINE)

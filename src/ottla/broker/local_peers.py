@@ -2,7 +2,7 @@
 
 import logging
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from ottla.broker.runtime.peers import (
     AddPartitions,
@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from ottla.broker.runtime.share_state import StateCall
 
 _log = logging.getLogger(__name__)
-
-T = TypeVar("T")
 
 
 class LocalPeers:
@@ -82,7 +80,7 @@ class LocalPeers:
             return error
         return ticket.base_offset
 
-    def _deliver(self, call: Callable[[], Steps[T]], reply: Callable[[T], None]) -> None:
+    def _deliver[T](self, call: Callable[[], Steps[T]], reply: Callable[[T], None]) -> None:
         def serve() -> Steps[T]:
             return (yield from call())  # a first use imports the target; if that fails, the caller must live to retry
 

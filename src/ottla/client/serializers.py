@@ -13,7 +13,7 @@ from ottla.schemas.json_text import refuse_merged_keys
 Serializer = Callable[[SentT], bytes | bytearray | memoryview | str | None]
 """Called with a key or value that is not None. Text that it returns is sent as UTF-8."""
 
-CheckedSerializer = Callable[[Any], bytes | None]
+type CheckedSerializer = Callable[[Any], bytes | None]
 """A serializer whose result has been converted to bytes."""
 
 Deserializer = Callable[[bytes], ReadT]

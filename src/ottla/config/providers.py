@@ -18,7 +18,7 @@ from ottla.config.values import ConfigError
 _PACKAGE: Final = "org.apache.kafka.common.config.provider."
 _PLACEHOLDER: Final = re.compile(r"\$\{(?P<provider>[^}:]*):(?:(?P<path>[^}:]*):)?(?P<key>[^}]*)\}")
 
-_Lookup = Callable[[str, str, str], str | None]
+type _Lookup = Callable[[str, str, str], str | None]
 """Takes the setting being resolved, a path and a key."""
 
 

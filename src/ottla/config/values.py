@@ -9,7 +9,7 @@ from typing import Final
 
 from ottla.config.redaction import hide_private_keys
 
-Value = bool | int | float | str | tuple[str, ...] | None
+type Value = bool | int | float | str | tuple[str, ...] | None
 """A typed value: lists are tuples; classes and passwords are strings."""
 
 INT32_MAX: Final = 2**31 - 1

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from ottla.console.formats import short_number
 
-Sample = tuple[int, float]
+type Sample = tuple[int, float]
 """A timestamp and a value."""
 
 

@@ -3,17 +3,15 @@
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from ottla.console.visit import Visit
 
 PAGE_ROWS: Final = 50
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True)
-class Table(Generic[T]):
+class Table[T]:
     """One page of rows. `sort` is a column name, with a leading minus if descending."""
 
     rows: Sequence[T]
@@ -23,13 +21,13 @@ class Table(Generic[T]):
     sort: str
 
 
-def search(visit: Visit, rows: Iterable[T], text_of: Callable[[T], str]) -> list[T]:
+def search[T](visit: Visit, rows: Iterable[T], text_of: Callable[[T], str]) -> list[T]:
     """Keep the rows that contain the parameter `q`, ignoring case."""
     wanted = visit.text("q").strip().casefold()
     return [row for row in rows if not wanted or wanted in text_of(row).casefold()]
 
 
-def paginate(visit: Visit, rows: Sequence[T], *columns: str, page_rows: int = PAGE_ROWS) -> Table[T]:
+def paginate[T](visit: Visit, rows: Sequence[T], *columns: str, page_rows: int = PAGE_ROWS) -> Table[T]:
     """Apply `sort`, if it names one of the attributes in `columns`, and `page`. Unknown values sort last."""
     sort = visit.text("sort")
     if (column := sort.removeprefix("-")) in columns:

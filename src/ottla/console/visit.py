@@ -3,7 +3,7 @@
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
@@ -26,8 +26,6 @@ MAX_FIELDS: Final = 50
 MAX_NOTICE: Final = 250
 INT32_MAX: Final = 2**31 - 1
 INT64_MAX: Final = 2**63 - 1
-
-T = TypeVar("T")
 
 
 def url(path: str, /, **query: object) -> str:
@@ -109,7 +107,7 @@ class Visit:
             raise Rejected(f"The form is malformed: {error}") from None
         self.form = {name: value.replace("\r\n", "\n") for name, value in pairs}  # browsers send newlines as CRLF
 
-    async def while_connected(self, work: Awaitable[T]) -> T:
+    async def while_connected[T](self, work: Awaitable[T]) -> T:
         """Await `work`, or cancel it and raise `ClientDisconnect` when the visitor leaves. Consumes the body."""
 
         async def watch() -> None:
@@ -183,4 +181,4 @@ class Visit:
         )
 
 
-Page = Callable[[Visit], Awaitable[Response]]
+type Page = Callable[[Visit], Awaitable[Response]]

@@ -33,7 +33,7 @@ IPV4_BYTES: Final = 4
 MAPPED_PREFIX: Final = bytes(10) + b"\xff\xff"
 """The prefix of an IPv4-mapped IPv6 address."""
 
-Resolver = Callable[[str, Callable[[Sequence[str]], None]], None]
+type Resolver = Callable[[str, Callable[[Sequence[str]], None]], None]
 """Resolves a host name and later passes its addresses, possibly none, to a callback on the event loop."""
 
 

@@ -10,7 +10,7 @@ from typing import NamedTuple, Protocol
 from ottla.acls import ANONYMOUS
 from ottla.engine import FileSpan
 
-Part = bytes | memoryview | FileSpan
+type Part = bytes | memoryview | FileSpan
 """A piece of output. The channel releases spans, sent or not. Memory must not be modified after it is written."""
 
 

@@ -3,14 +3,12 @@
 from collections import OrderedDict
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ottla.engine import Offload
 from ottla.health.waits import AwaitedWork
 
 MAX_THREADS: Final = 2
-
-ResultT = TypeVar("ResultT")
 
 
 class WorkQueue:
@@ -21,7 +19,9 @@ class WorkQueue:
         self._waiting: OrderedDict[object, tuple[Callable[[], Any], Callable[[Future[Any]], None]]] = OrderedDict()
         self._running = 0
 
-    def submit(self, owner: object, work: Callable[[], ResultT], done: Callable[[Future[ResultT]], None]) -> None:
+    def submit[ResultT](
+        self, owner: object, work: Callable[[], ResultT], done: Callable[[Future[ResultT]], None]
+    ) -> None:
         """Run `work` on a thread, then `done` with its outcome on the event loop. An owner has one job at a time."""
         self._waiting[owner] = work, done
         self._start_next()

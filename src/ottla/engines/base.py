@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from ottla.storage.backup.responder import BackupStatus
     from ottla.storage.cleanup.size_cap import CapUsage
 
-StorageOperation = Literal["flush", "commit", "upload"]
-ObserverFactory = Callable[[StorageOperation], Callable[[float], None]]
+type StorageOperation = Literal["flush", "commit", "upload"]
+type ObserverFactory = Callable[[StorageOperation], Callable[[float], None]]
 
 
 class StartError(Exception):

@@ -8,7 +8,7 @@ waiting for a request: a load balancer sends none to a broker that is not ready.
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from enum import StrEnum
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from ottla.clock import Clock, SystemClock
 from ottla.health.waits import Waits
@@ -20,7 +20,7 @@ MAX_LISTED: Final = 5
 
 _log = logging.getLogger("ottla.health")
 
-Subject: TypeAlias = TopicPartition | str
+type Subject = TopicPartition | str
 """What a problem affects. A partition with an outage counts as offline."""
 
 

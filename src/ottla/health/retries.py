@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from ottla.clock import Clock, Timer, Timers
 from ottla.errors import KafkaError, KafkaStorageError
@@ -11,7 +11,7 @@ from ottla.health.health import Health, Problem, ProblemKind, Subject
 
 RETRY_SECONDS: Final = 1.0
 
-_Key: TypeAlias = tuple[ProblemKind, Subject]
+type _Key = tuple[ProblemKind, Subject]
 
 
 class Retries:

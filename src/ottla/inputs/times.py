@@ -15,7 +15,7 @@ MAX_TIMESTAMP_MS: Final = 2**63 - 1
 IMPLAUSIBLE: Final = "implausible times"
 """The kind of doubt about a number in a record's field that is no plausible time."""
 
-Instant = tuple[int, Decimal]
+type Instant = tuple[int, Decimal]
 """Seconds since the epoch, and their fraction. `datetime` would cut off nanoseconds."""
 
 _UNITS_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}

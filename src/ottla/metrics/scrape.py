@@ -25,7 +25,7 @@ class Family(NamedTuple):
     labels: Sequence[str] = ()
 
 
-FormattedSeries = dict[tuple[Family, tuple[Sequence[str], ...]], tuple[bytes, list[bytes]]]
+type FormattedSeries = dict[tuple[Family, tuple[Sequence[str], ...]], tuple[bytes, list[bytes]]]
 """For a chunk of a family's series: its HELP and TYPE lines, and each sample line without its value."""
 
 

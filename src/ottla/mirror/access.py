@@ -29,7 +29,7 @@ PERMISSIONS: Final = {
     QUOTAS: "grant DescribeConfigs on the source's cluster and AlterConfigs on the target's",
 }
 
-Quotas = dict[QuotaEntity, dict[str, float]]
+type Quotas = dict[QuotaEntity, dict[str, float]]
 
 
 async def read_acls(side: Side, selection: Selection) -> set[Acl] | None:

@@ -15,7 +15,7 @@ from ottla.client.requests.chunks import chunks
 from ottla.client.requests.results import all_or_raise
 from ottla.errors import KafkaError
 from ottla.inputs.wording import some
-from ottla.mirror.model import T, by_reason
+from ottla.mirror.model import by_reason
 from ottla.mirror.resume import (
     DIVERGED,
     PARTITIONS_PER_CHECK,
@@ -218,6 +218,6 @@ async def _offsets(side: Side, keys: Sequence[TopicPartition], at: int = LATEST_
     return all_or_raise(await side.offsets(keys, at))
 
 
-def describe(reasons: Mapping[T, str]) -> list[str]:
+def describe[T](reasons: Mapping[T, str]) -> list[str]:
     """Return one line for each reason, with the topics or partitions that have it."""
     return [f"{some(subjects)}: {reason}" for reason, subjects in by_reason(reasons).items()]

@@ -25,7 +25,7 @@ from ottla.model import NO_LEADER_EPOCH, TopicId, TopicPartition
 GROUPS_AT_ONCE: Final = 50
 HIDDEN_GROUPS: Final = f"the source shows this user no groups; grant it Describe on the cluster, or use --skip {GROUPS}"
 
-_Offsets = dict[TopicPartition, OffsetAndMetadata]
+type _Offsets = dict[TopicPartition, OffsetAndMetadata]
 
 
 class GroupGaps(NamedTuple):

@@ -20,7 +20,7 @@ from ottla.mirror.side import Side
 from ottla.mirror.survey import Survey, value_of
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicId, TopicPartition
 
-Settings = Mapping[str, Mapping[str, ConfigEntry]]
+type Settings = Mapping[str, Mapping[str, ConfigEntry]]
 
 READ_ATTEMPTS: Final = 5
 RETRY_SECONDS: Final = 0.2

@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.config import erasure_mark
 
@@ -14,9 +14,6 @@ QUOTAS: Final = "quotas"
 
 REPEAT_SECONDS: Final = 300
 """How long a warning is not repeated."""
-
-
-T = TypeVar("T")
 
 
 class MirrorError(Exception):
@@ -83,7 +80,7 @@ class Messages:
             self._warn(text)
 
 
-def by_reason(reasons: Mapping[T, str]) -> dict[str, list[T]]:
+def by_reason[T](reasons: Mapping[T, str]) -> dict[str, list[T]]:
     """Group topics or partitions, so that a common reason is given once."""
     subjects: dict[str, list[T]] = {}
     for subject, reason in reasons.items():

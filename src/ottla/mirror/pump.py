@@ -125,7 +125,7 @@ class _Shipment(NamedTuple):
     """When it was fetched, if it reaches the source's end."""
 
 
-_Shipments = dict[TopicPartition, _Shipment]
+type _Shipments = dict[TopicPartition, _Shipment]
 
 
 class Pump:

@@ -5,7 +5,7 @@ because the copy has the target's leader epochs, which say nothing about the sou
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from ottla.client.requests.chunks import chunks
 from ottla.client.requests.results import or_raise
@@ -69,7 +69,7 @@ class Stop(NamedTuple):
     has_diverged: bool = False
 
 
-Verdict: TypeAlias = CopyPosition | Stop | KafkaError
+type Verdict = CopyPosition | Stop | KafkaError
 
 DIVERGED: Final = Stop(
     "the source has lost or replaced records that were copied, as after an unclean election or a restore; the copy is "

@@ -51,7 +51,7 @@ THROTTLED_SECONDS: Final = 60.0
 _TIERED: Final = ("remote.storage.enable", "confluent.tier.enable", "redpanda.remote.read")
 _OMITTED: Final = "the response omits the partition, as it does over a quota"
 
-States = dict[TopicPartition, "MirrorPartitionState | KafkaError"]
+type States = dict[TopicPartition, "MirrorPartitionState | KafkaError"]
 
 
 class NoMirrorSupport(UnsupportedVersion):

@@ -16,7 +16,7 @@ from ottla.protocol.codec import encode_parts, encode_parts_in_steps
 from ottla.protocol.primitives import MAX_STRING_BYTES, DecodeError, EncodeError, Reader, part_size_bytes
 from ottla.protocol.schema import Message, Span
 
-Part = bytes | memoryview | Span
+type Part = bytes | memoryview | Span
 
 LEAST_BYTES: Final = 10
 """Key, version, correlation id, and the length of the client id."""

@@ -4,7 +4,7 @@ The field holds a 16-bit version and a message. Its `partitions` match the parti
 """
 
 from collections.abc import Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.protocol.codec import decode, encode
 from ottla.protocol.mirror_tag import MIRROR_TAG
@@ -16,8 +16,6 @@ PRODUCE_VERSION: Final = 13
 FILLER_OFFSETS: Final = 2**31 - 1
 """The most offsets that an empty batch fills, which is as many as a segment can span."""
 _VERSION_BYTES: Final = 2
-
-M = TypeVar("M", bound=Message)
 
 
 class CopiedPartition(Struct):
@@ -104,6 +102,6 @@ def as_tags(message: Message) -> Sequence[UnknownTag]:
     return [UnknownTag(MIRROR_TAG, VERSION.to_bytes(_VERSION_BYTES) + encode(message, VERSION))]
 
 
-def from_payload(cls: type[M], payload: bytes) -> M:
+def from_payload[M: Message](cls: type[M], payload: bytes) -> M:
     """Decode the tagged field's content. Raises `UnsupportedVersion` or `DecodeError`."""
     return decode(cls, int.from_bytes(payload[:_VERSION_BYTES]), payload, _VERSION_BYTES)

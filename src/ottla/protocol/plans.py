@@ -19,7 +19,7 @@ from ottla.protocol.schema import NO_TAG, Field, Struct, StructType, UnknownTag
 
 ELEMENTS_A_STEP: Final = 64
 
-CodecSteps = Generator[None, None, object]
+type CodecSteps = Generator[None, None, object]
 """Encoding or decoding that the caller can suspend at each yield."""
 
 

@@ -18,12 +18,9 @@ A type checker sees dataclasses. `codec` encodes and decodes them.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar, cast, dataclass_transform, overload
+from typing import Any, Final, NamedTuple, Protocol, cast, dataclass_transform, overload
 
 from ottla.protocol.filling import set_fields
-
-T = TypeVar("T")
-S = TypeVar("S", bound="Struct")
 
 ZERO_UUID: Final = bytes(16)
 NO_TAG: Final = -1
@@ -42,7 +39,7 @@ class Span(Protocol):
     def size_bytes(self) -> int: ...
 
 
-Records: TypeAlias = bytes | memoryview | Sequence[bytes | memoryview | Span]
+type Records = bytes | memoryview | Sequence[bytes | memoryview | Span]
 """Record batches in one piece or several. Decoding always gives a memoryview of the buffer that was decoded."""
 
 
@@ -233,9 +230,9 @@ def record_set(versions: str = "0+", *, nullable: str | None = None, ignorable: 
 
 
 @overload
-def array(of: Callable[..., T], versions: str = ..., *, ignorable: bool = ..., tag: int = ...) -> list[T]: ...
+def array[T](of: Callable[..., T], versions: str = ..., *, ignorable: bool = ..., tag: int = ...) -> list[T]: ...
 @overload
-def array(
+def array[T](
     of: Callable[..., T],
     versions: str = ...,
     *,
@@ -244,7 +241,7 @@ def array(
     ignorable: bool = ...,
     tag: int = ...,
 ) -> list[T] | None: ...
-def array(of: Callable[..., T], versions: str = "0+", *, default: object = OWN, **rest: Any) -> list[T] | None:
+def array[T](of: Callable[..., T], versions: str = "0+", *, default: object = OWN, **rest: Any) -> list[T] | None:
     """A list of structs, `array(TopicProduceData)`, or of a plain type, `array(int32)`. The default is empty."""
     element = of if isinstance(of, StructType) else cast(Field, of())
     kept = None if default is None else OWN
@@ -252,12 +249,12 @@ def array(of: Callable[..., T], versions: str = "0+", *, default: object = OWN, 
 
 
 @overload
-def struct(of: type[S], versions: str = ..., *, ignorable: bool = ..., tag: int = ...) -> S: ...
+def struct[S: Struct](of: type[S], versions: str = ..., *, ignorable: bool = ..., tag: int = ...) -> S: ...
 @overload
-def struct(
+def struct[S: Struct](
     of: type[S], versions: str = ..., *, nullable: str, default: S | None = ..., ignorable: bool = ..., tag: int = ...
 ) -> S | None: ...
-def struct(of: type[S], versions: str = "0+", *, default: object = OWN, **rest: Any) -> S | None:
+def struct[S: Struct](of: type[S], versions: str = "0+", *, default: object = OWN, **rest: Any) -> S | None:
     """A struct in place. The default is a struct of defaults, or null when `default=None` is given."""
     kept = None if default is None else OWN
     return cast("S | None", Field("struct", versions, kept, of=cast("StructType", of), **rest))

@@ -4,11 +4,11 @@ The `fastcrc` package uses CPU instructions and accepts any buffer without copyi
 """
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from ottla.system.extensions import load_extension
 
-Checksum: TypeAlias = Callable[[bytes | bytearray | memoryview, int], int]
+type Checksum = Callable[[bytes | bytearray | memoryview, int], int]
 
 
 def _load() -> Checksum:

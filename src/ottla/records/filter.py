@@ -27,7 +27,7 @@ from ottla.records.record import Record
 
 PAUSE_EVERY_BYTES: Final = 32 * 1024
 
-Pause = Callable[[], None]
+type Pause = Callable[[], None]
 """Called after every `PAUSE_EVERY_BYTES` of a batch's records, because compiled loops never release the GIL."""
 
 

@@ -68,7 +68,7 @@ class ReadProblem:
         return self.damage.value
 
 
-Batches = list[RecordBatch | LegacyBatch]
+type Batches = list[RecordBatch | LegacyBatch]
 
 
 def split_readable(buffer: bytes | bytearray | memoryview, *, with_legacy: bool) -> tuple[Batches, ReadProblem | None]:

@@ -18,7 +18,7 @@ from ottla.errors import InvalidRecord
 from ottla.model import NO_SEQUENCE, NO_TIMESTAMP_MS
 from ottla.records.varint import VarintError, read_varint, read_varlong, varint_size, write_varint
 
-Headers = tuple[tuple[str, bytes | None], ...]
+type Headers = tuple[tuple[str, bytes | None], ...]
 """Header keys may repeat; their order is preserved."""
 
 MIN_TIMESTAMP: Final = -(1 << 63)

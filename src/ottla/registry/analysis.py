@@ -5,7 +5,7 @@ import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.registry.errors import ApiError, Code
 from ottla.registry.model import Json, Version
@@ -18,7 +18,6 @@ from ottla.schemas.parsing import parse
 
 THREADS: Final = 8
 
-T = TypeVar("T")
 
 _log = logging.getLogger("ottla.registry")
 
@@ -79,7 +78,7 @@ class Analyst:
 
         return await self._run(serialize)
 
-    async def _run(self, work: Callable[[], T]) -> T:
+    async def _run[T](self, work: Callable[[], T]) -> T:
         try:
             return await asyncio.get_running_loop().run_in_executor(self._threads, work)
         except OSError as error:  # not the schema's fault, so the client may try again

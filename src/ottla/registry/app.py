@@ -32,7 +32,7 @@ from ottla.web.hosts import HostRules
 from ottla.web.http_server import serve_http
 from ottla.web.logins import LoginListener
 
-Handler = Callable[[Call], Awaitable[object]]
+type Handler = Callable[[Call], Awaitable[object]]
 
 CLIENT_DEFAULTS: Final = ClusterSettings(
     connection=ConnectionSettings(client_id="ottla-registry", connect_timeout_ms=5_000, request_timeout_ms=20_000),

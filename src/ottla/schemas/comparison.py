@@ -1,13 +1,12 @@
 """The bounded walk over pairs of types that the Avro and JSON Schema compatibility checks share."""
 
 from abc import ABC, abstractmethod
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from ottla.schemas.limits import MAX_COMPARISON_STEPS
 from ottla.schemas.model import Incompatibility
 from ottla.schemas.paths import ROOT, path_of
 
-_T = TypeVar("_T")
 _MAX_FINDINGS: Final = 50
 _MAX_NESTED_CALLS: Final = 32
 _MAX_PATH: Final = 200  # a message shows only the ends of a longer one
@@ -27,7 +26,7 @@ class _TooComplex(Exception):
     pass
 
 
-class Comparison(ABC, Generic[_T]):
+class Comparison[T](ABC):
     """Remembers each pair of types, so that shared and recursive types cost no more than their text.
 
     A pair is assumed to be compatible when it is met inside itself, or too deep for the stack. If that proves wrong,
@@ -37,12 +36,12 @@ class Comparison(ABC, Generic[_T]):
     def __init__(self) -> None:
         self._results: dict[tuple[int, int], list[SchemaFinding]] = {}
         self._assumed: set[tuple[int, int]] = set()
-        self._postponed: list[tuple[_T, _T]] = []
+        self._postponed: list[tuple[T, T]] = []
         self._assumed_wrongly = False
         self._steps = 0
         self._depth = 0
 
-    def run(self, reader: _T, writer: _T) -> list[Incompatibility]:
+    def run(self, reader: T, writer: T) -> list[Incompatibility]:
         """Return why `reader` cannot read what `writer` wrote."""
         try:
             findings = self._settle(reader, writer)
@@ -50,7 +49,7 @@ class Comparison(ABC, Generic[_T]):
             return [Incompatibility(ROOT, "TOO_COMPLEX", f"comparing takes more than {MAX_COMPARISON_STEPS} steps")]
         return [Incompatibility(path_of(each.path), each.rule, each.message) for each in findings]
 
-    def _settle(self, reader: _T, writer: _T) -> list[SchemaFinding]:
+    def _settle(self, reader: T, writer: T) -> list[SchemaFinding]:
         while not (findings := self.compare(reader, writer)):
             while self._postponed:
                 self.compare(*self._postponed.pop())
@@ -62,7 +61,7 @@ class Comparison(ABC, Generic[_T]):
             self._assumed_wrongly = False
         return findings
 
-    def compare(self, reader: _T, writer: _T, step: str | int | None = None) -> list[SchemaFinding]:
+    def compare(self, reader: T, writer: T, step: str | int | None = None) -> list[SchemaFinding]:
         """Return the findings for a pair that is reached by `step`. The types must outlive the comparison."""
         pair = id(reader), id(writer)
         if pair in self._results:
@@ -87,5 +86,5 @@ class Comparison(ABC, Generic[_T]):
             raise _TooComplex
 
     @abstractmethod
-    def differences(self, reader: _T, writer: _T) -> list[SchemaFinding]:
+    def differences(self, reader: T, writer: T) -> list[SchemaFinding]:
         """Apply the format's rules to one pair, calling `compare` for its parts."""

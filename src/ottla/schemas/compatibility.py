@@ -2,11 +2,9 @@
 
 from collections.abc import Sequence
 from enum import StrEnum
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.schemas.model import ParsedSchema
-
-_T = TypeVar("_T")
 
 MAX_MESSAGES: Final = 50
 
@@ -37,7 +35,7 @@ class Level(StrEnum):
         """Whether all earlier versions count, rather than the latest."""
         return self.endswith("TRANSITIVE")
 
-    def select(self, versions: Sequence[_T]) -> Sequence[_T]:
+    def select[T](self, versions: Sequence[T]) -> Sequence[T]:
         """Return those of `versions`, oldest first, that this level compares with. The rest need no parsing."""
         if self is Level.NONE:
             return ()

@@ -1,23 +1,20 @@
 """Measures what a schema unfolds to without consuming any data, which no limit on a record's size would bound."""
 
 from collections.abc import Callable, Iterable
-from typing import Generic, TypeVar
 
 from ottla.schemas.limits import MAX_DEPTH, MAX_EXPANSION
 from ottla.schemas.model import InvalidSchema
 
-_T = TypeVar("_T")
 
-
-class Expansion(Generic[_T]):
+class Expansion[T]:
     """`children` returns the types that a type always brings with it. `cycle` is the message if one brings itself."""
 
-    def __init__(self, children: Callable[[_T], Iterable[_T]], cycle: str) -> None:
+    def __init__(self, children: Callable[[T], Iterable[T]], cycle: str) -> None:
         self._children = children
         self._cycle = cycle
         self._measured: dict[int, tuple[int, int] | None] = {}
 
-    def check(self, node: _T, depth: int = 0) -> tuple[int, int]:
+    def check(self, node: T, depth: int = 0) -> tuple[int, int]:
         """Return the size and height of the unfolded tree. Raises `InvalidSchema` for a cycle or past a limit."""
         if id(node) not in self._measured and depth <= MAX_DEPTH:
             self._measured[id(node)] = None

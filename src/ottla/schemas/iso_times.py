@@ -5,7 +5,7 @@ Times that people type in options and filters are read by `ottla.inputs.times`.
 
 import re
 from datetime import date, datetime, time
-from typing import Final, TypeVar
+from typing import Final
 
 # Python also reads "1230" as a time, "12.5" as half a second past noon, and any character as the T.
 _DAY: Final = r"\d{4}-?(?:\d\d-?\d\d|W\d\d-?\d)"
@@ -18,10 +18,8 @@ _ISO: Final[dict[type, re.Pattern[str]]] = {
 }
 _DECIMALS: Final = re.compile(r"(?<=[:\d]\d\d)[.,](\d+)")  # Python stops at six of them
 
-T = TypeVar("T", bound=date | time)
 
-
-def parse_iso(kind: type[T], text: str) -> tuple[T, str]:
+def parse_iso[T: date | time](kind: type[T], text: str) -> tuple[T, str]:
     """Return the value, and all decimals of its second. Raises `ValueError`."""
     if _ISO[kind].fullmatch(text) is None:
         raise ValueError(text)

@@ -17,7 +17,7 @@ from ottla.search.fields import QUOTED, Fields
 MAX_CONDITIONS: Final = 100
 MAX_DEPTH: Final = 10
 
-Test = Callable[[Fields], bool]
+type Test = Callable[[Fields], bool]
 """It raises `Unexaminable` if it cannot tell."""
 
 _WORD: Final = r"(?:(?<=[\s)])(?i:and|or)(?=[\s(])|&&|\|\|)"

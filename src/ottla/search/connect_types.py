@@ -19,7 +19,7 @@ MAX_VALUES: Final = 100_000
 """In one payload. Converting takes about 300 bytes for each."""
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_Converter = Callable[[Any], Any]
+type _Converter = Callable[[Any], Any]
 
 
 def _date(days: Number) -> str:

@@ -28,7 +28,7 @@ MAX_WAIT_MS: Final = 500
 MIN_EMPTY_FETCHES: Final = 5
 """Data in object storage may take several fetches to arrive, however short the client's timeout is."""
 
-Ranges = Mapping[TopicPartition, range]
+type Ranges = Mapping[TopicPartition, range]
 
 
 class RecordRun(NamedTuple):

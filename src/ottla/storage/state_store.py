@@ -36,7 +36,7 @@ LOAD_BYTES: Final = 1024 * 1024
 
 _PAUSE: Final = StateBatch(NO_OFFSET, NO_TIMESTAMP_MS, ())
 
-_Range = tuple[Segment, int, int]
+type _Range = tuple[Segment, int, int]
 
 
 class LocalLogs(RecordLog, Protocol):

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from threading import Lock
-from typing import Any, BinaryIO, Final, Generic, Protocol, TypeVar, cast
+from typing import Any, BinaryIO, Final, Protocol, cast
 
 from ottla import launcher
 from ottla.storage.fs.files import File, FileSystem, LocalFileSystem
@@ -28,11 +28,8 @@ MIN_CHILD_BYTES = 64 * 1024  # not `Final`: tests lower it
 """A smaller task holds the GIL for about as long as its messages would."""
 NICENESS: Final = 10
 
-T_co = TypeVar("T_co", covariant=True)
-A = TypeVar("A")
 
-
-class SteppedTask(Protocol[T_co]):
+class SteppedTask[T_co](Protocol):
     """Work in steps. Its class, argument, results and exceptions must be picklable."""
 
     def step(self) -> T_co:
@@ -61,7 +58,7 @@ class Worker:
         child = self._child
         return None if child is None else child.process.pid
 
-    def start(
+    def start[A, T_co](
         self, create: Callable[[FileSystem, A], SteppedTask[T_co]], argument: A, input_bytes: int
     ) -> SteppedTask[T_co]:
         """Return a task, without blocking. Its steps raise `ChildProcessError` once its child has ended."""
@@ -153,10 +150,10 @@ def _exchange(output: BinaryIO, source: BinaryIO, message: object) -> Any:
 # (exception, result), and is also the response to a file operation. File number 0 is the file system.
 
 
-class _ChildTask(Generic[T_co]):
+class _ChildTask[T_co]:
     """The broker's side of a task."""
 
-    def __init__(self, worker: Worker, create: Callable[[FileSystem, A], SteppedTask[T_co]], argument: A) -> None:
+    def __init__[A](self, worker: Worker, create: Callable[[FileSystem, A], SteppedTask[T_co]], argument: A) -> None:
         self._worker = worker
         self._first: tuple[Callable[[FileSystem, A], SteppedTask[T_co]], A] | None = (create, argument)
         self._child: _WorkerProcess | None = None

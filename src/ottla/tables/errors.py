@@ -2,7 +2,7 @@
 
 from ottla.schemas.paths import path_of
 
-Path = tuple[str, ...]
+type Path = tuple[str, ...]
 """The names that lead to a nested field."""
 
 

@@ -45,7 +45,7 @@ def latest_of(chunks: Iterable[RecordChunk]) -> Iterator[RecordChunk]:
         with closing(sqlite3.connect("", check_same_thread=False)) as database:
             database.executescript(_CREATE)
             for chunk in chunks:
-                database.executemany(_ADD, map(_row_of, chunk.partitions, chunk.records))
+                database.executemany(_ADD, map(_row_of, chunk.partitions, chunk.records, strict=False))
             yield from _chunks_of(database.execute(_LATEST))
     except sqlite3.OperationalError as error:
         problem = f"cannot keep the latest record of each key in a temporary file: {error}"

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import pyarrow as pa
 
@@ -34,7 +34,7 @@ TRIED_RECORDS: Final = 20
 
 _CONTROL: Final = re.compile(rb"[\x00-\x08\x0e-\x1a]")
 
-_Look: TypeAlias = Format | Literal["scalar", "blank"]
+type _Look = Format | Literal["scalar", "blank"]
 """What a key or value looks like."""
 
 

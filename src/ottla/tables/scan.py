@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import closing
 from dataclasses import replace
 from itertools import compress
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -33,8 +33,6 @@ _TIMESTAMP: Final = pa.timestamp("ms", "UTC")
 _HEADERS: Final = pa.list_(pa.struct({"key": pa.string(), "value": pa.binary()}))
 ERROR_COLUMNS: Final = {"_error": pa.string(), "_raw": pa.binary(), "_raw_key": pa.binary()}
 _MAX_LISTED_NAMES: Final = 50
-
-T = TypeVar("T")
 
 
 class TopicScan:
@@ -151,7 +149,7 @@ class TopicScan:
         self._arrange()
         return bool(self.schema != before)
 
-    def retrying(self, read: Callable[[], T]) -> T:
+    def retrying[T](self, read: Callable[[], T]) -> T:
         """Call a function that reads all batches. It is repeated if a record needs a look further."""
         while True:
             try:

@@ -16,7 +16,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -35,7 +35,7 @@ _MAX_OPTIONS: Final = 10
 _ROWS_AT_EACH_END: Final = 100
 _MAX_PATTERN_LENGTH: Final = 20_000
 
-StoredIn: TypeAlias = Callable[[list[Record], set[str]], Iterable[tuple[str, list[Any]]]]
+type StoredIn = Callable[[list[Record], set[str]], Iterable[tuple[str, list[Any]]]]
 """Takes records and the names of columns, and gives each name with the parsed JSON behind that column."""
 
 

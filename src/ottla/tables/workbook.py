@@ -33,7 +33,7 @@ _TIME_WIDTH: Final = 24
 """In characters. In a narrower column, Excel shows a time as ####."""
 _OTHER_FORMATS: Final = "or export to .csv or .parquet"
 
-_Cell = str | float | bool | datetime | None
+type _Cell = str | float | bool | datetime | None
 
 
 def write_workbook(file: BinaryIO, schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> int:

@@ -4,7 +4,7 @@ import os
 from collections.abc import Mapping
 from enum import Enum
 from functools import partial
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, Final
 
 from ottla.client.arguments.forms import HeadersLike, as_headers
 from ottla.client.arguments.validation import conform, unknown
@@ -86,9 +86,9 @@ def _to_text(name: str, value: object) -> str:
     raise ConfigError(f"{name}: expected a string, number, boolean, path or list, not {type(value).__name__}")
 
 
-Seconds: TypeAlias = Annotated[float, to_seconds]
-DelaySeconds: TypeAlias = Annotated[float, partial(to_seconds, maximum=MAX_DELAY_SECONDS)]
-NonNegativeInt: TypeAlias = Annotated[int, partial(_at_least, 0)]
-PositiveInt: TypeAlias = Annotated[int, partial(_at_least, 1)]
-Settings: TypeAlias = Annotated[Mapping[str, object], to_settings]
-ErrorLike: TypeAlias = Annotated[str | int | type[KafkaError], _to_error_code]
+type Seconds = Annotated[float, to_seconds]
+type DelaySeconds = Annotated[float, partial(to_seconds, maximum=MAX_DELAY_SECONDS)]
+type NonNegativeInt = Annotated[int, partial(_at_least, 0)]
+type PositiveInt = Annotated[int, partial(_at_least, 1)]
+type Settings = Annotated[Mapping[str, object], to_settings]
+type ErrorLike = Annotated[str | int | type[KafkaError], _to_error_code]

@@ -1,6 +1,6 @@
 """The connection settings of each client library."""
 
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, Final
 
 from ottla.client.arguments.validation import unknown
 from ottla.testing.options import Location
@@ -15,7 +15,7 @@ def _known_library(name: str, library: str) -> str:
     return library
 
 
-LibraryName: TypeAlias = Annotated[str, _known_library]
+type LibraryName = Annotated[str, _known_library]
 
 
 def client_config(library: LibraryName, location: Location) -> dict[str, Any]:

@@ -23,7 +23,7 @@ from ottla.protocol.schema import Message
 from ottla.records.batch import BASE_TIMESTAMP_AT, HEADER_BYTES
 from ottla.testing.time_travel import RECENT_MS, TIMESTAMPS
 
-ReadTime = Callable[[], int | None]
+type ReadTime = Callable[[], int | None]
 
 _SYSTEM: Final = SystemClock()
 

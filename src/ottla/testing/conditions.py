@@ -2,7 +2,6 @@
 
 import reprlib
 from collections.abc import Callable
-from typing import TypeVar
 
 from ottla.broker.broker import Broker
 from ottla.broker.groups.consumer.group import ConsumerGroup
@@ -14,10 +13,8 @@ from ottla.testing.positions import Positions
 from ottla.testing.topics import describe_topic, read_topic
 from ottla.testing.waiting import NoPositions, NotYet
 
-T = TypeVar("T")
 
-
-def check(host: BrokerHost, condition: Callable[[Broker], T]) -> T:
+def check[T](host: BrokerHost, condition: Callable[[Broker], T]) -> T:
     with host.lock:
         if not host.is_running:
             raise NotYet("a stopped broker")

@@ -4,7 +4,7 @@ import logging
 import threading
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import ExitStack, closing
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.broker.broker import Broker
 from ottla.broker.runtime.loop import run_steps
@@ -33,8 +33,6 @@ from ottla.testing.warning_log import WarningLog
 
 if TYPE_CHECKING:
     from ottla.testing.nodes.node_set import NodeSet
-
-T = TypeVar("T")
 
 
 class _Run(NamedTuple):
@@ -189,7 +187,7 @@ class BrokerHost:
             else:
                 self._run.thread.run(self._run.server.jump(self.clock, seconds))
 
-    def call(self, function: Callable[[Broker], T]) -> T:
+    def call[T](self, function: Callable[[Broker], T]) -> T:
         """Call a function on the broker's event loop. Raises `RuntimeError` if it is stopped."""
 
         def steps(broker: Broker) -> Steps[T]:
@@ -198,7 +196,7 @@ class BrokerHost:
 
         return self.run(steps)
 
-    def run(self, steps: Callable[[Broker], Steps[T]]) -> T:
+    def run[T](self, steps: Callable[[Broker], Steps[T]]) -> T:
         """As `call`, for work that may wait."""
 
         async def complete(broker: Broker) -> T:
@@ -209,7 +207,7 @@ class BrokerHost:
             run = self._current_run()
             return run.thread.run(complete(run.server.broker))
 
-    def change_nodes(self, change: Callable[[NodeSet], Coroutine[Any, Any, T]]) -> T:
+    def change_nodes[T](self, change: Callable[[NodeSet], Coroutine[Any, Any, T]]) -> T:
         """Run a change on the broker's event loop. Raises `RuntimeError` if it is stopped or has only one node."""
         with self.lock:
             run = self._current_run()

@@ -3,11 +3,9 @@
 import asyncio
 import threading
 from collections.abc import Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ottla.system.system import new_event_loop
-
-T = TypeVar("T")
 
 THREAD_NAME: Final = "ottla-broker"
 
@@ -21,7 +19,7 @@ class BrokerThread:
         self._thread = threading.Thread(target=self._serve, name=THREAD_NAME, daemon=True)
         self._thread.start()
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine and return its result. Raises `RuntimeError` after a fork."""
         if not self._thread.is_alive():
             work.close()

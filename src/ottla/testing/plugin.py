@@ -319,7 +319,7 @@ def _is_registered(config: pytest.Config, marker: str) -> bool:
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     """Add the state of a failed test's brokers to its report, including those from the user's own fixtures."""
     report = (yield).get_result()
     if report.failed and report.when != "teardown" and "ottla.testing.embedded" in sys.modules:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import aclosing, closing
 from dataclasses import replace
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from starlette.types import Receive, Scope, Send
 
@@ -29,8 +29,6 @@ from ottla.web.own_broker import login_listener
 ALLOWED_HOSTS: Final = ("host.docker.internal", "host.containers.internal")
 
 _CLIENT: Final = replace(CLIENT_DEFAULTS, connection=replace(CLIENT_DEFAULTS.connection, client_id=REGISTRY_CLIENT_ID))
-
-T = TypeVar("T")
 
 
 class RegistryHost:
@@ -77,7 +75,7 @@ class RegistryHost:
     async def _respond(self, scope: Scope, receive: Receive, send: Send) -> None:
         await self._registry(scope, receive, send)
 
-    async def _run(self, generation: int, steps: Callable[[Broker], Steps[T]]) -> T:
+    async def _run[T](self, generation: int, steps: Callable[[Broker], Steps[T]]) -> T:
         def run() -> T:
             with self._host.lock:
                 if not self._host.is_running or generation != self._generation:

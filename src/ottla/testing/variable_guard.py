@@ -58,7 +58,7 @@ class VariableGuard:
         self._check()
 
     @pytest.hookimpl(hookwrapper=True)
-    def pytest_fixture_setup(self, fixturedef: Any) -> Generator[None, Any, None]:
+    def pytest_fixture_setup(self, fixturedef: Any) -> Generator[None, Any]:
         if not self._is_in_test:  # a test's body may ask for a fixture after it has changed a variable
             self._check()
         yield

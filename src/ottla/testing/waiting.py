@@ -6,14 +6,13 @@ import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing
 from importlib import import_module
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from ottla.clock import real_monotonic
 
 if TYPE_CHECKING:
     from ottla.testing.process.parent import ChildProcess
 
-T = TypeVar("T")
 
 POLL_SECONDS: Final = 0.005
 
@@ -30,7 +29,7 @@ class NoPositions(NotYet):
     """A group is stable, but some of its members do not know where to start."""
 
 
-class Wait(Generic[T]):
+class Wait[T]:
     """One wait for `check` to stop raising `NotYet`. Its timeout is in real time, and it continues across restarts."""
 
     _result: T

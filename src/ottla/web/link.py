@@ -15,7 +15,7 @@ LENGTH_BYTES: Final = 4
 TIMEOUT_SECONDS: Final = 10.0
 _GREETING_ID: Final = -1
 
-Calls = Mapping[str, Callable[..., Awaitable[object]]]
+type Calls = Mapping[str, Callable[..., Awaitable[object]]]
 
 _log = logging.getLogger(__name__)
 

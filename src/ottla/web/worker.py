@@ -15,7 +15,7 @@ from ottla.system.system import new_selector
 from ottla.web.link import BrokerLink
 from ottla.web.listening import TwinnedSocket
 
-Serve = Callable[..., Coroutine[Any, Any, None]]
+type Serve = Callable[..., Coroutine[Any, Any, None]]
 
 
 def run_worker(serve: Serve, arguments: Sequence[str], socket_count: int = 1) -> None:

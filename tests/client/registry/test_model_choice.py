@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import date
 from enum import Enum
-from typing import Annotated, Generic, Literal, NamedTuple, TypeVar
+from typing import Annotated, Generic, Literal, NamedTuple, TypeAliasType, TypedDict, TypeVar
 
 import pytest
 from pydantic import (
@@ -29,7 +29,6 @@ from pydantic import (
     model_validator,
 )
 from pydantic_core import SchemaValidator
-from typing_extensions import TypeAliasType, TypedDict
 
 from ottla.client.registry import InvalidValue
 from ottla.client.registry.pydantic_models import schema_copy
@@ -365,8 +364,8 @@ def test_a_type_that_models_share_has_the_configuration_of_each(shared, event, o
     assert read(model, {"a": inner, "b": inner}) == model(a=inner, b=inner)
 
 
-Code = TypeAliasType("Code", str)
-Codes = TypeAliasType("Codes", "list[Codes] | Charge | Repayment | str")
+type Code = str
+type Codes = "list[Codes] | Charge | Repayment | str"
 PRICE_FIELDS = [("currency", Currency), ("code", Code), ("last_code", Code), ("event", Charge | Repayment)]
 PRICE = {"currency": "eur", "code": " a ", "last_code": " b ", "event": {"kind": "refunded", "cents": 5}}
 WITHOUT_CONFIGURATION = {

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from datetime import date
 from decimal import Decimal
 from enum import StrEnum
-from typing import Annotated, Generic, Literal, NamedTuple, TypeVar
+from typing import Annotated, Generic, Literal, NamedTuple, TypeAliasType, TypedDict, TypeVar
 from uuid import UUID
 
 import fastavro
@@ -25,7 +25,6 @@ from pydantic import (
     field_serializer,
     model_validator,
 )
-from typing_extensions import TypeAliasType, TypedDict
 
 from ottla.client import sync
 from ottla.client.registry import (

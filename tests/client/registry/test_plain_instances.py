@@ -9,7 +9,6 @@ from uuid import UUID
 
 import pytest
 from pydantic import AfterValidator, BaseModel, Field, PlainSerializer, SecretStr, WithJsonSchema, create_model
-from typing_extensions import TypeAliasType
 
 from ottla.client.registry import InvalidValue
 from ottla.client.registry.pydantic_models.writer import ModelWriter
@@ -27,7 +26,7 @@ class Tree(BaseModel):
     inner: Tree | None = None
 
 
-Folder = TypeAliasType("Folder", "dict[str, Folder]")
+type Folder = "dict[str, Folder]"
 
 
 class Size(Enum):

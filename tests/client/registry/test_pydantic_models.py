@@ -10,7 +10,7 @@ import sys
 from datetime import UTC, datetime
 from decimal import Decimal
 from enum import Enum
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, TypedDict
 from uuid import UUID
 
 import jsonschema
@@ -28,7 +28,6 @@ from pydantic import (
     field_serializer,
 )
 from pydantic.alias_generators import to_camel
-from typing_extensions import TypedDict
 
 from ottla.client import sync
 from ottla.client.registry import (

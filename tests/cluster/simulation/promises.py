@@ -76,7 +76,7 @@ def a_broker_that_fails_repeatedly_costs_less_each_time(seed, broker_type=Broker
             world.run_until(world.now + 1)
         away_seconds.append(world.now - left_at)
     least = [3, 15, 60, 240]
-    assert all(map(operator.ge, away_seconds, least)), f"it returned too soon: {away_seconds} in {fault}"
+    assert all(map(operator.ge, away_seconds, least, strict=False)), f"it returned too soon: {away_seconds} in {fault}"
 
 
 def balance_returns_after_any_faults(seed, broker_type=Broker):

@@ -4,7 +4,6 @@ import asyncio
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
@@ -37,8 +36,7 @@ from tests.support.polling import wait_until
 from tests.support.ports import find_free_port
 from tests.support.power_cut import JOURNALED, cut_power, read_values
 
-B = TypeVar("B", bound=BrokerProcess)
-Start = Callable[[B], B]
+type Start[B: BrokerProcess] = Callable[[B], B]
 
 GROUPS = ("classic", "new", "alone")
 TIMES_MS = tuple(START_MS + STEP_MS * at_s for at_s in (-1, 0, 3, 8, 12, 10_000))
@@ -52,7 +50,7 @@ def start() -> Iterator[Start[BrokerProcess]]:
     """Start brokers; those that still run are stopped in the end."""
     started: list[BrokerProcess] = []
 
-    def begin(broker: B) -> B:
+    def begin[B: BrokerProcess](broker: B) -> B:
         started.append(broker)
         broker.start()
         return broker

@@ -20,7 +20,7 @@ from ottla.broker.broker import Broker
 from ottla.broker.metadata.controller import MetadataController
 from ottla.broker.metadata.create_partitions import GrownTopic
 from ottla.broker.metadata.create_topics import TopicCreation, TopicSpec
-from ottla.broker.metadata.decision import Committed, ResultT
+from ottla.broker.metadata.decision import Committed
 from ottla.broker.metadata.delete_topics import TopicReference
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.time_slices import Steps
@@ -211,7 +211,7 @@ class JafkaTopics:
         log_change(topic_deleted(topic), ANONYMOUS, host)
         return len(found.partitions)
 
-    def _track(self, committed: Committed[ResultT]) -> ResultT:
+    def _track[ResultT](self, committed: Committed[ResultT]) -> ResultT:
         self.metadata_ticket = committed.ticket or self.metadata_ticket
         return committed.result
 

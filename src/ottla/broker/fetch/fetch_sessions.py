@@ -23,7 +23,7 @@ MAX_SESSION_ID: Final = 2**31 - 1
 _LARGE_PEAK_DIVISOR: Final = 16
 """A peak is large once the sessions have held more than this fraction of the partitions that they may hold."""
 
-PartitionKey = tuple[TopicId | str, int]
+type PartitionKey = tuple[TopicId | str, int]
 """A partition as the client identifies it: topic id (from Fetch v13) or topic name, and partition number."""
 
 

@@ -52,7 +52,7 @@ MAX_LOADS: Final = 2
 After that it reads on the event loop, so that data which is evicted again at once cannot hold it up forever.
 """
 
-FindPartition = Callable[[FetchEntry], Partition]
+type FindPartition = Callable[[FetchEntry], Partition]
 """Returns the partition that an entry names, or raises the `KafkaError` to report for it."""
 
 

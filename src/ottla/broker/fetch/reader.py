@@ -56,7 +56,7 @@ from ottla.clock import Clock
 WAKES_PER_STEP = 128  # not `Final`: the simulation lowers it
 """How many waiting fetches are woken between two checks of whether the time slice is used up."""
 
-Reply = Callable[[list[PartitionRead]], None]
+type Reply = Callable[[list[PartitionRead]], None]
 """Receives one read for each of the plan's `entries`, in order. It must send or release each of those reads."""
 
 

@@ -44,10 +44,10 @@ class AssignableMember(NamedTuple):
     """The previous target assignment."""
 
 
-Members = Mapping[str, AssignableMember]
-PartitionCounts = Mapping[TopicId, int]
+type Members = Mapping[str, AssignableMember]
+type PartitionCounts = Mapping[TopicId, int]
 """The partition count of each subscribed topic."""
-Assignor = Callable[[Members, PartitionCounts], Steps[dict[str, Assignment]]]
+type Assignor = Callable[[Members, PartitionCounts], Steps[dict[str, Assignment]]]
 
 
 def assign_range(members: Members, topics: PartitionCounts) -> Steps[dict[str, Assignment]]:

@@ -39,7 +39,7 @@ OFFSET_TYPE: Final = b"\x01"
 GROUP_TYPES: Final = (b"\x02", b"\x03", b"\x0b", b"\x11")
 """Record types of the group-level keys of classic, consumer, share and streams groups."""
 
-Replay = Callable[[CoordinatorRecord], None]
+type Replay = Callable[[CoordinatorRecord], None]
 
 
 class GroupShard:
@@ -191,7 +191,7 @@ class GroupShard:
             replay(record)
 
 
-RecordsByKey = dict[bytes, tuple[int, bytes | None]]
+type RecordsByKey = dict[bytes, tuple[int, bytes | None]]
 """Offset and value of the newest record of each key, in the order of the log."""
 
 

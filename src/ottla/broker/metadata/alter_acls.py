@@ -19,8 +19,8 @@ MAX_ACLS_PER_REQUEST: Final = 10_000
 CIDR_METADATA_VERSION: Final = 32
 """4.4-IV1, the first level at which a host may be an address range."""
 
-CreateAclsResults = list[KafkaError | None]
-DeleteAclsResults = list[list[Acl] | KafkaError]
+type CreateAclsResults = list[KafkaError | None]
+type DeleteAclsResults = list[list[Acl] | KafkaError]
 
 
 def decide_create_acls(

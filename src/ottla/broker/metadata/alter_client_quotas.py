@@ -37,7 +37,7 @@ class QuotaAlteration:
     changes: Sequence[tuple[str, float | None]]
 
 
-QuotaResults = Sequence[tuple[Mapping[str, str | None], KafkaError | None]]
+type QuotaResults = Sequence[tuple[Mapping[str, str | None], KafkaError | None]]
 
 
 def decide_alter_client_quotas(view: MetadataView, alterations: Sequence[QuotaAlteration]) -> Decision[QuotaResults]:

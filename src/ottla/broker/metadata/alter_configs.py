@@ -48,7 +48,7 @@ class ConfigAlteration(NamedTuple):
         return self.resource_type == ResourceType.BROKER_LOGGER and not self.replaces
 
 
-AlterConfigsResults = Sequence[KafkaError | None]
+type AlterConfigsResults = Sequence[KafkaError | None]
 
 
 def decide_alter_configs(

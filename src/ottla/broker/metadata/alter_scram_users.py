@@ -50,8 +50,8 @@ class CredentialUpsertion:
     salted_password: bytes = field(repr=False)
 
 
-CredentialAlteration = CredentialDeletion | CredentialUpsertion
-ScramResults = Mapping[str, KafkaError | None]
+type CredentialAlteration = CredentialDeletion | CredentialUpsertion
+type ScramResults = Mapping[str, KafkaError | None]
 
 
 def decide_alter_scram_users(view: MetadataView, alterations: Sequence[CredentialAlteration]) -> Decision[ScramResults]:

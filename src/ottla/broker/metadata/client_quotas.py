@@ -17,7 +17,7 @@ IP: Final = "ip"
 CONNECTION_RATE: Final = "connection_creation_rate"
 ENTITY_TYPES: Final = (USER, CLIENT_ID, IP)
 
-QuotaEntity = frozenset[tuple[str, str | None]]
+type QuotaEntity = frozenset[tuple[str, str | None]]
 
 
 class MatchType(IntEnum):

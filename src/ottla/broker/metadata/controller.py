@@ -20,7 +20,7 @@ from ottla.broker.metadata.create_topics import (
     name_errors,
     partitions_of,
 )
-from ottla.broker.metadata.decision import Committed, Decide, Decision, ResultT
+from ottla.broker.metadata.decision import Committed, Decide, Decision
 from ottla.broker.metadata.features import KRAFT_VERSION
 from ottla.broker.metadata.image import MetadataView, TopicImage
 from ottla.broker.metadata.producer_ids import (
@@ -137,7 +137,7 @@ class MetadataController(ABC):
 
     # -- changes; most decisions are imported on first use to keep startup short --
 
-    def change(
+    def change[ResultT](
         self, decide: Decide[ResultT], *, validate_only: bool = False, needs_space: bool = False
     ) -> Steps[Committed[ResultT]]:
         """Decide on the latest metadata, then store and replay the records unless `validate_only`.
@@ -162,7 +162,7 @@ class MetadataController(ABC):
         return Committed(committed.result, None) if validate_only else committed
 
     @abstractmethod
-    def _submit(self, decide: Decide[ResultT], *, needs_space: bool) -> Steps[Committed[ResultT]]:
+    def _submit[ResultT](self, decide: Decide[ResultT], *, needs_space: bool) -> Steps[Committed[ResultT]]:
         """Store and replay the records of a decision."""
 
     def create_topics_in_steps(
@@ -411,11 +411,11 @@ class MetadataController(ABC):
 
         return self.commit(decide_assign_directory(self._state, partition, directory_id))
 
-    def commit(self, decision: Decision[ResultT]) -> Committed[ResultT]:
+    def commit[ResultT](self, decision: Decision[ResultT]) -> Committed[ResultT]:
         """Store and replay a decision that was made on the current `view`. Raises as `change`."""
         return self._run_now(self.change(lambda: decision))
 
-    def _run_now(self, steps: Steps[Committed[ResultT]]) -> Committed[ResultT]:
+    def _run_now[ResultT](self, steps: Steps[Committed[ResultT]]) -> Committed[ResultT]:
         assert not self.changes_wait, "changes in a cluster wait, so they must run as steps"
         return run_to_completion(steps)
 

@@ -36,7 +36,7 @@ class GrownTopic:
     follows_source: bool = False
 
 
-CreatePartitionsResults = Mapping[str, KafkaError | None]
+type CreatePartitionsResults = Mapping[str, KafkaError | None]
 
 
 def decide_create_partitions(

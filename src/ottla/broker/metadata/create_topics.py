@@ -70,7 +70,7 @@ class TopicPlacement(NamedTuple):
     """Whether all of this broker's log directories are cordoned."""
 
 
-CreateTopicsResults = Mapping[str, TopicCreation | KafkaError]
+type CreateTopicsResults = Mapping[str, TopicCreation | KafkaError]
 
 
 def decide_create_topics(

@@ -1,26 +1,24 @@
 """The outcome of a metadata decision, before and after the controller appends it."""
 
 from collections.abc import Callable, Sequence
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ottla.broker.metadata.records import MetadataRecord
 from ottla.engine import Ticket
 
-ResultT = TypeVar("ResultT")
 
-
-class Decision(NamedTuple, Generic[ResultT]):
+class Decision[ResultT](NamedTuple):
     """Records to append as one batch, possibly none, and the result to return once they are durable."""
 
     records: Sequence[MetadataRecord]
     result: ResultT
 
 
-Decide = Callable[[], Decision[ResultT]]
+type Decide[ResultT] = Callable[[], Decision[ResultT]]
 """Decides on the current metadata, without side effects: it is called again if another broker commits first."""
 
 
-class Committed(NamedTuple, Generic[ResultT]):
+class Committed[ResultT](NamedTuple):
     """An appended and replayed decision. The response waits for `ticket`, if there is one."""
 
     result: ResultT

@@ -20,7 +20,7 @@ class TopicReference(NamedTuple):
     topic_id: TopicId = ZERO_TOPIC_ID
 
 
-NamedTopic = tuple[TopicReference, KafkaError | None]
+type NamedTopic = tuple[TopicReference, KafkaError | None]
 """A reference and its validation error, if any."""
 
 

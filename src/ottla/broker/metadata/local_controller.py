@@ -12,7 +12,7 @@ from typing import Final, Protocol
 
 from ottla.broker.metadata.control import kraft_version_level, quorum_voter
 from ottla.broker.metadata.controller import MetadataController
-from ottla.broker.metadata.decision import Committed, Decide, ResultT
+from ottla.broker.metadata.decision import Committed, Decide
 from ottla.broker.metadata.features import ELIGIBLE_LEADER_REPLICAS
 from ottla.broker.metadata.quorum import QuorumImage
 from ottla.broker.metadata.records import (
@@ -168,7 +168,7 @@ class LocalController(MetadataController):
 
     # -- append and replay --
 
-    def _submit(self, decide: Decide[ResultT], *, needs_space: bool) -> Steps[Committed[ResultT]]:
+    def _submit[ResultT](self, decide: Decide[ResultT], *, needs_space: bool) -> Steps[Committed[ResultT]]:
         yield from ()
         records, result = decide()
         for record in records:

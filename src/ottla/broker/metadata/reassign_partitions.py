@@ -31,7 +31,7 @@ class RequestedReassignment(NamedTuple):
     replicas: Sequence[int] | None
 
 
-ReassignmentResults = Sequence[KafkaError | None]
+type ReassignmentResults = Sequence[KafkaError | None]
 
 
 def decide_reassignments(

@@ -21,7 +21,7 @@ QUEUE_DEPTH: Final = 256
 """The maximum number of fsyncs in flight."""
 _ERROR_NUMBERS: Final = 4096
 """Linux's error numbers are below this."""
-Done = Callable[[BaseException | None], None]
+type Done = Callable[[BaseException | None], None]
 
 
 class AsyncFsync:

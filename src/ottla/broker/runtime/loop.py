@@ -12,7 +12,7 @@ from typing import Final
 from ottla.broker.runtime.async_fsync import AsyncFsync
 from ottla.broker.runtime.stalls import Stalls, callback_name
 from ottla.broker.runtime.threads import Threads
-from ottla.broker.runtime.time_slices import Steps, T, TimeSlices
+from ottla.broker.runtime.time_slices import Steps, TimeSlices
 from ottla.clock import Clock, Timer, Timers
 from ottla.engine import Sync
 from ottla.health.waits import AwaitedWork, OutsideWait, Waits
@@ -142,7 +142,7 @@ class LoopTimers(Timers):
                 self._arm(deadline)
 
 
-def run_steps(time_slices: TimeSlices, steps: Steps[T]) -> asyncio.Future[T]:
+def run_steps[T](time_slices: TimeSlices, steps: Steps[T]) -> asyncio.Future[T]:
     """Start steps for a coroutine to await. They run to completion even if it is cancelled."""
     future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
     time_slices.run(steps, future.set_result, future.set_exception)

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from ottla.broker.runtime.empty_offsets import EmptyOffsets
 from ottla.broker.runtime.peers import PartitionRef, Peers, Positions
@@ -32,9 +32,7 @@ _TRANSIENT: Final = (
     NotLeaderOrFollower,
 )
 
-T = TypeVar("T")
-CallT = TypeVar("CallT")
-Send = Callable[[CallT, Callable[[T | KafkaError], None]], None]
+type Send[CallT, T] = Callable[[CallT, Callable[[T | KafkaError], None]], None]
 
 
 class PeerCalls(NamedTuple):
@@ -94,7 +92,7 @@ class PeerCalls(NamedTuple):
     def sleep(self, milliseconds: int) -> Steps[None]:
         return Promise[None]().wait_until(self.timers, self.clock.monotonic() + milliseconds / 1000, None)
 
-    def _call_all(self, send: Send[CallT, T], calls: Sequence[CallT]) -> Steps[list[T | KafkaError]]:
+    def _call_all[CallT, T](self, send: Send[CallT, T], calls: Sequence[CallT]) -> Steps[list[T | KafkaError]]:
         deadline = self.clock.monotonic() + self.timeout_ms / 1000
         unknown = CoordinatorNotAvailable()
         results: list[T | KafkaError] = [unknown] * len(calls)

@@ -18,13 +18,13 @@ if TYPE_CHECKING:
 PEER_TIMEOUT_MS: Final = 10_000
 """How long a caller waits before it treats a call as lost; well below the clients' request timeout."""
 
-PartitionErrors = Mapping[TopicPartition, KafkaError]
+type PartitionErrors = Mapping[TopicPartition, KafkaError]
 """The partitions that failed. All other partitions of the call succeeded durably."""
-PartitionsReply = Callable[[PartitionErrors], None]
-OffsetReply = Callable[[int | KafkaError], None]
-StateReply = Callable[["ShareState | KafkaError"], None]
-EmptyOffsetsReply = Callable[["EmptyOffsets | KafkaError"], None]
-PositionsReply = Callable[["Positions"], None]
+type PartitionsReply = Callable[[PartitionErrors], None]
+type OffsetReply = Callable[[int | KafkaError], None]
+type StateReply = Callable[["ShareState | KafkaError"], None]
+type EmptyOffsetsReply = Callable[["EmptyOffsets | KafkaError"], None]
+type PositionsReply = Callable[["Positions"], None]
 
 
 class AddPartitions(NamedTuple):

@@ -6,15 +6,12 @@ responds, because responding lets its connection continue, and the next request 
 
 from collections import deque
 from collections.abc import Callable, Hashable, Sequence
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from ottla.clock import Timer, Timers
 
-K = TypeVar("K", bound=Hashable)
-K_contra = TypeVar("K_contra", bound=Hashable, contravariant=True)
 
-
-class Waiter(Protocol[K_contra]):
+class Waiter[K_contra: Hashable](Protocol):
     """A delayed operation."""
 
     def is_done(self, key: K_contra) -> bool:
@@ -24,7 +21,7 @@ class Waiter(Protocol[K_contra]):
         """Respond with what is available. Called once, when the operation is done or has expired."""
 
 
-class Waiting(Generic[K]):
+class Waiting[K: Hashable]:
     """The handle of a waiter in the purgatory."""
 
     __slots__ = ("_purgatory", "_timer", "keys", "on_cancel", "waiter")
@@ -66,7 +63,7 @@ class Waiting(Generic[K]):
         self.keys = ()
 
 
-class Purgatory(Generic[K]):
+class Purgatory[K: Hashable]:
     """All waiters of one kind, by the keys that they watch."""
 
     __slots__ = ("_by_key", "_is_waking", "_timers", "_woken")

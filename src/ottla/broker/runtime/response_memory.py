@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final, Protocol, cast, final
 
 from ottla.broker.runtime.heap import PEAK_BYTES, HeapTrimmer
-from ottla.broker.runtime.time_slices import Steps, T, TimeSlices
+from ottla.broker.runtime.time_slices import Steps, TimeSlices
 from ottla.clock import Clock, Timer, Timers
 
 EXEMPT_BYTES: Final = 64 * 1024
@@ -113,7 +113,7 @@ class ResponseMemory:
 
     # -- claims --
 
-    def meter(self, steps: Steps[T]) -> Steps[T]:
+    def meter[T](self, steps: Steps[T]) -> Steps[T]:
         """Run steps under a claim that grows with their number."""
         claim = Claim(self)
         try:

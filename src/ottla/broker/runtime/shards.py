@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 from weakref import WeakSet
 
 from ottla.broker.runtime.background import BackgroundWork
@@ -46,8 +46,7 @@ RECORDS_PER_STEP: Final = 256
 """How many records a shard processes between yields."""
 MAX_RELOAD_SECONDS: Final = 30.0
 
-T = TypeVar("T")
-Done = Callable[[KafkaError | None], None]
+type Done = Callable[[KafkaError | None], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,7 +170,7 @@ class ShardLog:
             yield from settled.wait()
         self.check_open()
 
-    def wait(self, reply: Promise[T | None], timeout_ms: int) -> Steps[T | None]:
+    def wait[T](self, reply: Promise[T | None], timeout_ms: int) -> Steps[T | None]:
         """Wait for a reply, such as a peer's; return None on timeout. Raises `NotCoordinator` on unload."""
         self.check_open()
         self._calls[reply] = None
@@ -288,10 +287,7 @@ class ShardState(Protocol):
         """Release the state and fail requests that wait outside the `ShardLog`, which is already closed."""
 
 
-StateT = TypeVar("StateT", bound=ShardState)
-
-
-class ShardSet(Generic[StateT]):
+class ShardSet[StateT: ShardState]:
     """The shards of one internal topic that this broker coordinates."""
 
     def __init__(

@@ -11,7 +11,7 @@ continuous load the collector is re-enabled periodically.
 
 import gc
 from collections.abc import Callable, Generator
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from ottla.broker.runtime.stalls import Stalls
 from ottla.clock import Clock, Timers
@@ -27,8 +27,7 @@ COLLECT_SECONDS: Final = 1.0
 MAX_NEW_OBJECTS: Final = 40_000
 """How many objects may await collection during a pause. Scanning them takes about as long as a slice."""
 
-T = TypeVar("T")
-Steps = Generator[Any, None, T]
+type Steps[T] = Generator[Any, None, T]
 """Work with a result of type T. State must be consistent at each yield, where other work may run.
 
 A bare `yield` offers to end the time slice. The helpers in `waiting` yield a function instead, which registers the
@@ -36,7 +35,7 @@ callback that resumes the steps. (The yield type is `Any` because mypy allows no
 """
 
 
-def run_to_completion(steps: Steps[T]) -> T:
+def run_to_completion[T](steps: Steps[T]) -> T:
     """Run steps to completion now. Only for work that is known to be short and never waits."""
     while True:
         try:
@@ -99,7 +98,7 @@ class TimeSlices:
             self._begin(self._clock.monotonic())
         self._waiting.setdefault(resume)
 
-    def run(
+    def run[T](
         self,
         steps: Steps[T],
         done: Callable[[T], None],

@@ -5,15 +5,13 @@ Other requests run during a wait. The rules that follow from this are in `docs/d
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from ottla.broker.runtime.time_slices import Steps
 from ottla.clock import Timers
 from ottla.engine import Pending, Ticket
 
 TASKS_PER_STEP: Final = 32
-
-T = TypeVar("T")
 
 
 def wait_for(ticket: Ticket | None) -> Steps[None]:
@@ -24,7 +22,7 @@ def wait_for(ticket: Ticket | None) -> Steps[None]:
         yield ticket.on_done
 
 
-def durably(change: Steps[tuple[T, Ticket | None]]) -> Steps[T]:
+def durably[T](change: Steps[tuple[T, Ticket | None]]) -> Steps[T]:
     """Make a metadata change and return its result once it is durable. Raises as the change and `wait_for`."""
     result, ticket = yield from change
     yield from wait_for(ticket)
@@ -54,7 +52,7 @@ def overlap(tasks: Iterable[Steps[None]]) -> Steps[None]:
             yield
 
 
-def when_available(attempt: Callable[[], T]) -> Steps[T]:
+def when_available[T](attempt: Callable[[], T]) -> Steps[T]:
     """Repeat a storage call until it no longer raises `Pending`."""
     while True:
         try:
@@ -63,7 +61,7 @@ def when_available(attempt: Callable[[], T]) -> Steps[T]:
             yield from wait_for(pending.ticket)
 
 
-class Promise(Generic[T]):
+class Promise[T]:
     """A value that arrives by callback, for one waiter. Pass `resolve` as the callback and `yield from wait()`."""
 
     __slots__ = ("_is_resolved", "_resume", "_value")

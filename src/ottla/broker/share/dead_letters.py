@@ -40,7 +40,7 @@ TOPIC_SETTING: Final = "errors.deadletterqueue.group.enable"
 REJECTED: Final = "Offset rejected by client."
 EXHAUSTED: Final = "Offset delivery count exceeded the threshold."
 
-Letter = tuple[int, int]
+type Letter = tuple[int, int]
 """An offset and its delivery count."""
 
 

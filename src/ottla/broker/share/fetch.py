@@ -21,7 +21,7 @@ LOAD_WAIT_MS: Final = 500
 MAX_UNKNOWN_PARTITIONS: Final = 1_000
 """A session with more is closed, since it could otherwise grow without limit."""
 
-Results = dict[PartitionId, AcquiredBatches | KafkaError]
+type Results = dict[PartitionId, AcquiredBatches | KafkaError]
 
 
 class ShareFetch:

@@ -34,7 +34,7 @@ OPEN_EPOCH: Final = 0
 CLOSE_EPOCH: Final = -1
 MAX_EPOCH: Final = 2**31 - 1
 
-PartitionId = tuple[TopicId, int]
+type PartitionId = tuple[TopicId, int]
 
 
 @dataclass(slots=True, eq=False)

@@ -11,7 +11,7 @@ from ottla.broker.runtime.waiting import Promise
 from ottla.broker.share.window import Window
 from ottla.errors import CoordinatorNotAvailable, KafkaError, NotLeaderOrFollower
 
-Outcome = Promise[KafkaError | None]
+type Outcome = Promise[KafkaError | None]
 
 
 class StateWriter:

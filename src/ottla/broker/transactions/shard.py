@@ -44,7 +44,7 @@ _log = logging.getLogger(__name__)
 COMPLETION_WAIT_MS: Final = 1_000
 """How long a request waits for markers. Waiting is faster than CONCURRENT_TRANSACTIONS and the client's backoff."""
 
-Transition = Callable[[Transaction | None, Context], Transaction]
+type Transition = Callable[[Transaction | None, Context], Transaction]
 
 
 @dataclass(frozen=True, slots=True)

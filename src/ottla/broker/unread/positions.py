@@ -11,7 +11,7 @@ allow a deletion. `current` answers at once. A review uses it at the last moment
 """
 
 from collections.abc import Callable, Collection, Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from ottla.broker.runtime.peers import PartitionRef, Positions
 from ottla.broker.runtime.shards import ShardSet
@@ -25,7 +25,7 @@ from ottla.model import OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC
 POSITION_TOPICS: Final = (OFFSETS_TOPIC, SHARE_GROUP_STATE_TOPIC)
 """The internal topics that store positions. A coordinator has one shard for each of their partitions."""
 
-StartedCoordinators: TypeAlias = Callable[[], Mapping[str, ShardSet[Any]]]
+type StartedCoordinators = Callable[[], Mapping[str, ShardSet[Any]]]
 """Returns the shards of each coordinator that has started, by the name of its internal topic."""
 
 

@@ -7,7 +7,7 @@ other brokers and wait for the answers, while the broker goes on serving request
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.broker.partition import Partition
 from ottla.broker.runtime.peer_calls import PeerCalls
@@ -26,8 +26,6 @@ one silent broker uses up a whole review.
 
 _log = logging.getLogger(__name__)
 
-T = TypeVar("T")
-
 
 class Searches:
     def __init__(self, broker: BrokerView, peers: Peers) -> None:
@@ -40,7 +38,7 @@ class Searches:
         """Send no further call, so that the running searches end soon."""
         self.is_closed = True
 
-    def bind_to_partitions(self, values: Mapping[TopicPartition, T]) -> dict[Partition, T]:
+    def bind_to_partitions[T](self, values: Mapping[TopicPartition, T]) -> dict[Partition, T]:
         """Return the values keyed by `Partition` instead of by name, without the partitions that do not exist.
 
         Call this before a search first waits. During a wait, a topic may be deleted and created again under the same

@@ -47,8 +47,8 @@ from ottla.security.acl_checks import acl_problems, host_problem, name_problem, 
 SUPER_USERS: Final = "super.users"
 ALLOW_EVERYONE: Final = "allow.everyone.if.no.acl.found"
 
-Named = list[tuple[Resource, str]]
-Command = Callable[..., None]
+type Named = list[tuple[Resource, str]]
+type Command = Callable[..., None]
 
 
 def _word(member: IntEnum) -> str:

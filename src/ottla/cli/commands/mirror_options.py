@@ -1,13 +1,13 @@
 """The options that the `ottla mirror` commands share: the source's address and credentials, and the selection."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import wraps
 from typing import Any, NamedTuple, cast
 
 import click
 
 from ottla.cli.common.client_config import check_ignored
-from ottla.cli.common.options import F, parse_settings, with_options
+from ottla.cli.common.options import parse_settings, with_options
 from ottla.cli.common.output import describe_os_error, warn
 from ottla.client.config.profiles import read_profile
 from ottla.client.config.properties import ClientProperties
@@ -51,7 +51,7 @@ def _read_source(address: str | None, profile: str | None, files: Sequence[str],
         raise click.UsageError(f"the source: {error}") from None
 
 
-def source_options(command: F) -> F:
+def source_options[F: Callable[..., Any]](command: F) -> F:
     """Add --source, --source-profile, --source-config and --source-property, passed as `source`."""
 
     @wraps(command)
@@ -79,7 +79,7 @@ def source_options(command: F) -> F:
     )
 
 
-def selection_options(command: F) -> F:
+def selection_options[F: Callable[..., Any]](command: F) -> F:
     """Add --topic, --exclude-topic, --exclude-group, --skip and --ends-only, passed as `selection`."""
 
     @wraps(command)

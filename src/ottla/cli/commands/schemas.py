@@ -7,13 +7,13 @@ from dataclasses import asdict, replace
 from functools import partial
 from http import HTTPStatus
 from itertools import chain
-from typing import Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 import click
 
 from ottla.cli.commands.schema_subjects import check_subject
 from ottla.cli.commands.schema_units import check_units
-from ottla.cli.common.options import F, bootstrap_option, examples, json_option, registry_option, schema_type_option
+from ottla.cli.common.options import bootstrap_option, examples, json_option, registry_option, schema_type_option
 from ottla.cli.common.output import (
     DONE,
     FAILED,
@@ -42,8 +42,6 @@ CONCURRENT_REQUESTS: Final = 16
 _COLORS: Final = {"+": "green", "-": "red", "@": "cyan"}
 _SCHEMA_FILE: Final = click.Path(exists=True, dir_okay=False, allow_dash=True)
 
-T = TypeVar("T")
-
 
 def _subject(text: str) -> str:
     if not text:
@@ -57,11 +55,11 @@ def _version(text: str | int) -> int | str:
     return text if text == LATEST else int(text)
 
 
-def _common_options(command: F) -> F:
+def _common_options[F: Callable[..., Any]](command: F) -> F:
     return json_option(registry_option(bootstrap_option(command)))
 
 
-def _file_options(command: F) -> F:
+def _file_options[F: Callable[..., Any]](command: F) -> F:
     text = "The registered schema that FILE imports or uses as NAME."
     references = click.option("-r", "--reference", "references", multiple=True, metavar="NAME=SUBJECT[:N]", help=text)
     return schema_type_option(references(command))
@@ -191,7 +189,7 @@ def versions(subject: str, deleted: bool, as_json: bool, bootstrap: str) -> None
     _run(work, subject)
 
 
-async def _in_groups(requests: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
+async def _in_groups[T](requests: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
     results: list[T] = []
     for chunk in chunks(requests, CONCURRENT_REQUESTS):
         group = (request() for request in chunk)

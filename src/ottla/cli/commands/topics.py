@@ -252,7 +252,7 @@ async def _overrides(admin: Admin, known: Sequence[TopicInfo]) -> dict[str, dict
     }
 
 
-Offsets = dict[tuple[TopicPartition, int], int]
+type Offsets = dict[tuple[TopicPartition, int], int]
 """Offsets by partition and requested timestamp. Those that the cluster did not return are left out."""
 
 

@@ -19,11 +19,11 @@ from ottla.inputs.json_lines import Explained, json_lines
 from ottla.model import TopicPartition
 from ottla.records.record import Headers, Record
 
-Writer = Callable[[TopicPartition, Sequence[Record]], list[bytes]]
+type Writer = Callable[[TopicPartition, Sequence[Record]], list[bytes]]
 """Formats records of one partition, returning the output of each record."""
 
 _ESCAPES: Final = {"n": b"\n", "t": b"\t", "r": b"\r", "0": b"\0", "\\": b"\\"}
-_Part = Callable[[TopicPartition, Record], bytes]
+type _Part = Callable[[TopicPartition, Record], bytes]
 
 
 def value_writer(

@@ -7,7 +7,7 @@ import operator
 import re
 from collections.abc import AsyncIterator, Callable
 from itertools import repeat, takewhile
-from typing import AnyStr, BinaryIO, Final
+from typing import BinaryIO, Final
 
 from ottla.cli.common.options import BINARY
 from ottla.cli.common.output import Refused, warn
@@ -123,9 +123,9 @@ async def read_text_lines(
         raise Refused(f"{source}, line {count + 1}: not valid {encoding or 'Unicode text'}; {hint}") from None
 
 
-async def with_start(
-    chunks: AsyncIterator[list[AnyStr]], source: str, needs_more: Callable[[list[AnyStr]], bool]
-) -> AsyncIterator[tuple[list[AnyStr], bool]]:
+async def with_start[Line: (str, bytes)](
+    chunks: AsyncIterator[list[Line]], source: str, needs_more: Callable[[list[Line]], bool]
+) -> AsyncIterator[tuple[list[Line], bool]]:
     """Pass lines on, but join the first ones for as long as `needs_more` holds, so that they can be judged together.
 
     A terminal or a slow pipe delivers its lines one by one. Each list comes with whether it is known to be the last.

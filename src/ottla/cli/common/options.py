@@ -6,7 +6,7 @@ import os
 import re
 from collections.abc import Callable, Iterable
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 import click
 
@@ -41,8 +41,6 @@ MAX_REQUEST_BYTES: Final = 100_000_000
 BINARY: Final = "binary"
 """The --encoding that leaves input untouched."""
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 
 class Amount(click.FloatRange):
     """A bounded, non-negative number. Unlike `FloatRange`, it rejects `nan`."""
@@ -64,7 +62,7 @@ class ClientOption(click.Option):
     """An option of every command that connects to a cluster. The reference page lists these once."""
 
 
-def bootstrap_option(command: F) -> F:
+def bootstrap_option[F: Callable[..., Any]](command: F) -> F:
     """Add the client options: -b, -X, --config, --profile, --use-bootstrap-address, -v and --strict.
 
     The command receives only `bootstrap`; the others take effect through `cluster_settings`.
@@ -72,7 +70,7 @@ def bootstrap_option(command: F) -> F:
     return _with_client_options(command, "-F", "--config", "--command-config")
 
 
-def topic_config_options(command: F) -> F:
+def topic_config_options[F: Callable[..., Any]](command: F) -> F:
     """Like `bootstrap_option`, for a command where --config also takes topic settings, passed as `configs`."""
     with_client = _with_client_options(command, "-F", "--command-config")
 
@@ -86,7 +84,7 @@ def topic_config_options(command: F) -> F:
     return click.option("-c", "--config", "configs", multiple=True, metavar="KEY=VALUE", help=text)(cast(F, invoke))
 
 
-def _with_client_options(command: F, *file_flags: str) -> F:
+def _with_client_options[F: Callable[..., Any]](command: F, *file_flags: str) -> F:
     @wraps(command)
     def invoke(
         *,
@@ -159,7 +157,7 @@ def _with_client_options(command: F, *file_flags: str) -> F:
     return with_options(strict_option(cast(F, invoke), ClientOption), *options)
 
 
-def strict_option(command: F, kind: type[click.Option] = click.Option) -> F:
+def strict_option[F: Callable[..., Any]](command: F, kind: type[click.Option] = click.Option) -> F:
     """Add --strict/--no-strict, and --force unless the command takes that itself. The command receives neither.
 
     The command stops at its first doubt, unless the user confirms the input with --no-strict or --force.
@@ -185,7 +183,7 @@ def strict_option(command: F, kind: type[click.Option] = click.Option) -> F:
     return with_options(cast(F, invoke), *options)
 
 
-def with_options(command: F, *options: Callable[[F], F]) -> F:
+def with_options[F: Callable[..., Any]](command: F, *options: Callable[[F], F]) -> F:
     """Add options to a command, in the order in which its help lists them."""
     for option in reversed(options):
         command = option(command)
@@ -197,18 +195,18 @@ def examples(*lines: str) -> str:
     return "\b\nExamples:\n" + "".join(f"  {line}\n" for line in lines)
 
 
-def json_option(command: F) -> F:
+def json_option[F: Callable[..., Any]](command: F) -> F:
     """Add --json."""
     return click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")(command)
 
 
-def partition_option(command: F) -> F:
+def partition_option[F: Callable[..., Any]](command: F) -> F:
     """Add -p/--partition, passed as `partitions`."""
     number, text = click.IntRange(min=0), "Only this partition."
     return click.option("-p", "--partition", "partitions", type=number, metavar="N", multiple=True, help=text)(command)
 
 
-def registry_option(command: F) -> F:
+def registry_option[F: Callable[..., Any]](command: F) -> F:
     """Add --registry, which takes effect through `client_properties`. The command does not receive it."""
 
     @wraps(command)
@@ -224,7 +222,7 @@ def registry_option(command: F) -> F:
     )(cast(F, invoke))
 
 
-def schema_type_option(command: F) -> F:
+def schema_type_option[F: Callable[..., Any]](command: F) -> F:
     """Add --type, passed as `kind`."""
     return click.option(
         "--type",
@@ -243,7 +241,7 @@ class ProtoOptions(NamedTuple):
     key_message: str | None
 
 
-def proto_options(command: F) -> F:
+def proto_options[F: Callable[..., Any]](command: F) -> F:
     """Add --proto and its options, passed as `proto`. Without --proto that is None, and `message` is passed too."""
 
     @wraps(command)
@@ -278,7 +276,7 @@ def proto_options(command: F) -> F:
     return with_options(cast(F, invoke), *options)
 
 
-def delimiter_option(command: F) -> F:
+def delimiter_option[F: Callable[..., Any]](command: F) -> F:
     """Add -D/--delimiter, passed as bytes."""
     return click.option(
         "-D",
@@ -301,7 +299,7 @@ def _parse_delimiter(ctx: click.Context, parameter: click.Parameter, value: str)
     )
 
 
-def encoding_option(command: F) -> F:
+def encoding_option[F: Callable[..., Any]](command: F) -> F:
     """Add --encoding."""
     return click.option(
         "--encoding",
@@ -320,7 +318,7 @@ def _check_encoding(ctx: click.Context, parameter: click.Parameter, value: str |
     return value
 
 
-def acks_option(command: F) -> F:
+def acks_option[F: Callable[..., Any]](command: F) -> F:
     """Add --acks."""
     return click.option(
         "--acks",
@@ -331,7 +329,7 @@ def acks_option(command: F) -> F:
     )(command)
 
 
-def producer_options(command: F) -> F:
+def producer_options[F: Callable[..., Any]](command: F) -> F:
     """Add --compression, --acks, --linger-ms and --batch-size. Read them with `producer_settings`."""
 
     @wraps(command)

@@ -11,11 +11,9 @@ import select
 import stat
 import sys
 from collections.abc import Callable
-from typing import BinaryIO, Final, TypeVar
+from typing import BinaryIO, Final
 
 from ottla.system.system import cancel_io
-
-T = TypeVar("T")
 
 _INLINE_SECONDS: Final = 0.002
 """A busy peer is ready within this time, which saves the switch to a thread."""
@@ -42,7 +40,7 @@ async def wait_ready(descriptor: int, *, for_writing: bool) -> bool:
     )
 
 
-async def call_on_thread(descriptor: int, call: Callable[[], T], on_result: Callable[[T], object]) -> None:
+async def call_on_thread[T](descriptor: int, call: Callable[[], T], on_result: Callable[[T], object]) -> None:
     """Read or write on Windows. Cancellation aborts the call, but `on_result` runs if it has succeeded all the same."""
     future = asyncio.get_running_loop().run_in_executor(None, call)
     try:

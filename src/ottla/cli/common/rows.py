@@ -20,9 +20,9 @@ FOLDED_WIDTH: Final = 32
 """A wider column may be folded to this width to make room for others. A timestamp fits."""
 _GAP: Final = 3
 
-Batches = Iterable[Sequence[pa.Array]]
+type Batches = Iterable[Sequence[pa.Array]]
 """The columns of some rows at a time."""
-_Row = Sequence[str | None]
+type _Row = Sequence[str | None]
 
 
 def print_json_lines(names: Sequence[str], batches: Batches) -> None:

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import click
 
 from ottla.cli.common.options import (
-    F,
     ProtoOptions,
     bootstrap_option,
     cluster_settings,
@@ -128,7 +127,7 @@ _OPTIONS: Final = (
 )
 
 
-def table_options(command: F) -> F:
+def table_options[F: Callable[..., Any]](command: F) -> F:
     """Add the options of a table and of the client. The command receives `topics`, `exact` and `quiet`."""
 
     @wraps(command)

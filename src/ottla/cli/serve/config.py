@@ -31,7 +31,7 @@ from ottla.config.sources import SettingsSource, merge_sources
 from ottla.config.values import ConfigError
 from ottla.storage.logdir.directory import CLUSTER_CACHE_MARKER, META_PROPERTIES
 
-Warn = Callable[[str], None]
+type Warn = Callable[[str], None]
 
 _CLUSTER_MODE: Final = (
     "Ottla brokers form a cluster only in cluster mode: set ottla.cluster.database and ottla.cluster.store "

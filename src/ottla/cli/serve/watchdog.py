@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from threading import Thread, get_ident
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 from ottla.cli.common.queued_output import WRITING
 from ottla.health.health import Health
@@ -21,8 +21,6 @@ SHUTDOWN_SECONDS: Final = 30
 PROGRESS_CPU_SECONDS: Final = 0.1
 """Where only the whole process's CPU time is known, the amount that shows progress. The watchdog uses far less."""
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _log = logging.getLogger("ottla")
 
@@ -83,7 +81,7 @@ class WatchedExecutor(ThreadPoolExecutor):
         super().__init__(thread_name_prefix="asyncio")
         self._waits = waits
 
-    def submit(self, work: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, work: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> Future[T]:
         def run() -> T:
             with self._waits.begin_on_thread("background work on a thread"):
                 return work(*arguments, **named)

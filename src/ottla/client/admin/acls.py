@@ -1,7 +1,7 @@
 """Access control lists (`Admin.acls`)."""
 
 from collections.abc import Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.acls import Acl, AclFilter
 from ottla.client.admin.controller import ask_controller
@@ -24,9 +24,6 @@ from ottla.protocol.messages.describe_acls import DescribeAclsRequest, DescribeA
 
 ITEMS_PER_REQUEST: Final = 1000
 """Brokers refuse more than 10,000 changes in one request."""
-
-
-FilterT = TypeVar("FilterT", DescribeAclsRequest, DeleteAclsFilter)
 
 
 @checked_arguments
@@ -123,7 +120,7 @@ def _creation(acl: Acl) -> AclCreation:
     )
 
 
-def _encode_filter(struct: type[FilterT], one: AclFilter) -> FilterT:
+def _encode_filter[FilterT: (DescribeAclsRequest, DeleteAclsFilter)](struct: type[FilterT], one: AclFilter) -> FilterT:
     return struct(
         resource_type_filter=one.resource,
         resource_name_filter=one.name,

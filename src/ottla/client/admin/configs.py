@@ -3,12 +3,12 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Literal, NamedTuple, Self, TypeAlias
+from typing import Literal, NamedTuple, Self
 
 from ottla.protocol.messages.describe_configs import DescribeConfigsResource, DescribeConfigsResult
 from ottla.protocol.messages.incremental_alter_configs import AlterableConfig, AlterConfigsResource
 
-ConfigValue = str | None
+type ConfigValue = str | None
 """None resets a setting to its default."""
 
 
@@ -23,7 +23,7 @@ class ResourceType(IntEnum):
     GROUP = 32
 
 
-ResourceTypeLike: TypeAlias = (
+type ResourceTypeLike = (
     ResourceType
     | Literal[
         "topic",

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Mapping
-from typing import TypeVar
 
 from ottla.client.errors import ConnectionLost, raise_error
 from ottla.client.network.cluster import Cluster
@@ -11,12 +10,8 @@ from ottla.errors import KafkaError, LeaderNotAvailable, NotController, UnknownT
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.codec import Message
 
-M = TypeVar("M", bound=Message)
-K = TypeVar("K")
-R = TypeVar("R")
 
-
-async def ask_controller(cluster: Cluster, api_key: ApiKey, request: Message, response_type: type[M]) -> M:
+async def ask_controller[M: Message](cluster: Cluster, api_key: ApiKey, request: Message, response_type: type[M]) -> M:
     """Send a request to the controller named in the metadata. With KRaft, that is a broker that forwards it."""
     attempt = 0
     async with cluster.time_limit() as deadline:
@@ -36,7 +31,9 @@ async def ask_controller(cluster: Cluster, api_key: ApiKey, request: Message, re
             await cluster.refresh()
 
 
-async def call_all_brokers(cluster: Cluster, api_key: ApiKey, request: Message, response_type: type[M]) -> dict[int, M]:
+async def call_all_brokers[M: Message](
+    cluster: Cluster, api_key: ApiKey, request: Message, response_type: type[M]
+) -> dict[int, M]:
     """Return every broker's response by node id, or raise its top-level error.
 
     After a retriable error all brokers are queried again, since others may have taken over from the failed one.
@@ -82,7 +79,7 @@ def named_error(code: int, message: str | None, subject: object) -> KafkaError |
     return type(error)(f"{subject}: {error.sentence}") if error is not None and message is None else error
 
 
-def only(results: Mapping[K, R | KafkaError]) -> R:
+def only[K, R](results: Mapping[K, R | KafkaError]) -> R:
     """Return the one result, or raise it."""
     if not results:
         raise UnknownTopicOrPartition("the response contains no result")

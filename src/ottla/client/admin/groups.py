@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from ottla.client.admin.controller import call_all_brokers
 from ottla.client.admin.lag import GroupLag, PartitionLag, measure_group, measure_groups
@@ -81,8 +81,6 @@ STATES: Final = (
 )
 TYPES: Final = ("classic", "consumer", "share", "streams")
 GROUPS_AT_ONCE: Final = 32
-
-R = TypeVar("R")
 
 
 class GroupListing(NamedTuple):
@@ -448,7 +446,7 @@ def _described_streams(group: streams_group_describe.DescribedGroup, inputs: Tas
     )
 
 
-async def _for_each(group_ids: Iterable[str], call: Callable[[str], Awaitable[R]]) -> dict[str, R | KafkaError]:
+async def _for_each[R](group_ids: Iterable[str], call: Callable[[str], Awaitable[R]]) -> dict[str, R | KafkaError]:
     """Run a call for many groups, several at once, so that an outage costs one time limit and not one per group.
 
     If no coordinator of a whole chunk can be reached, the remaining groups get the same error without an attempt.

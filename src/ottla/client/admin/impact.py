@@ -20,7 +20,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource, ResourceType
@@ -41,8 +41,6 @@ from ottla.model import TopicPartition
 from ottla.system.timeouts import timeout_at
 
 MAX_SECONDS: Final = 10.0
-
-T = TypeVar("T")
 
 
 class Impact(NamedTuple):
@@ -67,7 +65,7 @@ class _Inquiry:
         self._deadline = asyncio.get_running_loop().time() + MAX_SECONDS
         self._slots = asyncio.Semaphore(MAX_GROUPS)
 
-    async def ask(self, question: Callable[[], Awaitable[T]]) -> T | None:
+    async def ask[T](self, question: Callable[[], Awaitable[T]]) -> T | None:
         """Return the answer, or None after an error or the deadline."""
         with suppress(KafkaError, TimeoutError):
             async with timeout_at(self._deadline), self._slots:

@@ -109,7 +109,7 @@ class _Position(NamedTuple):
     unfinished: int | None = None
 
 
-_Positions = dict[TopicPartition, _Position]
+type _Positions = dict[TopicPartition, _Position]
 
 
 class _LogBounds(NamedTuple):

@@ -22,7 +22,7 @@ from ottla.system.timeouts import timeout_after
 
 MAX_SECONDS: Final = 5.0
 
-Deletion = Mapping[TopicPartition, range | None]
+type Deletion = Mapping[TopicPartition, range | None]
 """The offsets that are deleted in each partition, or None if the partition is unavailable."""
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final, Literal, NamedTuple, TypeAlias, cast
+from typing import Final, Literal, NamedTuple, cast
 
 from ottla.client.admin.controller import ask_controller
 from ottla.client.admin.refusals import checked_changes
@@ -37,7 +37,7 @@ class UpgradeType(IntEnum):
     UNSAFE_DOWNGRADE = 3
 
 
-UpgradeTypeLike: TypeAlias = (
+type UpgradeTypeLike = (
     UpgradeType
     | Literal["upgrade", "safe_downgrade", "unsafe_downgrade", "UPGRADE", "SAFE_DOWNGRADE", "UNSAFE_DOWNGRADE"]
 )

@@ -5,7 +5,7 @@ result of a call that only changes something, so such a call raises unless the c
 """
 
 from collections.abc import Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ottla.client.errors import reworded
 from ottla.errors import (
@@ -17,14 +17,12 @@ from ottla.errors import (
     UnknownTopicOrPartition,
 )
 
-ResultsT = TypeVar("ResultsT", bound=Mapping[Any, object])
-
 OFTEN_IGNORED: Final = (TopicAlreadyExists, UnknownTopicOrPartition, GroupIdNotFound, UnknownMemberId)
 """Programs catch these when a change may have been made before. So they must not stand for another refusal."""
 MAX_NAMED: Final = 5
 
 
-def checked_changes(results: ResultsT, *, return_errors: bool) -> ResultsT:
+def checked_changes[ResultsT: Mapping[Any, object]](results: ResultsT, *, return_errors: bool) -> ResultsT:
     """Return the results of a change. Unless `return_errors` is set, raise if the broker has refused any item."""
     refusals = [
         (item, result)

@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Literal, NamedTuple, TypeAlias, cast
+from typing import Literal, NamedTuple, cast
 
 from ottla.client.admin.controller import ask_controller, known_node, named_error
 from ottla.client.admin.refusals import checked_changes
@@ -47,7 +47,7 @@ from ottla.protocol.messages.list_partition_reassignments import (
     ListPartitionReassignmentsTopics,
 )
 
-Outcomes = dict[TopicPartition, "KafkaError | None"]
+type Outcomes = dict[TopicPartition, "KafkaError | None"]
 
 
 class Election(IntEnum):
@@ -57,7 +57,7 @@ class Election(IntEnum):
     UNCLEAN = 1
 
 
-ElectionLike: TypeAlias = Election | Literal["preferred", "unclean", "PREFERRED", "UNCLEAN"]
+type ElectionLike = Election | Literal["preferred", "unclean", "PREFERRED", "UNCLEAN"]
 
 
 class ReplicaSize(NamedTuple):

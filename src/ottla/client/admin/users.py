@@ -3,7 +3,7 @@
 import secrets
 from collections.abc import Iterable, Mapping
 from enum import IntEnum
-from typing import Final, Literal, NamedTuple, TypeAlias, cast
+from typing import Final, Literal, NamedTuple, cast
 
 from ottla.client.admin.controller import ask_controller, named_error, only
 from ottla.client.admin.refusals import checked_changes
@@ -73,7 +73,7 @@ class ScramMechanism(IntEnum):
     SHA_512 = 2
 
 
-ScramMechanismLike: TypeAlias = ScramMechanism | Literal["sha_256", "sha_512", "SHA_256", "SHA_512"]
+type ScramMechanismLike = ScramMechanism | Literal["sha_256", "sha_512", "SHA_256", "SHA_512"]
 
 
 class ScramCredential(NamedTuple):

@@ -3,7 +3,7 @@
 import math
 import re
 from collections.abc import Collection, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Literal
 
 from ottla.client.arguments.validation import conform, wrong_type
 from ottla.client.runtime.logs import client_logger
@@ -15,18 +15,16 @@ from ottla.records.record import Headers
 
 _log = client_logger(__name__)
 
-Topics: TypeAlias = str | Collection[str]
-Partitions: TypeAlias = TopicPartition | Collection[TopicPartition]
-HeadersLike: TypeAlias = Iterable[tuple[str, bytes | str | None]] | Mapping[str, bytes | str | None]
-IsolationLevelLike: TypeAlias = (
+type Topics = str | Collection[str]
+type Partitions = TopicPartition | Collection[TopicPartition]
+type HeadersLike = Iterable[tuple[str, bytes | str | None]] | Mapping[str, bytes | str | None]
+type IsolationLevelLike = (
     IsolationLevel | Literal["read_uncommitted", "read_committed", "READ_UNCOMMITTED", "READ_COMMITTED"]
 )
 
 if TYPE_CHECKING:
-    GivenT = TypeVar("GivenT")
-    KeptT = TypeVar("KeptT")
 
-    class ConvertedField(Generic[GivenT, KeptT]):
+    class ConvertedField[GivenT, KeptT]:
         """Tells type checkers that a dataclass takes a field with a default as one type, and keeps it as another."""
 
         def __get__(self, instance: object, owner: object) -> KeptT: ...

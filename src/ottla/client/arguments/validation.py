@@ -15,15 +15,13 @@ from enum import Enum
 from functools import cache, partial, wraps
 from numbers import Real
 from types import FunctionType, MethodDescriptorType, NoneType
-from typing import Annotated, Any, Final, Literal, TypeVar, Union, cast, get_args, get_origin
+from typing import Annotated, Any, Final, Literal, TypeAliasType, Union, cast, get_args, get_origin
 
 from ottla.config.values import INT32_MAX, INT64_MAX, ConfigError
 from ottla.inputs.times import ExactTime
 from ottla.protocol.primitives import EncodeError
 
-ClassT = TypeVar("ClassT", bound=type)
-FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])
-Converter = Callable[[str, Any], Any]
+type Converter = Callable[[str, Any], Any]
 """Takes the name to use in error messages and a value; returns the value in its annotated type."""
 
 NON_NEGATIVE: Final = (0, INT64_MAX)
@@ -58,7 +56,7 @@ def unknown(kind: str, name: object, known: Iterable[str]) -> str:
     return f"unknown {kind} {name!r}" + (f"; did you mean {match!r}?" if match else "")
 
 
-def checked_arguments(cls: ClassT) -> ClassT:
+def checked_arguments[ClassT: type](cls: ClassT) -> ClassT:
     """Check the arguments of a class's constructor and public methods, except those marked `hot_path`."""
     for name, method in list(vars(cls).items()):
         is_public = name == "__init__" or not name.startswith("_")
@@ -67,7 +65,7 @@ def checked_arguments(cls: ClassT) -> ClassT:
     return cls
 
 
-def hot_path(method: FunctionT) -> FunctionT:
+def hot_path[FunctionT: Callable[..., Any]](method: FunctionT) -> FunctionT:
     """Exempt a method that may run for every record from `checked_arguments`. It must reject bad input itself."""
     vars(method)["is_hot_path"] = True
     return method
@@ -164,6 +162,8 @@ def _declared(annotation: object, default: object) -> Converter:
 @cache
 def _converter(annotation: Any) -> Converter:
     origin, parts = get_origin(annotation), get_args(annotation)
+    if isinstance(alias := origin or annotation, TypeAliasType):
+        return _converter(alias.__value__)
     if origin is None:
         return _SIMPLE.get(annotation) or _class_converter(annotation)
     if origin is Annotated:

@@ -36,10 +36,10 @@ if TYPE_CHECKING:
     from ottla.client.registry.client import RegistryClient
     from ottla.client.registry.settings import RegistrySettings
 
-Section = Literal[
+type Section = Literal[
     "client", "security", "connection", "cluster", "producer", "fetch", "group", "registry", "registry access"
 ]
-Parser = Callable[[str], object]
+type Parser = Callable[[str], object]
 """Converts a property's text. Raises `ValueError` with a message that is shown to the user."""
 
 

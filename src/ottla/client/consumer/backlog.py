@@ -10,7 +10,7 @@ An end may lie behind an open transaction. `open_transactions.py` explains how t
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 from ottla.client.arguments.forms import Partitions
 from ottla.client.consumer.fetch_collector import FetchCollector
@@ -24,8 +24,6 @@ from ottla.client.network.cluster import Cluster
 from ottla.client.requests.list_offsets import OffsetAndTimestamp
 from ottla.errors import RequestTimedOut
 from ottla.model import TopicId, TopicPartition
-
-T = TypeVar("T")
 
 CHECK_MS: Final = 100
 """How often the end is checked while no record arrives. The last offsets may be transaction markers."""
@@ -41,7 +39,7 @@ class LogVersion(NamedTuple):
 class Poll(Protocol):
     """Waits until `take` has a result."""
 
-    async def __call__(self, take: Callable[[], T | None], timeout_ms: int | None) -> T | None: ...
+    async def __call__[T](self, take: Callable[[], T | None], timeout_ms: int | None) -> T | None: ...
 
 
 class BacklogReader(Protocol):
@@ -95,7 +93,7 @@ class Backlog:
         self._has_record_waiting = False
         """Whether the last poll has found a record below its end. A busy worker leaves it in the buffer."""
 
-    async def next(self, take: Callable[[int], T | None]) -> T | None:
+    async def next[T](self, take: Callable[[int], T | None]) -> T | None:
         """Wait for a result of `take`, which gets the offset to stop at. Return None at the end."""
         take_waiting = partial(self._take, take)
         result = await self._poll(take_waiting, 0)
@@ -189,7 +187,7 @@ class Backlog:
             ends |= {partition: result.offset for partition, result in found.items() if result is not None}
         return {**ends, **hidden}
 
-    def _take(self, take: Callable[[int], T | None]) -> T | None:
+    def _take[T](self, take: Callable[[int], T | None]) -> T | None:
         self._has_record_waiting = False
         while (state := self._collector.peek_partition()) is not None:
             if (end := self._ends.get(state.partition)) is None:

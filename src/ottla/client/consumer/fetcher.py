@@ -104,7 +104,7 @@ class PartitionFetch:
         return self.state.high_watermark < self.position.offset and self.is_current
 
 
-Attempts = dict[TopicPartition, PartitionFetch]
+type Attempts = dict[TopicPartition, PartitionFetch]
 """The partitions of one Fetch request."""
 
 

@@ -39,7 +39,7 @@ NO_RETRY: Final = 0.0
 """A deadline in the past. `FetchErrors` retries each partition separately, so one cannot delay the others."""
 
 
-EpochEnds = dict[TopicPartition, "EpochEnd | KafkaError"]
+type EpochEnds = dict[TopicPartition, "EpochEnd | KafkaError"]
 
 
 async def find_epoch_ends(cluster: Cluster, epochs: Mapping[TopicPartition, int]) -> EpochEnds:

@@ -30,7 +30,7 @@ REPEAT_SECONDS: Final = 60.0
 
 _log = client_logger(__name__)
 
-Offsets = Mapping[TopicPartition, int]
+type Offsets = Mapping[TopicPartition, int]
 
 
 async def written_ends(cluster: Cluster, partitions: Collection[TopicPartition], until_ms: int | None) -> Offsets:

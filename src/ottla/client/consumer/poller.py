@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from ottla.client.arguments.forms import batch_limit, poll_timeout_ms
 from ottla.client.arguments.validation import conform
@@ -26,9 +26,8 @@ from ottla.records.reading import NO_LIMIT
 if TYPE_CHECKING:
     from ottla.client.consumer.group_consumer import GroupConsumer
 
-T = TypeVar("T")
-TakeBatch = Callable[[int], ConsumerBatch | None]
-Borrowed = tuple[ConsumerRecord, Deserializers | None, Loan | None]
+type TakeBatch = Callable[[int], ConsumerBatch | None]
+type Borrowed = tuple[ConsumerRecord, Deserializers | None, Loan | None]
 """A raw record, its deserializers if they were prepared for it, and a loan of the records after it."""
 
 YIELD_SECONDS: Final = 0.02
@@ -98,7 +97,7 @@ class Poller:
 
     # ---- waiting
 
-    async def poll(
+    async def poll[T](
         self, take: Callable[[], T | None], timeout_ms: int | None, *, ends_on_close: bool = False
     ) -> T | None:
         """Wait until `take` has a result. Nothing is awaited after that, so cancellation cannot drop it."""
@@ -151,7 +150,7 @@ class Poller:
         """Read a raw record for another thread, with a loan of those that follow it."""
         return self.next(partial(self._take_with_loan, prepares=prepares), timeout_ms, backlog)
 
-    async def iterate(self, take: Callable[[int], T | None], until_end_of: BacklogReader | None) -> AsyncIterator[T]:
+    async def iterate[T](self, take: Callable[[int], T | None], until_end_of: BacklogReader | None) -> AsyncIterator[T]:
         """Yield results until the consumer is closed or, if one is given, until the end of its backlog."""
         backlog = None if until_end_of is None else self.open_backlog(until_end_of)
         try:
@@ -164,7 +163,7 @@ class Poller:
             if backlog is not None:
                 backlog.close()
 
-    def next(
+    def next[T](
         self, take: Callable[[int], T | None], timeout_ms: int | None, backlog: Backlog | None
     ) -> Awaitable[T | None]:
         """Poll, telling `take` the offset to stop at. At the end of a backlog, auto-commit and return None."""
@@ -172,7 +171,7 @@ class Poller:
             return self.poll(partial(take, NO_LIMIT), timeout_ms)
         return self._next_of_backlog(take, backlog)
 
-    async def _next_of_backlog(self, take: Callable[[int], T | None], backlog: Backlog) -> T | None:
+    async def _next_of_backlog[T](self, take: Callable[[int], T | None], backlog: Backlog) -> T | None:
         result = await backlog.next(take)
         if result is None and self.group is not None and self.group.commits.auto_commits:
             self._collector.acknowledge()

@@ -28,7 +28,7 @@ class ConsumerRecord(NamedTuple, Generic[ReadKeyT, ReadValueT]):
     headers: Headers
 
 
-RecordFields = tuple[Any, ...]
+type RecordFields = tuple[Any, ...]
 """A `ConsumerRecord`, or a plain tuple of its fields. Garbage collection skips only the plain one."""
 
 

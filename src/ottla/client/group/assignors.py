@@ -25,10 +25,10 @@ class SubscribedMember:
     generation_id: int = -1
 
 
-Members = Mapping[str, SubscribedMember]
-PartitionCounts = Mapping[str, int]
+type Members = Mapping[str, SubscribedMember]
+type PartitionCounts = Mapping[str, int]
 """The partition count of each existing topic."""
-Assignment = dict[str, list[TopicPartition]]
+type Assignment = dict[str, list[TopicPartition]]
 
 
 def assign_range(members: Members, topics: PartitionCounts) -> Assignment:
@@ -148,7 +148,7 @@ def _improve(
     return True
 
 
-Assignor = Callable[[Members, PartitionCounts], Assignment]
+type Assignor = Callable[[Members, PartitionCounts], Assignment]
 
 ASSIGNORS: Final[Mapping[str, Assignor]] = {
     "range": assign_range,

@@ -42,7 +42,7 @@ DEFAULT_SESSION_MS: Final = 45_000
 SESSION_SETTING: Final = "consumer.session.timeout.ms"
 GROUP_RESOURCE: Final = 32
 
-Target = frozenset[tuple[TopicId, int]]
+type Target = frozenset[tuple[TopicId, int]]
 """An assignment as the coordinator gives it: the topic id and number of each partition."""
 
 

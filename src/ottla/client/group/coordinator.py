@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from operator import attrgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.client.errors import raise_error
 from ottla.client.network.cluster import Cluster
@@ -27,7 +27,6 @@ from ottla.protocol.messages.find_coordinator import FindCoordinatorRequest, Fin
 
 _log = client_logger(__name__)
 
-M = TypeVar("M", bound=Message)
 
 GROUP: Final = 0
 TRANSACTION: Final = 1
@@ -81,7 +80,7 @@ class CoordinatorLink:
                     with suppress(KafkaError):
                         await self.cluster.refresh()
 
-    async def call(
+    async def call[M: Message](
         self,
         api_key: ApiKey,
         request: Message,

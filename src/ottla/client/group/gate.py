@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-Change = Callable[[], Awaitable[None]]
+type Change = Callable[[], Awaitable[None]]
 
 MAX_CHECK_SECONDS: Final = 1.0
 """A poll only increments a counter, which is cheaper than reading the clock. The counter is checked this often."""

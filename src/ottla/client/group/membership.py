@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from ottla.client.arguments.validation import NON_NEGATIVE, POSITIVE_INT32, check_settings
 from ottla.client.errors import silent_seconds_before
@@ -36,7 +36,6 @@ from ottla.system.timeouts import timeout_after
 
 _log = client_logger(__name__)
 
-T = TypeVar("T")
 
 CLASSIC: Final = "classic"
 CONSUMER: Final = "consumer"
@@ -47,8 +46,8 @@ LEAVE_TIMEOUT_SECONDS: Final = 5.0
 REMOVALS: Final = (UnknownMemberId, IllegalGeneration, FencedMemberEpoch, FencedInstanceId)
 """The errors by which a coordinator says that the member no longer owns its partitions."""
 
-Committed = Mapping[TopicPartition, OffsetAndMetadata]
-Partitions = Mapping[TopicPartition, TopicId]
+type Committed = Mapping[TopicPartition, OffsetAndMetadata]
+type Partitions = Mapping[TopicPartition, TopicId]
 """Partitions with their topic's id, since a topic that is created again under its name is a different one."""
 
 
@@ -290,7 +289,7 @@ class GroupMembership(ABC):
         """Look up the offsets of new partitions. Polls go on meanwhile, since an open transaction can delay this."""
         return await self._retry(partial(fetch_committed, self._link, partitions)) if partitions else {}
 
-    async def _retry(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def _retry[T](self, call: Callable[[], Awaitable[T]]) -> T:
         attempt = 0
         while True:
             try:

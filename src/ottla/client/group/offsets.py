@@ -61,7 +61,7 @@ class MemberIdentity:
 
 
 NON_MEMBER: Final = MemberIdentity()
-CommitResults = dict[TopicPartition, "KafkaError | None"]
+type CommitResults = dict[TopicPartition, "KafkaError | None"]
 
 
 class GroupMetadata(NamedTuple):
@@ -71,7 +71,7 @@ class GroupMetadata(NamedTuple):
     member: MemberIdentity = NON_MEMBER
 
 
-OnEnd = Callable[[Callable[[bool], None]], None]
+type OnEnd = Callable[[Callable[[bool], None]], None]
 """Takes a function to call when the open transaction has ended, with whether it has committed."""
 
 

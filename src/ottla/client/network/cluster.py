@@ -9,7 +9,7 @@ import asyncio
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.client.errors import ClusterUnreachable
 from ottla.client.network.auto_creation import AutoCreation
@@ -46,8 +46,6 @@ from ottla.protocol.messages.metadata import (
     MetadataResponseTopic,
 )
 from ottla.protocol.primitives import EncodeError
-
-M = TypeVar("M", bound=Message)
 
 MAX_STRING_BYTES: Final = 32_767
 MIN_REFRESH_MS: Final = 100
@@ -207,7 +205,9 @@ class Cluster:
         if len(brokers) > 1:
             self.limits.allow_for_failover()
 
-    async def call(self, api_key: ApiKey, request: Message, response_type: type[M], node_id: int | None = None) -> M:
+    async def call[M: Message](
+        self, api_key: ApiKey, request: Message, response_type: type[M], node_id: int | None = None
+    ) -> M:
         """Send a request to a broker (any if `node_id` is None), retrying on connection failures.
 
         Error codes in the response are left to the caller. Raises `ConnectionLost`, `ClusterUnreachable` or

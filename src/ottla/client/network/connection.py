@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, cast
 
 from ottla.client.errors import ConnectionLost
 from ottla.client.network.negotiation import IDENTITY_FROM, ExpectedBroker, negotiate_versions
@@ -52,10 +52,9 @@ _LONG_THROTTLE_SECONDS: Final = 120
 
 _log = client_logger(__name__)
 
-M = TypeVar("M", bound=Message)
 
-Buffers = list[bytes | memoryview]
-Receiver = Callable[[Message | Exception], None]
+type Buffers = list[bytes | memoryview]
+type Receiver = Callable[[Message | Exception], None]
 """Takes the response to a request, or the reason why none will come. It is called once, and must not raise."""
 
 
@@ -269,7 +268,7 @@ class Connection(asyncio.BufferedProtocol):
         elif self._draining:
             self._loop.call_later(_DRAIN_POLL_SECONDS, self._poll_drain)
 
-    def call(
+    def call[M: Message](
         self, api_key: ApiKey, request: Message, response_type: type[M], timeout_ms: int | None = None
     ) -> Coroutine[Any, Any, M]:
         """Send a request in the highest common version and return its response."""

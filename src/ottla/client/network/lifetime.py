@@ -1,13 +1,11 @@
 """Whether a client is open, and on which event loop. Its connections and its metadata share this state."""
 
 import asyncio
-from typing import Any, TypeVar
+from typing import Any
 
 from ottla.client.errors import ClientClosed
 from ottla.client.runtime.loop_guard import LoopGuard
 from ottla.errors import NetworkException
-
-T = TypeVar("T")
 
 
 class Lifetime:
@@ -40,7 +38,7 @@ class Lifetime:
         if generation != self.generation:
             raise ClientClosed
 
-    async def join(self, task: asyncio.Task[T]) -> T:
+    async def join[T](self, task: asyncio.Task[T]) -> T:
         """Await a task that several callers share.
 
         Cancelling a caller does not cancel the task. If closing the client cancels it, callers get `ClientClosed`.

@@ -22,7 +22,7 @@ _FILES: Final = (*_CERTIFICATE_FILES, "ssl.truststore.location", "ssl.crl.locati
 _OPTIONS: Final = ("check_hostname", "verify_mode", "verify_flags", "options", "minimum_version", "maximum_version")
 """What a successor takes over, in case the application has changed it. `verify_mode` depends on `check_hostname`."""
 
-Build = Callable[[Mapping[str, str]], ssl.SSLContext]
+type Build = Callable[[Mapping[str, str]], ssl.SSLContext]
 
 _log = client_logger(__name__)
 

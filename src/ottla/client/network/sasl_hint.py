@@ -5,7 +5,7 @@ cluster's broker that has lost its database does exactly the same. So the client
 listener without SASL answers a SaslHandshake with ILLEGAL_SASL_STATE.
 """
 
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.client.errors import ConnectionLost
 from ottla.client.network.connection import Connection
@@ -18,12 +18,10 @@ from ottla.protocol.codec import Message
 from ottla.protocol.messages.sasl_handshake import SaslHandshakeRequest, SaslHandshakeResponse
 from ottla.system.timeouts import timeout_after
 
-M = TypeVar("M", bound=Message)
-
 PROBE_SECONDS: Final = 2.0
 
 
-async def call_with_sasl_hint(
+async def call_with_sasl_hint[M: Message](
     connection: Connection, settings: ConnectionSettings, api_key: ApiKey, request: Message, response_type: type[M]
 ) -> M:
     """Like `Connection.call`, but the error of a disconnect says if a missing login is its cause."""

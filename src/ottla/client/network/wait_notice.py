@@ -5,12 +5,10 @@ import math
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.client.network.time_limits import Countdown
 from ottla.client.runtime.logs import client_logger
-
-T = TypeVar("T")
 
 NOTICE_SECONDS: Final = 3.0
 """A shorter wait passes without a notice."""
@@ -54,7 +52,7 @@ class WaitNotice:
         self.__enter__()
         task.add_done_callback(self.__exit__)
 
-    async def around(self, work: Callable[[], Awaitable[T]], error: BaseException | None) -> T:
+    async def around[T](self, work: Callable[[], Awaitable[T]], error: BaseException | None) -> T:
         """Await `work` in the block `after(error)`. For blocking calls, whose exception the loop cannot see."""
         with self.after(error):
             return await work()

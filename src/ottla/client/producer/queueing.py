@@ -29,7 +29,7 @@ NO_TRANSACTION: Final = -1
 
 _log = client_logger(__name__)
 
-Backlog = deque[tuple[OutgoingRecord, float]]
+type Backlog = deque[tuple[OutgoingRecord, float]]
 """A topic's waiting records, each with its delivery deadline."""
 
 

@@ -74,7 +74,7 @@ _MENDABLE: Final = (*REFUSED_LOGIN, ClusterAuthorizationFailed, TransactionalIdA
 """Errors after which InitProducerId may be sent again."""
 
 
-Discard = Callable[[KafkaError], Awaitable[None]]
+type Discard = Callable[[KafkaError], Awaitable[None]]
 """Fails all incomplete batches and waits for the requests in flight."""
 
 

@@ -3,13 +3,10 @@
 import asyncio
 from collections.abc import Callable, Coroutine, Hashable
 from functools import partial
-from typing import Any, Generic, TypeVar
-
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
+from typing import Any
 
 
-class Cache(Generic[K, V]):
+class Cache[K: Hashable, V]:
     """Drops its oldest entry when full. Several threads and event loops may share it."""
 
     def __init__(self, capacity: int) -> None:

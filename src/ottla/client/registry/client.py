@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self
 from urllib.parse import quote, urlsplit
 from weakref import WeakSet
 
@@ -24,8 +24,7 @@ if TYPE_CHECKING:
 LATEST: Final = "latest"
 PAGE_SIZE: Final = 1_000
 
-T = TypeVar("T")
-ReadySchema = tuple[Schema, ParsedSchema]
+type ReadySchema = tuple[Schema, ParsedSchema]
 
 _clients: WeakSet[RegistryClient] = WeakSet()
 
@@ -381,7 +380,7 @@ class RegistryClient:
         self.clear_cache()
         return deleted
 
-    async def _call(
+    async def _call[T](
         self, read: Callable[[Any], T], method: str, path: str, body: object = None, **options: str | bool | None
     ) -> T:
         query = {name: "true" if value is True else value for name, value in options.items() if value}
@@ -393,7 +392,7 @@ class RegistryClient:
             raise RegistryError(f"{self.url} sent an unexpected response to {method} {path}: {problem}") from None
 
 
-async def unless_missing(request: Awaitable[T]) -> T | None:
+async def unless_missing[T](request: Awaitable[T]) -> T | None:
     """Return a request's result, or None if the registry says that its target does not exist."""
     try:
         return await request
@@ -454,7 +453,7 @@ def _parse(source: Source, registered: bool) -> ParsedSchema:
         raise RegistryError(f"cannot run the Protobuf compiler: {error}") from error
 
 
-def _list_of(kind: type[T]) -> Callable[[Any], list[T]]:
+def _list_of[T](kind: type[T]) -> Callable[[Any], list[T]]:
     def read(document: Any) -> list[T]:
         if not isinstance(document, list):
             raise TypeError("it is not a list")
@@ -463,7 +462,7 @@ def _list_of(kind: type[T]) -> Callable[[Any], list[T]]:
     return read
 
 
-def _field(name: str, kind: type[T]) -> Callable[[Any], T]:
+def _field[T](name: str, kind: type[T]) -> Callable[[Any], T]:
     return lambda document: conform(name, document[name], kind)
 
 

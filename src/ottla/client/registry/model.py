@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Self
 
 from ottla.client.arguments.validation import check_fields, conform
 from ottla.schemas.model import Reference, SchemaType
@@ -10,7 +10,7 @@ from ottla.schemas.model import Reference, SchemaType
 if TYPE_CHECKING:
     from ottla.client.arguments.forms import ConvertedField
 
-SchemaTypeLike: TypeAlias = SchemaType | Literal["avro", "json", "protobuf", "AVRO", "JSON", "PROTOBUF"]
+type SchemaTypeLike = SchemaType | Literal["avro", "json", "protobuf", "AVRO", "JSON", "PROTOBUF"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,9 +9,17 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, NoReturn, Protocol, TypeAlias, cast, overload
-
-from typing_extensions import TypeVar
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    Literal,
+    NamedTuple,
+    NoReturn,
+    Protocol,
+    cast,
+    overload,
+)
 
 from ottla.client.arguments.validation import checked_arguments, hot_path, wrong_type
 from ottla.client.registry.cache import Cache
@@ -54,9 +62,6 @@ class BlockingRegistryClient(Protocol):
     _target: RegistryClient
 
 
-ModelT = TypeVar("ModelT", bound=_Model, default=Any)
-
-
 class SubjectStrategy(StrEnum):
     """How a subject is named: `TOPIC-value` or `TOPIC-key`, the record's full name, or `TOPIC-RECORD`."""
 
@@ -65,7 +70,7 @@ class SubjectStrategy(StrEnum):
     TOPIC_RECORD = "topic_record"
 
 
-SubjectStrategyLike: TypeAlias = (
+type SubjectStrategyLike = (
     SubjectStrategy | Literal["topic", "record", "topic_record", "TOPIC", "RECORD", "TOPIC_RECORD"]
 )
 
@@ -96,7 +101,7 @@ class _EncodingByModel(Encoding):
 
 
 @checked_arguments
-class RegistrySerializer(PreparedSerializer[ModelT]):
+class RegistrySerializer[ModelT: _Model = Any](PreparedSerializer[ModelT]):
     """A producer's `key_serializer` or `value_serializer`. It needs the registry only for a topic's first record.
 
     `send` raises `InvalidValue` for a value that does not match, and `RegistryError` if the schema cannot be

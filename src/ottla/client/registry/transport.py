@@ -65,10 +65,11 @@ class _Network(httpcore.AnyIOBackend):
     async def _connect(self, host: str, port: int, options: dict[str, Any]) -> httpcore.AsyncNetworkStream:
         addresses = await ip_addresses_of(host, port)
         *others, last = sorted(addresses, key=lambda address: self._silent_at.get(address, 0.0))
+        impatient: dict[str, Any] = options | {"timeout": _NEXT_ADDRESS_SECONDS}
         for address in others:
             self._last_used = address
             with suppress(httpcore.ConnectError, httpcore.ConnectTimeout):
-                return await super().connect_tcp(address, port, **options | {"timeout": _NEXT_ADDRESS_SECONDS})
+                return await super().connect_tcp(address, port, **impatient)
         self._last_used = last
         return await super().connect_tcp(last, port, **options)
 

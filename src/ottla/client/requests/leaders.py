@@ -3,7 +3,7 @@
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from ottla.client.network.cluster import Cluster
 from ottla.client.network.connection import Connection
@@ -11,16 +11,14 @@ from ottla.client.network.time_limits import GRACE_SECONDS
 from ottla.errors import KafkaError, LeaderNotAvailable, UnknownServerError, UnknownTopicOrPartition
 from ottla.model import TopicPartition
 
-R = TypeVar("R")
-
-LeaderRequest = Callable[[Connection, list[TopicPartition]], Awaitable[Mapping[TopicPartition, R | KafkaError]]]
+type LeaderRequest[R] = Callable[[Connection, list[TopicPartition]], Awaitable[Mapping[TopicPartition, R | KafkaError]]]
 """Sends one request for partitions that share a leader, and returns each partition's result."""
 
 MISSING_TOPIC_ATTEMPTS: Final = 3
 """A new topic may not have reached every broker yet, so a missing one is looked up more than once."""
 
 
-async def call_leaders(
+async def call_leaders[R](
     cluster: Cluster,
     partitions: Iterable[TopicPartition],
     request: LeaderRequest[R],

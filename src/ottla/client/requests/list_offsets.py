@@ -31,7 +31,7 @@ class OffsetAndTimestamp(NamedTuple):
     leader_epoch: int
 
 
-OffsetResults = dict[TopicPartition, "OffsetAndTimestamp | KafkaError"]
+type OffsetResults = dict[TopicPartition, "OffsetAndTimestamp | KafkaError"]
 
 
 async def list_offsets(

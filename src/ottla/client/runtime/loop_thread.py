@@ -16,14 +16,12 @@ import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError, Future
 from contextlib import suppress
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, cast
 
 from ottla.client.runtime.logs import client_logger, holds_logging_lock, relay_logs, without_logging_lock
 from ottla.client.runtime.threads import THREAD_PER_CALL, start_thread
 from ottla.clock import real_monotonic
 from ottla.system.system import mark_process, new_selector
-
-T = TypeVar("T")
 
 RECHECK_SECONDS: Final = 0.5
 """Limits the delay of a signal that does not interrupt the wait, such as one delivered to another thread."""
@@ -90,7 +88,7 @@ class _Loop(asyncio.SelectorEventLoop):
 
     time = staticmethod(real_monotonic)
 
-    def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
+    def run_in_executor[T](self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
         return super().run_in_executor(executor or THREAD_PER_CALL, func, *args)
 
 
@@ -143,7 +141,7 @@ class LoopThread:
             work.close()
             raise
 
-    def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+    def submit[T](self, work: Coroutine[Any, Any, T]) -> Future[T]:
         """Start a coroutine on the loop and return its future. Raises as `check_usable`.
 
         To wait for the result use `run`, because Ctrl-C in a method of the future can block the loop for good.
@@ -161,7 +159,7 @@ class LoopThread:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    def run(self, work: Coroutine[Any, Any, T], callbacks: CallbackQueue | None = None) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T], callbacks: CallbackQueue | None = None) -> T:
         """Run a coroutine and return its result, serving `callbacks` meanwhile. Ctrl-C cancels it."""
         self._check_usable_for(work)
         call = _Call(work, callbacks, self._tasks)
@@ -177,7 +175,7 @@ class LoopThread:
         return call.result()
 
 
-class _Call(Generic[T]):
+class _Call[T]:
     """A coroutine that runs on the loop while an application thread waits for it."""
 
     def __init__(

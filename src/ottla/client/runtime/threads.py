@@ -14,9 +14,7 @@ from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from contextlib import suppress
 from contextvars import copy_context
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 
 def start_thread(function: Callable[[], object]) -> int:
@@ -31,7 +29,7 @@ def start_thread(function: Callable[[], object]) -> int:
 
 
 class _ThreadPerCall(Executor):
-    def submit(self, function: Callable[..., T], /, *arguments: Any, **options: Any) -> Future[T]:
+    def submit[T](self, function: Callable[..., T], /, *arguments: Any, **options: Any) -> Future[T]:
         future: Future[T] = Future()
         future.set_running_or_notify_cancel()
 
@@ -51,7 +49,7 @@ class _ThreadPerCall(Executor):
 THREAD_PER_CALL: Final = _ThreadPerCall()
 
 
-async def in_thread(function: Callable[..., T], *arguments: object) -> T:
+async def in_thread[T](function: Callable[..., T], *arguments: object) -> T:
     """Like `asyncio.to_thread`, without the default executor."""
     context = copy_context()
     return await asyncio.get_running_loop().run_in_executor(THREAD_PER_CALL, lambda: context.run(function, *arguments))

@@ -1,11 +1,10 @@
 """The type parameters of consumers, records, producers and serializers.
 
 Each defaults to `Any`, so that a bare annotation such as `Consumer`, or a client without serializers, accepts anything.
+They are not written as `class Consumer[K, V]`, because that syntax cannot declare the variance that users rely on.
 """
 
-from typing import Any
-
-from typing_extensions import TypeVar  # that of `typing` has no defaults before Python 3.13
+from typing import Any, TypeVar
 
 ReadT = TypeVar("ReadT", covariant=True, default=Any)
 """What a deserializer returns."""

@@ -40,7 +40,7 @@ from ottla.system.timeouts import timeout_after
 if TYPE_CHECKING:
     from ottla.client.worker.queue.source import QueueSource
 
-_Taken = tuple[list[ShareRecord], list[Deserializers]]
+type _Taken = tuple[list[ShareRecord], list[Deserializers]]
 
 _log = client_logger(__name__)
 

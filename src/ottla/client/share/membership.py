@@ -18,7 +18,7 @@ from ottla.protocol.messages.share_group_heartbeat import ShareGroupHeartbeatReq
 FIRST_DELAY_SECONDS: Final = 0.05
 DELAY_GROWTH: Final = 1.5
 
-PartitionId = tuple[TopicId, int]
+type PartitionId = tuple[TopicId, int]
 
 
 class ShareMembership:

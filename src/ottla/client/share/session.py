@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.client.errors import ClientClosed, about_partition, raise_error
 from ottla.client.network.cluster import Cluster
@@ -54,7 +54,6 @@ from ottla.records.excerpts import Excerpts
 
 _log = client_logger(__name__)
 
-BatchT = TypeVar("BatchT", AcknowledgementBatch, FetchAcknowledgementBatch)
 
 CHANNEL: Final = "share"
 OPEN_EPOCH: Final = 0
@@ -376,7 +375,7 @@ def _by_topic(partitions: Iterable[PartitionId]) -> Iterable[tuple[TopicId, list
     return topics.items()
 
 
-def _batches_of(
+def _batches_of[BatchT: (AcknowledgementBatch, FetchAcknowledgementBatch)](
     acknowledgements: Sequence[PendingAcknowledgement], kind_of_batch: type[BatchT]
 ) -> dict[PartitionId, list[BatchT]]:
     """Order the offsets and merge neighbours of one kind."""

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Coroutine, Iterable
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import Any
 
 from ottla.acls import Acl, AclFilter
 from ottla.client.admin import admin as async_admin
@@ -20,10 +20,8 @@ from ottla.client.runtime.loop_thread import LoopThread, shared_loop
 from ottla.client.sync.base import Client, Facade, blocking, opened
 from ottla.errors import KafkaError
 
-T = TypeVar("T")
 
-
-class _Operations(Facade[T]):
+class _Operations[T](Facade[T]):
     def __init__(self, loop: LoopThread, target: T, owner: object = None) -> None:
         self._owner = owner  # which would otherwise be closed in `Admin(address).groups.list_groups()`
         self._loop = loop
@@ -196,7 +194,7 @@ class Admin(Client[async_admin.Admin]):
         """The same as `acls.delete`."""
         return self.acls.delete(filters, return_errors=return_errors)
 
-    def call(self, work: Callable[[async_admin.Admin], Coroutine[Any, Any, T]]) -> T:
+    def call[T](self, work: Callable[[async_admin.Admin], Coroutine[Any, Any, T]]) -> T:
         """Run `work` with the asyncio client and return its result."""
         return self._loop.run(work(self._target))
 

@@ -6,17 +6,12 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from functools import partial, wraps
 from types import TracebackType
-from typing import Any, Concatenate, Final, Generic, NoReturn, ParamSpec, Self, TypeVar, overload
+from typing import Any, Concatenate, Final, NoReturn, Self, overload
 
 from ottla.client.arguments.validation import hot_path
 from ottla.client.runtime.logs import client_logger
 from ottla.client.runtime.loop_thread import LoopThread
 from ottla.system.timeouts import timeout_after
-
-P = ParamSpec("P")
-T = TypeVar("T")
-TargetT = TypeVar("TargetT")
-OpenedT = TypeVar("OpenedT", bound=AbstractAsyncContextManager[Any])
 
 RELEASE_SECONDS: Final = 5.0
 """How long closing a dropped client may take. It may wait for a listener, which no thread is left to run."""
@@ -26,14 +21,16 @@ _dropped: set[str] = set()
 """The kinds of client for which a missing `close` has been logged."""
 
 
-async def opened(make: type[OpenedT], *arguments: object, **options: object) -> OpenedT:
+async def opened[OpenedT: AbstractAsyncContextManager[Any]](
+    make: type[OpenedT], *arguments: object, **options: object
+) -> OpenedT:
     """Create and start an asyncio client on the loop."""
     made = make(*arguments, **options)
     await made.__aenter__()
     return made
 
 
-async def _invoke(function: Callable[..., T], *arguments: object) -> T:
+async def _invoke[T](function: Callable[..., T], *arguments: object) -> T:
     return function(*arguments)
 
 
@@ -52,20 +49,22 @@ def within(loop: LoopThread, block: AbstractAsyncContextManager[None]) -> Iterat
         raise
 
 
-class Facade(Generic[TargetT]):
+class Facade[TargetT]:
     """The blocking form of an object that lives on the background loop."""
 
     _loop: LoopThread
     _target: TargetT
 
-    def _on_loop(self, function: Callable[..., T], *arguments: object) -> T:
+    def _on_loop[T](self, function: Callable[..., T], *arguments: object) -> T:
         return function(*arguments) if self._loop.is_current else self._loop.run(_invoke(function, *arguments))
 
 
 @overload
-def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]: ...
+def blocking[**P, T](
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Any, P], T]: ...
 @overload
-def blocking(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]: ...
+def blocking[**P, T](method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]: ...
 def blocking(method: Callable[..., Any]) -> Callable[..., Any]:
     """Return a method of a `Facade` that runs its target's `method` on the loop, with the same signature."""
     is_async = inspect.iscoroutinefunction(method)
@@ -98,7 +97,7 @@ async def _close_dropped(name: str, target: Any, release: Callable[[Any], Awaita
         _log.warning("closing a dropped %s: %s", name, error)
 
 
-class Client(Facade[TargetT], ABC):
+class Client[TargetT](Facade[TargetT], ABC):
     """A client that is closed at the end of a `with` block, or in the background if it is dropped while open."""
 
     @abstractmethod

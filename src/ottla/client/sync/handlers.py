@@ -2,15 +2,13 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from ottla.client.worker.running_call import RunningCall
 from ottla.client.worker.stopping import stop_after_interruption
 
-T = TypeVar("T")
 
-
-def run_handlers(
+def run_handlers[T](
     call: RunningCall[Any],
     run: Callable[[], Awaitable[T | BaseException]],
     *,

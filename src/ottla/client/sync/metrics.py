@@ -15,7 +15,7 @@ from ottla.client.share.consumer import ShareConsumer
 from ottla.client.sync.consumer import Consumer as BlockingConsumer
 from ottla.client.sync.share import ShareConsumer as BlockingShareConsumer
 
-AnyConsumer = (
+type AnyConsumer = (
     Consumer[Any, Any] | BlockingConsumer[Any, Any] | ShareConsumer[Any, Any] | BlockingShareConsumer[Any, Any]
 )
 

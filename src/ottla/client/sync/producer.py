@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from types import TracebackType
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic
 
 from ottla.client.arguments.forms import HeadersLike, as_headers, poll_timeout_ms
 from ottla.client.arguments.validation import check_callback, checked_arguments, conform, hot_path, wrong_type
@@ -36,7 +36,6 @@ FEED_BYTES: Final = 1 << 20
 FEED_RECORD_BYTES: Final = 64
 """What each value counts for besides its size, so that empty values are limited too."""
 
-T = TypeVar("T")
 
 _new: Final = object.__new__
 
@@ -352,7 +351,7 @@ class Producer(Client[QueueingProducer], Generic[SentKeyT, SentValueT]):
         """Run a `with` block as a transaction. See `ottla.client.Producer.transaction`."""
         yield from within(self._loop, self._target.transaction())
 
-    def call(self, work: Callable[[async_producer.Producer[SentKeyT, SentValueT]], Coroutine[Any, Any, T]]) -> T:
+    def call[T](self, work: Callable[[async_producer.Producer[SentKeyT, SentValueT]], Coroutine[Any, Any, T]]) -> T:
         """Run `work` with the asyncio producer and return its result."""
         self._loop.run(self._target.catch_up())
         return self._loop.run(work(self._target))

@@ -167,7 +167,9 @@ class Batch:
     @property
     def is_list_changed(self) -> bool:
         """Whether the handler has changed its list. It compares identities, since arrays have no plain equality."""
-        return len(self._lent) != len(self._original) or any(map(operator.is_not, self._lent, self._original))
+        return len(self._lent) != len(self._original) or any(
+            map(operator.is_not, self._lent, self._original, strict=False)
+        )
 
     @property
     def is_abandoned(self) -> bool:
@@ -183,7 +185,7 @@ class Batch:
                 self.rest = Batch(part, self.rest)
 
 
-Work = Job | Batch
+type Work = Job | Batch
 """What one call of a handler works on."""
 
 

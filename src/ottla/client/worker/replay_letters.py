@@ -50,9 +50,9 @@ from ottla.client.worker.letters import letter_format
 from ottla.client.worker.letters.policy import ReplayResult
 from ottla.records.record import Record
 
-Place = tuple[int, int]
+type Place = tuple[int, int]
 """A record's partition and offset in the dead-letter topic."""
-Lane = tuple[int, bytes | None]
+type Lane = tuple[int, bytes | None]
 """A partition, and a key unless the whole partition runs in order."""
 
 

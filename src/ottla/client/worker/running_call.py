@@ -18,7 +18,7 @@ blocking clients share. The public method raises the error on the application's 
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ottla.client.network.cluster import Cluster
 from ottla.client.worker.letters.tally import LetterTally
@@ -28,10 +28,8 @@ if TYPE_CHECKING:  # a consumer that only polls never imports the worker
     from ottla.client.worker.options import ProcessOptions
     from ottla.client.worker.worker import Source, Worker
 
-SourceT = TypeVar("SourceT", bound="Source")
 
-
-class RunningCall(Generic[SourceT]):
+class RunningCall[SourceT: Source]:
     """Starts and stops the worker of one consumer. A `Consumer` has the subclass `ConsumerCalls`.
 
     Args:

@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager
 
 from ottla.client.network.wait_notice import WaitNotice
 
-CloseSoon = Callable[[], asyncio.Task[None]]
+type CloseSoon = Callable[[], asyncio.Task[None]]
 """Stops a consumer's worker, and returns the task that then closes the consumer."""
 
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from ottla.broker.metadata.controller import MetadataController
-from ottla.broker.metadata.decision import Committed, Decide, Decision, ResultT
+from ottla.broker.metadata.decision import Committed, Decide, Decision
 from ottla.broker.metadata.features import FORMAT_LEVELS
 from ottla.broker.metadata.placement import live_brokers
 from ottla.broker.metadata.quorum import NO_DIRECTORY, QuorumImage, Voter
@@ -102,7 +102,7 @@ class SharedController(MetadataController):
             self._refreshes.append(done)
             self._has_work.set()
 
-    def propose(self, decide: Decide[ResultT]) -> asyncio.Future[ResultT]:
+    def propose[ResultT](self, decide: Decide[ResultT]) -> asyncio.Future[ResultT]:
         """Queue a change, which outages only delay. After a cancellation it may still take effect."""
         future: asyncio.Future[ResultT] = asyncio.get_running_loop().create_future()
         future.add_done_callback(self._changes.pop)
@@ -114,7 +114,7 @@ class SharedController(MetadataController):
         """Set the feature levels of a new cluster."""
         return Decision(() if self._state.features else bootstrap_records(FORMAT_LEVELS), None)
 
-    def _submit(self, decide: Decide[ResultT], *, needs_space: bool) -> Steps[Committed[ResultT]]:
+    def _submit[ResultT](self, decide: Decide[ResultT], *, needs_space: bool) -> Steps[Committed[ResultT]]:
         future = asyncio.create_task(self._await_peers(self.propose(decide), self._announced_end))
         timer = future.get_loop().call_later(self._limits.change_seconds, future.cancel)
         ended: Promise[object] = Promise()
@@ -125,7 +125,7 @@ class SharedController(MetadataController):
             raise RequestTimedOut("The cluster's database is unavailable. The change may still take effect.")
         return Committed(future.result(), None)
 
-    async def _await_peers(self, change: asyncio.Future[ResultT], announced_before: int) -> ResultT:
+    async def _await_peers[ResultT](self, change: asyncio.Future[ResultT], announced_before: int) -> ResultT:
         result = await change
         if self._announced_end != announced_before:
             await self._announcements.wait_for(live_brokers(self._state), self._announced_end)

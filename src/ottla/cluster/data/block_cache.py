@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from ottla.clock import Clock
 from ottla.cluster.data.cache_directory import CacheDirectory
@@ -37,7 +37,7 @@ MAX_FAILED_BLOCKS: Final = 100
 MAX_BLOCKS: Final = 20_000
 """Bounds the memory and inodes that the blocks of tiny segments take."""
 
-_BlockKey: TypeAlias = tuple[str, int]
+type _BlockKey = tuple[str, int]
 
 _log = logging.getLogger(__name__)
 

@@ -3,12 +3,10 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ottla.engine import Offload, Ticket
 from ottla.model import NO_OFFSET, NO_TIMESTAMP_MS
-
-T = TypeVar("T")
 
 FIRST_DELAY_SECONDS: Final = 0.02
 MAX_DELAY_SECONDS: Final = 1.0
@@ -74,7 +72,7 @@ class LoggedBackoff:
         self._delay = min(self._delay * 2, MAX_DELAY_SECONDS)
 
 
-async def for_each(items: Iterable[T], work: Callable[[T], Awaitable[None]], concurrency: int) -> None:
+async def for_each[T](items: Iterable[T], work: Callable[[T], Awaitable[None]], concurrency: int) -> None:
     """Run `work` for several items at a time.
 
     After a failure no more is started, and it is raised once the running work has ended. That work is not cancelled,

@@ -3,7 +3,7 @@
 import asyncio
 import math
 from contextlib import suppress
-from typing import Final, NamedTuple, NoReturn, TypeAlias
+from typing import Final, NamedTuple, NoReturn
 
 import asyncpg
 
@@ -13,7 +13,7 @@ from ottla.cluster.errors import ClusterError, DatabaseError
 from ottla.cluster.limits import Limits
 from ottla.system.timeouts import timeout_after
 
-Connection: TypeAlias = asyncpg.Connection
+type Connection = asyncpg.Connection
 
 SESSION_MARK: Final = int.from_bytes(b"ottla-s")
 """A shared advisory lock that tells Ottla's sessions from those of other programs."""

@@ -10,14 +10,12 @@ import secrets
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Sequence
 from time import perf_counter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ottla.cluster.database.sessions import Connection, Database
 from ottla.cluster.errors import CorruptData, DatabaseError, DatabaseFull, MissingObject, StoreError, StoreFull
 from ottla.cluster.store.interface import Store, StoredObject
 from ottla.cluster.store.transfers import TransferQueue
-
-T = TypeVar("T")
 
 DATABASE_STORE: Final = "database"
 """The value of `ottla.cluster.store` that selects this store."""
@@ -73,7 +71,7 @@ class DatabaseStore(Store):
         """Sessions with the keys of their locks. The last is used first, so that an idle broker opens only one."""
         self._turns = asyncio.Semaphore(CONNECTIONS)
 
-    async def within(self, request: Awaitable[T], seconds: float | None) -> T:
+    async def within[T](self, request: Awaitable[T], seconds: float | None) -> T:
         """The sessions have their own limit, and can see whether a statement makes progress."""
         return await request
 

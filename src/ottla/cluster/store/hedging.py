@@ -10,15 +10,13 @@ On a slow link, a hedge would take the bandwidth that the first attempt needs. S
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from obstore.exceptions import BaseError
 
 from ottla.cluster.errors import StoreError
 from ottla.cluster.limits import Limits
 from ottla.system.timeouts import timeout_after
-
-T = TypeVar("T")
 
 MAX_SAMPLE_BYTES: Final = 256 << 10
 
@@ -38,7 +36,7 @@ async def sample_link(carry: Callable[[int], Awaitable[object]], size_bytes: int
         await carry(min(size_bytes // 32 + 1, MAX_SAMPLE_BYTES))
 
 
-async def hedged(transfer: Callable[[], Awaitable[T]], sample: Callable[[], Awaitable[object]], limits: Limits) -> T:
+async def hedged[T](transfer: Callable[[], Awaitable[T]], sample: Callable[[], Awaitable[object]], limits: Limits) -> T:
     """Return the result of `transfer`, which must be safe to run twice at once. Only the first attempt raises."""
     attempts = [asyncio.ensure_future(transfer()), asyncio.ensure_future(_hedge_repeatedly(transfer, sample, limits))]
     try:
@@ -49,7 +47,7 @@ async def hedged(transfer: Callable[[], Awaitable[T]], sample: Callable[[], Awai
             attempt.cancel()
 
 
-async def _hedge_repeatedly(
+async def _hedge_repeatedly[T](
     transfer: Callable[[], Awaitable[T]], sample: Callable[[], Awaitable[object]], limits: Limits
 ) -> T:
     loop = asyncio.get_running_loop()

@@ -9,15 +9,13 @@ from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from ottla.cluster.errors import StoreSilent
 from ottla.cluster.limits import Limits
 from ottla.cluster.store.transfers import TransferQueue
 from ottla.health.waits import Waits
 from ottla.system.timeouts import timeout_after
-
-T = TypeVar("T")
 
 PART_BYTES: Final = 8 << 20
 """The part size of multipart uploads."""
@@ -91,7 +89,7 @@ class Store(ABC):
             limit.reschedule(deadline)
 
     @abstractmethod
-    async def within(self, request: Awaitable[T], seconds: float | None) -> T:
+    async def within[T](self, request: Awaitable[T], seconds: float | None) -> T:
         """Await a small request. Raise `StoreError` if it takes longer than `seconds`.
 
         The store in the database ignores `seconds`, because its sessions have their own limits.

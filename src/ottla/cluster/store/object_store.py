@@ -60,7 +60,7 @@ from hashlib import md5
 from itertools import cycle
 from pathlib import Path
 from time import perf_counter
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal
 from urllib.parse import unquote
 
 from obstore.exceptions import AlreadyExistsError, BaseError
@@ -83,8 +83,6 @@ from ottla.cluster.store.interface import PART_BYTES, Store, StoredObject
 from ottla.cluster.store.transfers import TransferQueue, TransferTimeouts
 from ottla.health.waits import OutsideWait
 from ottla.system.timeouts import timeout_after
-
-T = TypeVar("T")
 
 CONCURRENT_PARTS: Final = 2
 CONFIRMING_BYTES: Final = 64
@@ -134,7 +132,7 @@ class ObjectStore(Store):
 
     # -- small requests ---------------------------------------------------------------------------------------------
 
-    async def within(self, request: Awaitable[T], seconds: float | None) -> T:
+    async def within[T](self, request: Awaitable[T], seconds: float | None) -> T:
         try:
             async with timeout_after(seconds):
                 return await request

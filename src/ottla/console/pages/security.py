@@ -1,7 +1,6 @@
 """SCRAM users and ACLs."""
 
 from enum import IntEnum
-from typing import TypeVar
 
 from starlette.responses import Response
 
@@ -15,8 +14,6 @@ from ottla.console.visit import Visit
 from ottla.errors import KafkaError, SecurityDisabled
 from ottla.inputs.doubts import only_warning
 from ottla.security.acl_checks import problems_among
-
-E = TypeVar("E", bound=IntEnum)
 
 
 async def users(visit: Visit) -> Response:
@@ -106,7 +103,7 @@ def _choices(kind: type[IntEnum]) -> list[str]:
 
 
 def _parse_acl(visit: Visit) -> Acl:
-    def member(kind: type[E], name: str) -> E:
+    def member[E: IntEnum](kind: type[E], name: str) -> E:
         if visit.text(name) not in _choices(kind):
             raise Rejected(f"{name}: expected one of {', '.join(_choices(kind))}")
         return kind[visit.text(name)]

@@ -134,7 +134,7 @@ class _Pacer:
         self.due = time.monotonic() + SLICE_SECONDS
 
 
-_SortKey = tuple[float, ...]
+type _SortKey = tuple[float, ...]
 
 
 class _Match(NamedTuple):

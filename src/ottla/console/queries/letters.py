@@ -24,7 +24,7 @@ LABEL_SECONDS: Final = 2.0
 """How long a page looks for the receipts of the letters that it shows."""
 _UNKNOWN: Final = "A replay may have finished this dead letter already; not all receipts could be read."
 
-Place = tuple[TopicPartition, int]
+type Place = tuple[TopicPartition, int]
 
 
 class Replayed:

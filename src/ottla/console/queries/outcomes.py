@@ -40,7 +40,7 @@ class Write(NamedTuple):
     producer_id: int
 
 
-Outcomes = dict[Write, Outcome]
+type Outcomes = dict[Write, Outcome]
 
 
 async def find_outcomes(admin: Admin, topic: str, writes: Iterable[Write]) -> Outcomes:

@@ -9,7 +9,7 @@ from ottla.client.network.metadata import PartitionInfo, TopicInfo
 from ottla.client.requests.list_offsets import available_offsets
 from ottla.model import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, TopicPartition
 
-Offsets = dict[TopicPartition, int]
+type Offsets = dict[TopicPartition, int]
 
 
 class PartitionRow(NamedTuple):

@@ -9,13 +9,12 @@ import struct
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.broker.runtime.time_slices import Steps
 
 PARTS_PER_STEP: Final = 64
 
-PartT = TypeVar("PartT")
 
 _I16: Final = struct.Struct(">h")
 _I32: Final = struct.Struct(">i")
@@ -96,7 +95,7 @@ class Delete:
     password: str
 
 
-Request = JafkaProduce | JafkaFetch | MultiProduce | MultiFetch | JafkaOffsets | Create | Delete
+type Request = JafkaProduce | JafkaFetch | MultiProduce | MultiFetch | JafkaOffsets | Create | Delete
 
 
 class _RequestReader:
@@ -151,7 +150,7 @@ def decode_request(frame: bytes | memoryview) -> Steps[Request]:
     raise Malformed(f"unknown request type {kind}")
 
 
-def _parts(reader: _RequestReader, read: Callable[[_RequestReader], PartT]) -> Steps[list[PartT]]:
+def _parts[PartT](reader: _RequestReader, read: Callable[[_RequestReader], PartT]) -> Steps[list[PartT]]:
     parts: list[PartT] = []
     for _ in range(reader.number(_I16)):
         parts.append(read(reader))

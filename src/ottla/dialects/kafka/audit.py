@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from ottla.acls import Acl, Permission
 from ottla.broker.metadata.decision import Committed
@@ -28,8 +28,7 @@ if TYPE_CHECKING:  # Metadata imports this module, and needs none of these decis
     from ottla.broker.metadata.reassign_partitions import ReassignmentResults, RequestedReassignment
     from ottla.broker.metadata.records import DelegationTokenRecord
 
-T = TypeVar("T")
-Entries = Iterator[AuditEntry]
+type Entries = Iterator[AuditEntry]
 
 
 def log_request(context: RequestContext, action: str, **fields: object) -> None:
@@ -38,7 +37,7 @@ def log_request(context: RequestContext, action: str, **fields: object) -> None:
         log_change(AuditEntry(action, fields), context.principal, context.peer.host)
 
 
-def audited(
+def audited[T](
     context: RequestContext,
     change: Steps[Committed[T]],
     describe: Callable[[T], Iterable[AuditEntry]],

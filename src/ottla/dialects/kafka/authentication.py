@@ -9,7 +9,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from enum import Enum, auto
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from ottla.clock import Timer
 from ottla.dialects.kafka.dialect import KafkaDialect
@@ -35,7 +35,6 @@ MIN_REAUTHENTICATION_SECONDS: Final = 1.0
 MAX_ELEMENTS: Final = 256
 """Bounds the work of decoding a request from an unauthenticated client."""
 
-MessageT = TypeVar("MessageT", bound=Message)
 
 _log = logging.getLogger(__name__)
 
@@ -311,7 +310,7 @@ class SaslAuthenticator:
             self._timer.cancel()
 
 
-def _decode(request_type: type[MessageT], header: RequestHeader, body: memoryview) -> MessageT:
+def _decode[MessageT: Message](request_type: type[MessageT], header: RequestHeader, body: memoryview) -> MessageT:
     api = API[header.api_key]
     if not api.min_version <= header.api_version <= api.max_version:
         raise unsupported_request(header)

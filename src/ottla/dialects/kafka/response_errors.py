@@ -39,7 +39,7 @@ class _Layout:
 
 
 _LAYOUTS: Final[dict[object, _Layout]] = {}
-Found = dict[int, list[ResponseError]]
+type Found = dict[int, list[ResponseError]]
 
 
 def response_errors(response: Message, broker: Broker) -> Found:

@@ -9,7 +9,7 @@ See `docs/design/requests.md`.
 """
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ottla.acls import CLUSTER_NAME, Operation, Resource
 from ottla.broker.broker import Broker
@@ -22,18 +22,16 @@ from ottla.protocol.codec import Message
 if TYPE_CHECKING:
     from ottla.broker.security.quotas import ConnectionQuota
 
-ItemT = TypeVar("ItemT")
-RowT = TypeVar("RowT")
 
 ITEMS_PER_STEP: Final = 32
 """Response entries built between two yields: about a millisecond for the most expensive ones."""
 
-EncodedResponse = list[Part]
+type EncodedResponse = list[Part]
 """The frame of a response, ready for the socket. Interceptors cannot read or change it any more.
 
 It is the list that an encoder returns, and no class of its own, so that the fast paths allocate nothing for it.
 """
-Response = Message | EncodedResponse | None
+type Response = Message | EncodedResponse | None
 """What is sent for a request. None sends nothing, as for a Produce request with acks=0."""
 
 
@@ -165,7 +163,7 @@ class DeferredResponse:
         self._on_complete = on_complete
 
 
-def map_in_steps(items: Iterable[ItemT], row: Callable[[ItemT], RowT]) -> Steps[list[RowT]]:
+def map_in_steps[ItemT, RowT](items: Iterable[ItemT], row: Callable[[ItemT], RowT]) -> Steps[list[RowT]]:
     """Build the response entry of each item, yielding every `ITEMS_PER_STEP` items."""
     rows: list[RowT] = []
     for item in items:
@@ -175,8 +173,8 @@ def map_in_steps(items: Iterable[ItemT], row: Callable[[ItemT], RowT]) -> Steps[
     return rows
 
 
-Settled = Response | DeferredResponse
+type Settled = Response | DeferredResponse
 """What a handler comes to when it has no more steps to run."""
-HandlerResult = Settled | Steps[Settled]
-Handler = Callable[[Any, RequestContext], HandlerResult]
+type HandlerResult = Settled | Steps[Settled]
+type Handler = Callable[[Any, RequestContext], HandlerResult]
 """Called with the decoded request of its API."""

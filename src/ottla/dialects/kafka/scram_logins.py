@@ -10,7 +10,7 @@ from collections.abc import Callable
 from ottla.broker.broker import Broker
 from ottla.broker.security.credentials import mechanism_id
 
-Finish = Callable[[], None]
+type Finish = Callable[[], None]
 """Closes a connection once it has answered the requests that are under way."""
 
 _log = logging.getLogger(__name__)

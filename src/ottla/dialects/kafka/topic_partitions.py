@@ -2,14 +2,10 @@
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TypeVar
 
 from ottla.broker.runtime.time_slices import Steps
 from ottla.dialects.kafka.responses import ITEMS_PER_STEP, map_in_steps
 from ottla.model import TopicPartition
-
-PartitionT = TypeVar("PartitionT")
-TopicT = TypeVar("TopicT")
 
 
 def flatten_partitions(topics: Iterable[tuple[str, Iterable[int]]]) -> Steps[list[TopicPartition]]:
@@ -22,7 +18,7 @@ def flatten_partitions(topics: Iterable[tuple[str, Iterable[int]]]) -> Steps[lis
     return list(dict.fromkeys(partitions))
 
 
-def group_by_topic(
+def group_by_topic[PartitionT, TopicT](
     partitions: Iterable[TopicPartition],
     partition_response: Callable[[TopicPartition], PartitionT],
     topic_response: Callable[[str, list[PartitionT]], TopicT],

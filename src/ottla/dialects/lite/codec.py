@@ -49,7 +49,7 @@ class Offsets:
     partition: int
 
 
-Request = Produce | Fetch | CreateTopic | Offsets
+type Request = Produce | Fetch | CreateTopic | Offsets
 
 
 def read_request(max_bytes: int, batch_bytes: Callable[[str, int], int]) -> Generator[int, bytes, Request]:

@@ -34,7 +34,7 @@ _OPERATIONS: Final = {
 
 _log = logging.getLogger(__name__)
 
-Reply = Callable[[bytes | KafkaError], None]
+type Reply = Callable[[bytes | KafkaError], None]
 
 
 def handle(request: Request, broker: Broker, host: str, reply: Reply) -> ValueFetch | None:

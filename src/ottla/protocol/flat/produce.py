@@ -4,7 +4,7 @@ Made by `tools.flatten` from the declarations; change those and run it, not this
 """
 
 from collections.abc import Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from mypy_extensions import i64
 
@@ -23,7 +23,7 @@ from ottla.protocol.plans import ValueCodec, lacking, misplaced, read_unknown_ta
 from ottla.protocol.primitives import Reader, Writer
 from ottla.protocol.schema import ZERO_UUID, Records, UnknownTag
 
-Tags: TypeAlias = Sequence[UnknownTag]
+type Tags = Sequence[UnknownTag]
 
 _new: Final[Any] = object.__new__
 

@@ -12,7 +12,7 @@ state machine can carry them unread. Control records' bodies have nothing in fro
 from collections.abc import Mapping
 from functools import cache
 from importlib import import_module
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from ottla.protocol.codec import decode, encode
 from ottla.protocol.primitives import DecodeError, Reader, Writer
@@ -22,8 +22,6 @@ METADATA_FRAME_VERSION: Final = 1
 KEY_VERSION: Final = 0
 """No coordinator key has a second version."""
 INT16_BYTES: Final = 2
-
-M = TypeVar("M", bound=Message)
 
 
 class RawRecord(NamedTuple):
@@ -90,7 +88,7 @@ def encode_versioned(message: Message, version: int) -> bytes:
     return version.to_bytes(INT16_BYTES, "big") + encode(message, version)
 
 
-def decode_versioned(cls: type[M], data: bytes | memoryview) -> M:
+def decode_versioned[M: Message](cls: type[M], data: bytes | memoryview) -> M:
     """Return a message that has its version in front.
 
     A version above the highest is read as the highest, as Kafka does with group members that are newer than itself.

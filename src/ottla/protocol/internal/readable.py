@@ -15,7 +15,7 @@ from ottla.protocol.internal.framing import (
 )
 from ottla.protocol.schema import Message, Struct
 
-CoordinatorDecoder = Callable[[bytes, bytes | None], CoordinatorRecord | RawCoordinatorRecord]
+type CoordinatorDecoder = Callable[[bytes, bytes | None], CoordinatorRecord | RawCoordinatorRecord]
 
 COORDINATOR_TOPICS: Final[Mapping[str, CoordinatorDecoder]] = {
     "__consumer_offsets": decode_group_record,

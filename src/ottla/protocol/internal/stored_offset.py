@@ -28,7 +28,7 @@ TOPIC_ID_BYTES: Final = 18
 LONG_METADATA_BYTES: Final = 127
 """The metadata size from which the compact length needs two bytes."""
 
-StoredOffset = tuple[str, str, int, int, int, str, int, bytes]
+type StoredOffset = tuple[str, str, int, int, int, str, int, bytes]
 """Group, topic, partition, offset, leader epoch, metadata, time of the commit in ms since the epoch, topic id."""
 
 

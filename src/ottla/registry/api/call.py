@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import unquote_to_bytes
 
 from starlette.requests import Request
@@ -25,7 +25,6 @@ MAX_BODY_BYTES: Final = 4 * 1024 * 1024
 _FORM_TYPES: Final = ("application/x-www-form-urlencoded", "multipart/form-data", "text/plain")
 """The types that a page on another site may post without the browser asking first."""
 
-T = TypeVar("T")
 
 _audit = logging.getLogger("ottla.registry.audit")
 _audit.setLevel(logging.INFO)  # the registry's processes otherwise log only warnings
@@ -90,7 +89,7 @@ class Call:
     def flag(self, name: str) -> bool:
         return self.query(name).lower() == "true"
 
-    def page(self, items: Iterable[T]) -> list[T]:
+    def page[T](self, items: Iterable[T]) -> list[T]:
         """Apply the parameters `offset` and `limit`. A negative limit is none."""
         offset, limit = parse_number(self.query("offset") or "0"), self.query("limit") or "-1"
         count = parse_number(limit.removeprefix("-"))

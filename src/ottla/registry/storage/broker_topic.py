@@ -12,7 +12,7 @@ from ottla.errors import KafkaError, OffsetOutOfRange, UnknownTopicId, UnknownTo
 from ottla.model import IsolationLevel
 from ottla.registry.storage.topic import READ_BYTES, TOPIC, TOPIC_CONFIGS, Attempt, TopicChunk
 
-Run = Callable[[Callable[[Broker], Steps[Any]]], Awaitable[Any]]
+type Run = Callable[[Callable[[Broker], Steps[Any]]], Awaitable[Any]]
 """Runs steps on the broker's event loop."""
 
 

@@ -1,7 +1,7 @@
 """The topic on any Kafka-compatible cluster, reached as a client."""
 
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.client.admin.admin import Admin
 from ottla.client.admin.configs import ConfigResource
@@ -18,8 +18,6 @@ from ottla.model import EARLIEST_TIMESTAMP, RESTORE_TIME_ENTRY, IsolationLevel, 
 from ottla.protocol.apis import ApiKey
 from ottla.protocol.messages.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from ottla.registry.storage.topic import MAX_REPLICAS, READ_BYTES, TOPIC, TOPIC_CONFIGS, Attempt, TopicChunk
-
-T = TypeVar("T")
 
 _PARTITION: Final = TopicPartition(TOPIC, 0)
 
@@ -100,7 +98,7 @@ class KafkaTopic:
 
         await self._call_leader(produce)
 
-    async def _call_leader(self, send: Callable[[Connection], Awaitable[T]]) -> T:
+    async def _call_leader[T](self, send: Callable[[Connection], Awaitable[T]]) -> T:
         async def request(connection: Connection, _: list[TopicPartition]) -> dict[TopicPartition, T | KafkaError]:
             return {_PARTITION: await send(connection)}
 

@@ -5,7 +5,7 @@ Compaction compares keys as bytes, so the order of their fields and the lack of 
 
 import json
 from dataclasses import asdict
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from ottla.registry.model import Content, Json, Version
 from ottla.schemas.model import Reference, SchemaType
@@ -24,8 +24,6 @@ ID_GAP: Final = "ottlaIdGap"
 _TENANT: Final = "default"
 _VERSION_FIELDS: Final = {"subject", "version", "id", "guid", "schemaType", "references", "schema", "deleted"}
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
-
-T = TypeVar("T")
 
 
 class Change(NamedTuple):
@@ -104,7 +102,7 @@ def decode_references(value: Json) -> tuple[Reference, ...]:
     )
 
 
-def field(fields: Any, name: str, kind: type[T], default: T | None = None) -> T:
+def field[T](fields: Any, name: str, kind: type[T], default: T | None = None) -> T:
     """Return a field of a JSON object, or `default` if it is missing or null."""
     value = fields.get(name) if isinstance(fields, dict) else None
     if value is None:

@@ -3,21 +3,19 @@
 import logging
 from collections.abc import Hashable, Iterator
 from dataclasses import replace
-from typing import Generic, TypeVar
 
 from ottla.registry import names
 from ottla.registry.model import Content, Json, Version
 from ottla.registry.storage import records
 from ottla.registry.storage.records import Change, field
 
-K = TypeVar("K", bound=Hashable)
-Versions = dict[Version, None]
+type Versions = dict[Version, None]
 """An ordered set."""
 
 _log = logging.getLogger("ottla.registry")
 
 
-class Index(Generic[K]):
+class Index[K: Hashable]:
     """The versions that share a key, including soft-deleted ones, in the order of their last change."""
 
     def __init__(self) -> None:

@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.errors import (
     DuplicateSequenceNumber,
@@ -26,8 +26,7 @@ POLL_SECONDS: Final = 0.01
 """How often to look for a record that is acknowledged but not readable yet."""
 RETIRED_IDS_PER_BATCH: Final = 1000
 
-T = TypeVar("T")
-Decision = tuple[T, Sequence[Change]]
+type Decision[T] = tuple[T, Sequence[Change]]
 """A request's result, and the records that make it true."""
 
 _log = logging.getLogger("ottla.registry")
@@ -154,7 +153,7 @@ class RegistryStore:
 
     # -- writing --
 
-    async def commit(self, decide: Callable[[State], Decision[T]]) -> T:
+    async def commit[T](self, decide: Callable[[State], Decision[T]]) -> T:
         """Store a decision, which is made again whenever another registry writes first."""
         async with self._writing:
             while True:

@@ -3,7 +3,7 @@
 import enum
 from collections.abc import Callable
 from decimal import Decimal
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from ottla.inputs.doubts import Doubt
 from ottla.schemas.avro.logical import converter, logical_type
@@ -39,7 +39,7 @@ class Output(bytearray):
     doubts: dict[str, str] | None = None
 
 
-Writer: TypeAlias = Callable[[Output, Any, int], None]
+type Writer = Callable[[Output, Any, int], None]
 """Appends a value that is nested so many levels deep. Raises `Mismatch`, or `InvalidValue` past a limit."""
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from decimal import Context
 from fractions import Fraction
-from typing import Any, TypeAlias
+from typing import Any
 
 from ottla.schemas.json_text import Number, dump, exact
 
@@ -22,7 +22,7 @@ class Node(dict[str, Any]):
         return "a subschema"  # the validator puts this in messages, and a graph's text can be exponential
 
 
-Schema: TypeAlias = Node | bool
+type Schema = Node | bool
 
 
 def in_place(node: Schema) -> Iterator[Schema]:

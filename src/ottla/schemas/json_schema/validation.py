@@ -7,7 +7,7 @@ without naming the field.
 import operator
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from jsonschema import Draft202012Validator, ValidationError, validators
 from jsonschema.exceptions import best_match
@@ -19,8 +19,8 @@ from ottla.schemas.limits import MAX_EXPANSION
 from ottla.schemas.mismatch import Mismatch
 from ottla.schemas.model import InvalidValue
 
-_Errors: TypeAlias = Iterator[ValidationError]
-_Keyword: TypeAlias = Callable[[Any, Any, Any, Any], Iterable[ValidationError] | None]
+type _Errors = Iterator[ValidationError]
+type _Keyword = Callable[[Any, Any, Any, Any], Iterable[ValidationError] | None]
 
 _STEPS_PER_BYTE: Final = 4
 _TYPES: Final = {type(None): "null", bool: "boolean", int: "integer", Number: "number", str: "string"}

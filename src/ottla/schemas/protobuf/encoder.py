@@ -7,7 +7,7 @@ constructor, so that the library sets all fields in one call.
 import reprlib
 from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from google.protobuf import json_format, message_factory
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
@@ -42,7 +42,7 @@ _USUAL_TYPES: Final[dict[int, type]] = {  # not a 32-bit float, whose overflow t
     **dict.fromkeys((FieldDescriptor.CPPTYPE_INT64, FieldDescriptor.CPPTYPE_UINT64), int),
 }
 
-_Converter: TypeAlias = Callable[[Any, int], Any]
+type _Converter = Callable[[Any, int], Any]
 """Checks a value that is nested so many messages deep, and returns what the library takes. Raises `Mismatch`."""
 
 

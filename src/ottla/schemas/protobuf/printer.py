@@ -7,7 +7,7 @@ GUID, which is a hash of the text.
 from collections import deque
 from collections.abc import Iterable, Sequence
 from itertools import groupby
-from typing import Final, TypeVar
+from typing import Final
 
 from google.protobuf.descriptor_pb2 import (
     DescriptorProto,
@@ -22,8 +22,6 @@ from google.protobuf.message import Message
 
 from ottla.schemas.protobuf.files import Files, oneof_of, qualified, type_keyword
 from ottla.schemas.protobuf.options import print_options, quoted
-
-_Numbered = TypeVar("_Numbered", FieldDescriptorProto, EnumValueDescriptorProto)
 
 _MAX_FIELD_NUMBER: Final = (1 << 29) - 1
 _MAX_INT32: Final = (1 << 31) - 1
@@ -275,5 +273,7 @@ class _Printer:
     def _option_statements(self, options: Message, scope: str) -> list[str]:
         return [f"option {option};" for option in print_options(self._files, options, scope)]
 
-    def _ordered(self, members: Iterable[_Numbered]) -> Iterable[_Numbered]:
+    def _ordered[Numbered: (FieldDescriptorProto, EnumValueDescriptorProto)](
+        self, members: Iterable[Numbered]
+    ) -> Iterable[Numbered]:
         return sorted(members, key=lambda member: member.number) if self._normalize else members

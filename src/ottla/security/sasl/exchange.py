@@ -26,7 +26,7 @@ class Reply(NamedTuple):
     identity: Identity | None = None
 
 
-SlowReply = Callable[[], Reply]
+type SlowReply = Callable[[], Reply]
 """Hashing or I/O that must run on a worker thread. May raise `SaslAuthenticationFailed`."""
 
 

@@ -33,7 +33,7 @@ _HEADERS: Final = {"User-Agent": f"ottla/{__version__}", "Accept": "application/
 """Common gateways block urllib's own user agent."""
 _PUBLIC_MEMBERS: Final = ("kid", "kty", "alg", "n", "e", "crv", "x", "y")
 
-Jwk = dict[str, Any]
+type Jwk = dict[str, Any]
 
 _log = logging.getLogger(__name__)
 

@@ -35,7 +35,7 @@ class InvalidToken(Exception):
         self.status = status
 
 
-TokenValidator = Callable[[str], Identity]
+type TokenValidator = Callable[[str], Identity]
 """Validates a bearer token on a worker thread. Raises `InvalidToken`."""
 
 

@@ -2,15 +2,13 @@
 
 from collections.abc import Sequence
 from datetime import UTC, datetime
-from typing import Final, TypeVar
+from typing import Final
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.hazmat.primitives.serialization.pkcs12 import PKCS12KeyAndCertificates
 
 from ottla.security.tls.names import distinguished_name, issuer_name
-
-E = TypeVar("E", bound=x509.ExtensionType)
 
 _KEY_BAG: Final = bytes.fromhex("060b2a864886f70d010c0a0102")
 """The encoded OID of pkcs8ShroudedKeyBag (RFC 7292)."""
@@ -72,7 +70,7 @@ def _is_issuer(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
     return subject.lower().split() == issuer_name(certificate.public_bytes(Encoding.DER)).lower().split()
 
 
-def _extension(certificate: x509.Certificate, kind: type[E]) -> E | None:
+def _extension[E: x509.ExtensionType](certificate: x509.Certificate, kind: type[E]) -> E | None:
     try:
         return certificate.extensions.get_extension_for_class(kind).value
     except x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError:

@@ -2,7 +2,7 @@
 
 from collections.abc import Generator
 from contextlib import suppress
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from ottla.clock import Clock
 from ottla.storage.backup.files import BackupError, BackupFiles
@@ -20,8 +20,7 @@ from ottla.storage.fs.files import Lock
 from ottla.storage.logdir.directory import LOCK_FILE as BROKER_LOCK_FILE
 from ottla.system.random_ids import random_uuid
 
-T = TypeVar("T")
-Pausing: TypeAlias = Generator[float, None, T]
+type Pausing[T] = Generator[float, None, T]
 """Work that yields how many seconds to sleep, so that the simulation can run a broker in between."""
 
 ANSWER_SECONDS: Final = 30

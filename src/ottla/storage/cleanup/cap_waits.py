@@ -9,19 +9,17 @@ A check is no coroutine, because the storage layer does not depend on asyncio. I
 
 from collections.abc import Callable, Generator, Mapping
 from functools import partial
-from typing import TypeAlias, TypeVar
 
 from ottla.engine import DeletionReview, PlannedDeletion
 from ottla.model import TopicPartition
 from ottla.storage.background_tasks import BackgroundTasks
 from ottla.storage.log.context import LogContext
 
-T = TypeVar("T")
-Resume: TypeAlias = Callable[[BaseException | None], None]
+type Resume = Callable[[BaseException | None], None]
 """Continues a check on the event loop, or ends it with the error of its wait."""
-Wait: TypeAlias = Callable[[Resume], None]
+type Wait = Callable[[Resume], None]
 """Starts something, and calls its argument once when that has ended."""
-Waiting: TypeAlias = Generator[Wait, None, T]
+type Waiting[T] = Generator[Wait, None, T]
 """A part of a check that may wait, and then returns a `T`."""
 
 
@@ -32,7 +30,7 @@ class CapWaits:
         self._context = context
         self._background = background
 
-    def on_thread(self, work: Callable[[], T]) -> Waiting[T]:
+    def on_thread[T](self, work: Callable[[], T]) -> Waiting[T]:
         """Return the result of work that is too slow for the event loop. If the work raises, the check ends."""
         result: T
 

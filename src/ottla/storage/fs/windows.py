@@ -17,15 +17,13 @@ import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from threading import RLock
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.storage.fs.file_names import directory_mode
 from ottla.storage.fs.links import remove_linked_directory, stat_target
 from ottla.system import win32
 from ottla.system.system import SyncNotStarted, anonymous_file, boot_id, descriptor_limit
 from ottla.system.win32 import extended_path
-
-T = TypeVar("T")
 
 RETRY_SECONDS: Final = (0.001, 0.004, 0.015, 0.03, 0.05, 0.1, 0.2, 0.2, 0.4, 0.5, 0.5)
 """The pauses between attempts to change a file that is in use."""
@@ -436,7 +434,7 @@ def _write_all(descriptor: int, data: bytes | bytearray | memoryview) -> None:
         rest = rest[os.write(descriptor, rest) :]
 
 
-def _retry(call: Callable[[], T], codes: Collection[int] = _IN_USE) -> T:
+def _retry[T](call: Callable[[], T], codes: Collection[int] = _IN_USE) -> T:
     for seconds in RETRY_SECONDS:
         try:
             return call()

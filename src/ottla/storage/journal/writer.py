@@ -140,7 +140,7 @@ class JournaledLog(JournalLink):
             self._journal.checkpoint()
 
 
-Written = deque[tuple[JournaledLog, int]]
+type Written = deque[tuple[JournaledLog, int]]
 """The logs that have an entry in a frame, each with the end offset of its entry."""
 
 

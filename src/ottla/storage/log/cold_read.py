@@ -12,7 +12,7 @@ from ottla.storage.fs.files import FileSystem
 from ottla.storage.log.partition_log import PartitionLog
 from ottla.storage.log.segment import SPAN_FROM_BYTES, Segment
 
-_Range = tuple[str, int, int]
+type _Range = tuple[str, int, int]
 """A path, a position and a size."""
 
 

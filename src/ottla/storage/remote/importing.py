@@ -38,7 +38,7 @@ class SourceLog(NamedTuple):
     end_offset: int
     size_bytes: int
     checkpoint: bytes
-    segments: Generator[SourceSegment, None, None]
+    segments: Generator[SourceSegment]
 
 
 def open_source_log(
@@ -60,7 +60,7 @@ def open_source_log(
     return SourceLog(start, end, logs.size_bytes(partition), checkpoint, segments)
 
 
-def _segments(log: PartitionLog, filesystem: FileSystem) -> Generator[SourceSegment, None, None]:
+def _segments(log: PartitionLog, filesystem: FileSystem) -> Generator[SourceSegment]:
     log.active.next_offset = log.log_end_offset
     for segment in log.segments:
         if segment.next_offset > max(segment.base_offset, log.log_start_offset):
@@ -69,9 +69,7 @@ def _segments(log: PartitionLog, filesystem: FileSystem) -> Generator[SourceSegm
             segment.unload_indexes()
 
 
-def _converted_segments(
-    logs: RecordLog, partition: TopicPartition, offset: int, end: int
-) -> Generator[SourceSegment, None, None]:
+def _converted_segments(logs: RecordLog, partition: TopicPartition, offset: int, end: int) -> Generator[SourceSegment]:
     """Write the batches that a Kafka consumer would get into one temporary segment at a time."""
     filesystem, limit = LocalFileSystem(), ReadLimit(_CONVERTED_BATCH_BYTES, end, True)
     while offset < end:

@@ -2,7 +2,6 @@
 
 import os
 from collections.abc import Callable, Iterable
-from typing import TypeAlias
 
 from ottla.config.log_config import LogConfig
 from ottla.engine import AbortedTransaction, ReadLimit, TimestampOffset
@@ -14,7 +13,7 @@ from ottla.storage.log.timestamp_search import find_max_timestamp, find_timestam
 from ottla.storage.log.txn_index import collect_aborted, decode_aborted
 from ottla.storage.remote.sealed import SealedSegment
 
-ReadObject: TypeAlias = Callable[[SealedSegment, int, int], bytes]
+type ReadObject = Callable[[SealedSegment, int, int], bytes]
 """Takes a position and a size."""
 
 

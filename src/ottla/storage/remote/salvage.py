@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from ottla.config.log_config import LogConfig
 from ottla.storage.fs.file_cache import OpenFiles
@@ -27,7 +27,7 @@ class SalvagedSegment(NamedTuple):
     gaps: list[range]
 
 
-Salvaging: TypeAlias = AbstractContextManager[SalvagedSegment]
+type Salvaging = AbstractContextManager[SalvagedSegment]
 
 
 def salvage_sealed(data: bytes, offsets: range, aborted: bytes, timestamp_ms: int, *, is_truncated: bool) -> Salvaging:

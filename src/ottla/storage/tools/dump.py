@@ -28,8 +28,8 @@ from ottla.storage.log.producer_state import CorruptSnapshot, ProducerState, dec
 from ottla.storage.log.segment import CURRENT_MAGIC, walk_batches
 from ottla.storage.log.txn_index import TransactionIndex
 
-Row = dict[str, Any]
-RecordReader = Callable[[Record], Row]
+type Row = dict[str, Any]
+type RecordReader = Callable[[Record], Row]
 """Decodes a record into a row, or reports why it cannot."""
 
 _ANY_SIZE: Final = 2**31 - 1

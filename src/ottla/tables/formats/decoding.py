@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import cache, reduce
 from operator import attrgetter
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 import pyarrow as pa
 
@@ -19,9 +19,9 @@ from ottla.tables.formats.json_values import JsonReader, outlines_of
 from ottla.tables.formats.readers import FormatReader, PlainReader
 from ottla.tables.formats.registered import RegisteredReaders
 
-Format: TypeAlias = Literal["auto", "json", "connect", "registry", "text", "bytes"]
+type Format = Literal["auto", "json", "connect", "registry", "text", "bytes"]
 
-_Group: TypeAlias = tuple[Sequence[int], list[bytes]]
+type _Group = tuple[Sequence[int], list[bytes]]
 """Payloads, and the positions of their records."""
 
 

@@ -31,7 +31,7 @@ _FRACTION: Final = re.compile(rb"(?<![\d.])\d++(?:\.\d++(?:[eE][+-]?\d{1,5})?|[e
 _EPOCH: Final = datetime(1970, 1, 1)
 _DIGITS_OF_UNIT: Final = {"s": 0, "ms": 3, "us": 6, "ns": 9}
 
-Converter = Callable[[Any], Any]
+type Converter = Callable[[Any], Any]
 
 
 def parse(payload: bytes) -> Any:

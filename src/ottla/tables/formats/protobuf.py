@@ -30,7 +30,7 @@ _TYPES: Final = {
 }
 _TIMES: Final = {TIMESTAMP: pa.timestamp("ns", "UTC"), DURATION: pa.duration("ns")}
 
-Column = tuple[pa.DataType, Callable[[Any], Any]]
+type Column = tuple[pa.DataType, Callable[[Any], Any]]
 """A type, and the function that converts what a message holds for it."""
 
 

@@ -15,7 +15,7 @@ from ottla.tables.errors import Unfit
 from ottla.tables.extra import require_extra
 from ottla.tables.formats.readers import FormatReader, PlainReader, TypedReader
 
-Finder = Callable[[bytes], tuple[FormatReader, bytes]]
+type Finder = Callable[[bytes], tuple[FormatReader, bytes]]
 """Takes what follows the schema id, and returns its reader and the payload for that."""
 
 

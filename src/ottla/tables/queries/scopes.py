@@ -6,7 +6,7 @@ mean, and those that do not exist are dropped later.
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 
 class EveryField(NamedTuple):
@@ -15,10 +15,10 @@ class EveryField(NamedTuple):
     excluded: frozenset[str]
 
 
-Step: TypeAlias = str | EveryField
-Reference: TypeAlias = tuple[Step, ...]
+type Step = str | EveryField
+type Reference = tuple[Step, ...]
 """A table and the steps into it, in lower case. `lines[1].price` is `("orders", "lines", ITEM, "price")`."""
-Origins: TypeAlias = frozenset[Reference]
+type Origins = frozenset[Reference]
 """The fields whose values an expression may give. A computed value, such as `price::double`, has none."""
 
 ITEM: Final = "\0item"

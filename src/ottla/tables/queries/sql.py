@@ -119,7 +119,7 @@ class _Attempt:
                 exported = _write_rows(relation, result)
         except (duckdb.Error, pa.ArrowException, OSError) as error:  # Arrow reports a stream's error as the last two
             raise self._errors[0] if self._errors else self._translated(error) from None
-        return names, list(map(_with_json, exported, kinds))
+        return names, list(map(_with_json, exported, kinds, strict=False))
 
     def _bind(self, database: Any, topics: Iterable[str]) -> Any:
         """Return the query as a relation. Each table that DuckDB does not find is opened as a topic."""

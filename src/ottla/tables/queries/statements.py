@@ -3,13 +3,13 @@
 import json
 import re
 from collections.abc import Iterator
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import duckdb
 
 from ottla.tables.errors import TableError
 
-Node: TypeAlias = dict[str, Any]
+type Node = dict[str, Any]
 """A part of a parse tree, without its empty entries."""
 
 _AFTER_PIVOT_ON: Final = ("using", "group", "order", "limit", "union", "except", "intersect", ")", ";")

@@ -37,7 +37,7 @@ from ottla.testing.faults.targets import (
     partition_array,
 )
 
-Matches = Callable[[str | None, int | None], bool]
+type Matches = Callable[[str | None, int | None], bool]
 """Selects by topic and partition number."""
 
 _REQUEST_ERRORS: Final = (

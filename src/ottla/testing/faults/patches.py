@@ -7,7 +7,7 @@ from ottla.dialects.kafka.admission import Exchange, Interceptor
 from ottla.dialects.kafka.responses import RequestContext
 from ottla.protocol.schema import Message
 
-Patch = Callable[[Any], None]
+type Patch = Callable[[Any], None]
 """Changes a handler's response in place."""
 
 

@@ -17,7 +17,7 @@ from ottla.testing.faults.patches import PatchingInterceptor
 from ottla.testing.nodes.leaders import is_led_elsewhere
 from ottla.testing.nodes.topology import NodeTopology
 
-PartitionId = tuple[bytes, int]
+type PartitionId = tuple[bytes, int]
 
 
 class ShareRouting(PatchingInterceptor):

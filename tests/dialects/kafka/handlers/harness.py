@@ -2,7 +2,7 @@
 
 from collections.abc import Generator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from ottla.broker.broker import Broker
 from ottla.broker.local_peers import LocalPeers
@@ -21,7 +21,6 @@ from tests.broker.metadata.harness import MemoryStore, start
 from tests.storage.harness import ManualOffload, start_manager
 from tests.support.turns import finish
 
-ResponseT = TypeVar("ResponseT", bound=Message)
 LISTENER = "PLAINTEXT"
 
 

@@ -105,5 +105,5 @@ class LeaveOutcome(NamedTuple):
     error: KafkaError | None
 
 
-JoinReply = Callable[[JoinOutcome], None]
-SyncReply = Callable[[SyncOutcome], None]
+type JoinReply = Callable[[JoinOutcome], None]
+type SyncReply = Callable[[SyncOutcome], None]

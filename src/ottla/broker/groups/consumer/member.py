@@ -29,7 +29,7 @@ class ClassicMetadata:
     protocols: tuple[AssignmentProtocol, ...]
 
 
-Epochs = Mapping[TopicIdPartition, int]
+type Epochs = Mapping[TopicIdPartition, int]
 """Partitions, each with the member epoch in which it was assigned (KIP-1251)."""
 
 

@@ -1,7 +1,7 @@
 """`Draft`, in which decisions collect their records, and the decisions that all modern groups make alike."""
 
 from collections.abc import Callable, Iterable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.modern.group import NEVER, ModernGroup
@@ -9,13 +9,12 @@ from ottla.broker.runtime.time_slices import Steps
 from ottla.errors import GroupMaxSizeReached
 from ottla.protocol.internal.framing import CoordinatorRecord
 
-GroupT = TypeVar("GroupT", bound=ModernGroup[Any, Any])
-Targets = dict[str, frozenset[Any]]
+type Targets = dict[str, frozenset[Any]]
 """The partitions or tasks of a target assignment, by member id."""
-ComputeTargets = Callable[[GroupT], Steps[Targets]]
+type ComputeTargets[GroupT: ModernGroup[Any, Any]] = Callable[[GroupT], Steps[Targets]]
 
 
-class Draft(Generic[GroupT]):
+class Draft[GroupT: ModernGroup[Any, Any]]:
     """A copy-on-write view of a group as it will be once `records` are committed."""
 
     __slots__ = ("_is_copy", "deferred_assignment", "group", "records")
@@ -44,7 +43,9 @@ def check_size(group: ModernGroup[Any, Any], member_id: str, max_size: int, inst
         raise GroupMaxSizeReached(f"group {group.group_id} has {max_size} members already")
 
 
-def maybe_raise_epoch(draft: Draft[GroupT], topics: GroupTopics, *, is_due: bool) -> None:
+def maybe_raise_epoch[GroupT: ModernGroup[Any, Any]](
+    draft: Draft[GroupT], topics: GroupTopics, *, is_due: bool
+) -> None:
     """Bump the group epoch if `is_due` or if the subscribed topics' metadata changed."""
     group = draft.group
     if not is_due and group.hashed_version == topics.version:
@@ -55,7 +56,7 @@ def maybe_raise_epoch(draft: Draft[GroupT], topics: GroupTopics, *, is_due: bool
     draft.group.hashed_version = topics.version
 
 
-def decide_after_removal(draft: Draft[GroupT], topics: GroupTopics) -> None:
+def decide_after_removal[GroupT: ModernGroup[Any, Any]](draft: Draft[GroupT], topics: GroupTopics) -> None:
     """Bump the group epoch after a removal. An empty group counts as assigned."""
     maybe_raise_epoch(draft, topics, is_due=True)
     group = draft.group

@@ -7,7 +7,7 @@ the target assignment. A *member epoch* is the assignment epoch that a member ha
 from abc import ABC, abstractmethod
 from copy import copy
 from dataclasses import dataclass, field
-from typing import Any, ClassVar, Final, Generic, NamedTuple, Self, TypeVar
+from typing import Any, ClassVar, Final, NamedTuple, Self
 
 from ottla.broker.groups.group import GroupType
 from ottla.broker.groups.member_log import NEW_MEMBER, replacing
@@ -20,9 +20,6 @@ FIRST_EPOCH: Final = 1
 """The epoch of a new group; member epoch 0 is reserved for joining."""
 NEVER: Final = 0
 UNKNOWN_VERSION: Final = -1
-
-MemberT = TypeVar("MemberT", bound=ModernMember)
-TargetT = TypeVar("TargetT")
 
 
 class RecordKeys(NamedTuple):
@@ -38,7 +35,7 @@ class RecordKeys(NamedTuple):
 
 
 @dataclass(eq=False)
-class ModernGroup(ABC, Generic[MemberT, TargetT]):
+class ModernGroup[MemberT: ModernMember, TargetT](ABC):
     """Subclasses complete the `Group` interface."""
 
     TYPE: ClassVar[GroupType]

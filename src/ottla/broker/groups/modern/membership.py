@@ -2,21 +2,18 @@
 
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ottla.broker.groups.member_log import LEFT, log_leave
 from ottla.broker.groups.modern.draft import Draft
 from ottla.broker.groups.modern.member import JOIN_EPOCH, LEAVE_EPOCH, STATIC_LEAVE_EPOCH
-from ottla.broker.groups.modern.ownership import Owner, OwnerGroup, OwnerT, UnitT
+from ottla.broker.groups.modern.ownership import Owner, OwnerGroup
 from ottla.broker.groups.modern.service import ModernProtocol
 from ottla.errors import FencedMemberEpoch, InvalidRequest, UnreleasedInstanceId
 
-T = TypeVar("T")
-GroupT = TypeVar("GroupT", bound=OwnerGroup[Any, Any])
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class OwnerHeartbeat(Generic[UnitT]):
+class OwnerHeartbeat[UnitT]:
     """The common part of a heartbeat. None means unchanged."""
 
     group_id: str
@@ -54,7 +51,7 @@ class OwnerHeartbeat(Generic[UnitT]):
         if self.member_epoch < STATIC_LEAVE_EPOCH:
             raise InvalidRequest(f"invalid member epoch {self.member_epoch}")
 
-    def update(self, member: OwnerT) -> OwnerT:
+    def update[OwnerT: Owner[Any]](self, member: OwnerT) -> OwnerT:
         """Return the member with the common metadata of this heartbeat."""
         return replace(
             member,
@@ -66,7 +63,7 @@ class OwnerHeartbeat(Generic[UnitT]):
         )
 
 
-def newer(updated: T | None, known: T) -> T:
+def newer[T](updated: T | None, known: T) -> T:
     return known if updated is None else updated
 
 
@@ -75,7 +72,7 @@ def check_not_blank(what: str, value: str | None) -> None:
         raise InvalidRequest(f"the {what} is empty")
 
 
-def admit(draft: Draft[GroupT], beat: OwnerHeartbeat[Any]) -> None:
+def admit[GroupT: OwnerGroup[Any, Any]](draft: Draft[GroupT], beat: OwnerHeartbeat[Any]) -> None:
     """Raise unless the sender may join, or is a member with the right epoch."""
     if beat.is_joining:
         take_over_instance(draft, beat.member_id, beat.instance_id)
@@ -83,7 +80,7 @@ def admit(draft: Draft[GroupT], beat: OwnerHeartbeat[Any]) -> None:
         _check_epoch(draft.group.get_claimed_member(beat.member_id, beat.instance_id), beat)
 
 
-def take_over_instance(
+def take_over_instance[GroupT: OwnerGroup[Any, Any]](
     draft: Draft[GroupT], member_id: str, instance_id: str | None, *, is_classic: bool = False
 ) -> None:
     """Let a joining member replace the static member that has its instance id, if any.
@@ -106,7 +103,7 @@ def take_over_instance(
     )
 
 
-def _check_epoch(member: Owner[UnitT], beat: OwnerHeartbeat[UnitT]) -> None:
+def _check_epoch[UnitT](member: Owner[UnitT], beat: OwnerHeartbeat[UnitT]) -> None:
     """Raise `FencedMemberEpoch` if the member's epoch is wrong.
 
     The previous epoch is accepted, as a response may have been lost, if the member owns only what it is assigned.
@@ -120,7 +117,7 @@ def _check_epoch(member: Owner[UnitT], beat: OwnerHeartbeat[UnitT]) -> None:
         )
 
 
-def leave(protocol: ModernProtocol[GroupT, Any], beat: OwnerHeartbeat[Any]) -> None:
+def leave[GroupT: OwnerGroup[Any, Any]](protocol: ModernProtocol[GroupT, Any], beat: OwnerHeartbeat[Any]) -> None:
     """Remove a member, or keep a static member's assignment until it rejoins or its session expires."""
     group = protocol.get(beat.group_id)
     member: Owner[Any] = group.get_claimed_member(beat.member_id, beat.instance_id)

@@ -4,15 +4,13 @@ from abc import abstractmethod
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ottla.broker.groups.group import MemberClaim
 from ottla.broker.groups.modern.group import ModernGroup
 from ottla.broker.groups.modern.member import ModernMember
 from ottla.broker.groups.offsets import OffsetToCommit
 from ottla.errors import IllegalGeneration, KafkaError, StaleMemberEpoch, UnsupportedVersion
-
-UnitT = TypeVar("UnitT")
 
 
 class GroupState(StrEnum):
@@ -26,7 +24,7 @@ class GroupState(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Owner(ModernMember, Generic[UnitT]):
+class Owner[UnitT](ModernMember):
     """A member that owns both `assigned` and `pending_revocation`.
 
     Each unit maps to the member epoch in which it was assigned (KIP-1251).
@@ -45,11 +43,8 @@ class Owner(ModernMember, Generic[UnitT]):
         return False
 
 
-OwnerT = TypeVar("OwnerT", bound=Owner[Any])
-
-
 @dataclass(eq=False)
-class OwnerGroup(ModernGroup[OwnerT, frozenset[UnitT]]):
+class OwnerGroup[OwnerT: Owner[Any], UnitT](ModernGroup[OwnerT, frozenset[UnitT]]):
     """Tracks ownership and fences the offset requests of former owners."""
 
     holders: dict[UnitT, tuple[str, ...]] = field(default_factory=dict)

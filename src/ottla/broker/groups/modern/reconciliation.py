@@ -7,13 +7,13 @@ epoch and receives new ones as other members release them (UNRELEASED_PARTITIONS
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
-from typing import Generic
+from typing import Any
 
 from ottla.broker.groups.modern.member import MemberState
-from ottla.broker.groups.modern.ownership import Owner, OwnerT, UnitT
+from ottla.broker.groups.modern.ownership import Owner
 
 
-class AssignmentStep(Generic[UnitT]):
+class AssignmentStep[UnitT]:
     """The difference between an assignment and its target. A group type may adjust it before calling `take`."""
 
     __slots__ = ("blocked", "granted", "kept", "surplus")
@@ -29,7 +29,7 @@ class AssignmentStep(Generic[UnitT]):
     def must_revoke(self, owned: AbstractSet[UnitT] | None) -> bool:
         return bool(self.surplus) and may_own_any(owned, self.surplus)
 
-    def take(self, member: OwnerT, target_epoch: int, owned: AbstractSet[UnitT] | None) -> OwnerT:
+    def take[OwnerT: Owner[Any]](self, member: OwnerT, target_epoch: int, owned: AbstractSet[UnitT] | None) -> OwnerT:
         """Return the member after this step, given what it reports as `owned`."""
         if self.must_revoke(owned):
             return move(member, member.member_epoch, MemberState.UNREVOKED_PARTITIONS, self.kept, self.surplus)
@@ -37,19 +37,19 @@ class AssignmentStep(Generic[UnitT]):
         return move(member, target_epoch, state, self.kept | dict.fromkeys(self.granted, target_epoch), {})
 
 
-def can_step(member: Owner[UnitT], target_epoch: int, owned: AbstractSet[UnitT] | None) -> bool:
+def can_step[UnitT](member: Owner[UnitT], target_epoch: int, owned: AbstractSet[UnitT] | None) -> bool:
     """Return False if the member has reached its target or must first acknowledge a revocation."""
     if member.state is MemberState.UNREVOKED_PARTITIONS:
         return not may_own_any(owned, member.pending_revocation)
     return not member.is_reconciled_to(target_epoch)
 
 
-def may_own_any(owned: AbstractSet[UnitT] | None, units: Mapping[UnitT, int]) -> bool:
+def may_own_any[UnitT](owned: AbstractSet[UnitT] | None, units: Mapping[UnitT, int]) -> bool:
     """Return whether a member that reports `owned` (None if omitted) may still own any of `units`."""
     return owned is None or not owned.isdisjoint(units)
 
 
-def move(
+def move[OwnerT: Owner[Any], UnitT](
     member: OwnerT, epoch: int, state: MemberState, assigned: Mapping[UnitT, int], revoked: Mapping[UnitT, int]
 ) -> OwnerT:
     """Return the member with a new assignment, remembering its previous epoch if anything changed."""

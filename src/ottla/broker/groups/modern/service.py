@@ -3,16 +3,16 @@
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Generic, cast
+from typing import Any, cast
 
 from ottla.broker.groups.classic.rebalance import GroupServices
 from ottla.broker.groups.group import Group
 from ottla.broker.groups.group_settings import LiveGroupSettings
 from ottla.broker.groups.group_topics import GroupTopics
 from ottla.broker.groups.member_log import TIMEOUTS, log_leave
-from ottla.broker.groups.modern.draft import Draft, GroupT, decide_after_removal
-from ottla.broker.groups.modern.group import MemberT
-from ottla.broker.groups.modern.member import MemberState
+from ottla.broker.groups.modern.draft import Draft, decide_after_removal
+from ottla.broker.groups.modern.group import ModernGroup
+from ottla.broker.groups.modern.member import MemberState, ModernMember
 from ottla.broker.groups.modern.targets import assign_in_background
 from ottla.broker.groups.shard import GroupShard
 from ottla.broker.runtime.deadlines import Deadline
@@ -36,7 +36,7 @@ class MemberTimers:
             self.cancel(name)
 
 
-class ModernProtocol(Generic[GroupT, MemberT]):
+class ModernProtocol[GroupT: ModernGroup[Any, Any], MemberT: ModernMember]:
     def __init__(
         self,
         group_class: type[GroupT],

@@ -10,7 +10,7 @@ from collections.abc import Collection
 from itertools import starmap
 from typing import Any, Final
 
-from ottla.broker.groups.modern.draft import ComputeTargets, Draft, GroupT, Targets
+from ottla.broker.groups.modern.draft import ComputeTargets, Draft, Targets
 from ottla.broker.groups.modern.group import FIRST_EPOCH, ModernGroup
 from ottla.broker.groups.shard import GroupShard, encode_group_record
 from ottla.broker.runtime.time_slices import Steps, run_to_completion
@@ -32,7 +32,7 @@ def is_assignment_due(group: ModernGroup[Any, Any], interval_ms: int, now_ms: in
     return group.group_epoch != group.assignment_epoch and not 0 <= age_ms < interval_ms and not group.is_being_assigned
 
 
-def decide_targets(
+def decide_targets[GroupT: ModernGroup[Any, Any]](
     draft: Draft[GroupT], compute: ComputeTargets[GroupT], partition_counts: Collection[int], now_ms: int
 ) -> None:
     """Add the target assignment of the current group epoch to the draft, or defer it until the draft is committed."""
@@ -49,7 +49,7 @@ def decide_targets(
     draft.group.targets.update(changed)  # on the copy; replaying the records would take much longer
 
 
-def assign_in_background(
+def assign_in_background[GroupT: ModernGroup[Any, Any]](
     shard: GroupShard, group: GroupT, compute: ComputeTargets[GroupT], clock: Clock
 ) -> Steps[None]:
     """Compute and store a target assignment. If that fails or the result is obsolete, a later heartbeat starts over."""
@@ -80,7 +80,7 @@ def assign_in_background(
         group.is_being_assigned = False
 
 
-def _changed_targets(group: GroupT, before: GroupT, targets: Targets) -> Targets | None:
+def _changed_targets[GroupT: ModernGroup[Any, Any]](group: GroupT, before: GroupT, targets: Targets) -> Targets | None:
     """Return the new targets of the current members, given those computed for `before`. None if they are obsolete."""
     if group.assignment_epoch != before.assignment_epoch:  # the group has been empty
         return None

@@ -15,7 +15,7 @@ from ottla.model import TopicId
 
 NAME: Final = "simple"
 
-_Shares = dict[str, list[TopicIdPartition]]
+type _Shares = dict[str, list[TopicIdPartition]]
 """Partitions by member id."""
 
 

@@ -6,7 +6,7 @@ Changes to one group run one at a time. Each records its intention, calls the sh
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ottla.broker.groups.assignors import TopicIdPartition
 from ottla.broker.groups.group_topics import GroupTopics
@@ -21,8 +21,7 @@ from ottla.model import TopicId, TopicPartition
 
 _log = logging.getLogger(__name__)
 
-T = TypeVar("T")
-CreateCalls = Callable[[Callable[[], bool]], PeerCalls]
+type CreateCalls = Callable[[Callable[[], bool]], PeerCalls]
 
 
 class ShareProgress(NamedTuple):
@@ -41,7 +40,7 @@ class ShareOffsets:
         self._create_calls = create_calls
         self._queues: dict[str, deque[Promise[None]]] = {}
 
-    def exclusively(self, group_id: str, change: Steps[T]) -> Steps[T]:
+    def exclusively[T](self, group_id: str, change: Steps[T]) -> Steps[T]:
         """Run a change after the group's earlier ones, and wait until its records are durable."""
         turn: Promise[None] = Promise()
         queue = self._queues.setdefault(group_id, deque())

@@ -52,7 +52,7 @@ def assign(
     return {member_id: frozenset(tasks) for member_id, tasks in placement.tasks.items()}
 
 
-_Candidates = Mapping[Task, Sequence[StreamsMember]]
+type _Candidates = Mapping[Task, Sequence[StreamsMember]]
 """Members by active task, best first."""
 
 

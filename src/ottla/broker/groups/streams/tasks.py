@@ -4,9 +4,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import IntEnum
 from itertools import chain, repeat
-from typing import NamedTuple, Protocol, TypeVar
-
-RowT = TypeVar("RowT")
+from typing import NamedTuple, Protocol
 
 
 class Role(IntEnum):
@@ -29,7 +27,7 @@ class Task(NamedTuple):
         return self if role is self.role else Task(self.subtopology_id, self.partition, role)
 
 
-TaskOffsets = Mapping[Task, int]
+type TaskOffsets = Mapping[Task, int]
 """The sum of each task's changelog offsets. Keys have the default role."""
 
 
@@ -54,7 +52,7 @@ def tasks_of(subtopology_id: str, partitions: Iterable[int], role: Role = Role.A
     return map(tuple.__new__, repeat(Task), zip(repeat(subtopology_id), partitions, repeat(role)))
 
 
-def task_rows(tasks: Iterable[Task], row_class: Callable[..., RowT]) -> list[list[RowT]]:
+def task_rows[RowT](tasks: Iterable[Task], row_class: Callable[..., RowT]) -> list[list[RowT]]:
     """Return the sorted lists of active, standby and warm-up tasks."""
     by_role: list[defaultdict[str, list[int]]] = [defaultdict(list) for _ in Role]
     for subtopology_id, partition, role in tasks:

@@ -5,7 +5,7 @@ import math
 import time
 from collections.abc import Awaitable
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.cli.common.client_config import client_properties
 from ottla.cli.common.options import cluster_settings
@@ -16,8 +16,6 @@ from ottla.client.consumer.records import ConsumerBatch
 from ottla.client.errors import BlockedByTransaction
 from ottla.client.network.cluster_settings import ClusterSettings
 from ottla.errors import CorruptMessage, KafkaError
-
-T = TypeVar("T")
 
 REPORT_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 0.1
@@ -59,7 +57,7 @@ class Outages:
                 say("receiving records again")
         return batch
 
-    async def attempt(self, call: Awaitable[T]) -> T | None:
+    async def attempt[T](self, call: Awaitable[T]) -> T | None:
         """Return the result of a call, or None after reporting an error that the caller should retry."""
         idle_since = self._idle_since = self._idle_since or time.monotonic()
         may_retry = time.monotonic() - idle_since < self._patience

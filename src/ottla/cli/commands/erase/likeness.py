@@ -11,7 +11,7 @@ from enum import IntEnum, auto
 
 from ottla.schemas.wire import unframe
 
-_Path = tuple[str | int, ...]
+type _Path = tuple[str | int, ...]
 
 
 class Likeness(IntEnum):

@@ -36,7 +36,7 @@ TEXT_BYTES: Final = 1_048_576
 
 _TO_LETTERS: Final = bytes(ord(ascii_uppercase[byte % len(ascii_uppercase)]) for byte in range(256))
 
-Reporter = Callable[[str], None]
+type Reporter = Callable[[str], None]
 """Receives a progress line."""
 
 

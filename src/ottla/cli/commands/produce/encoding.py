@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache, lru_cache
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 
 from ottla.cli.commands.produce.cells import CellReader, Numbers, PointUsage
 from ottla.cli.commands.produce.csv_input import QuotedEmpty
@@ -26,7 +26,7 @@ _UNDECLARED: Final = Shape(Kind.TEXT, is_optional=True)
 _AS_JSON: Final = Numbers(".")
 _MAX_MESSAGES: Final = 50
 
-Columns: TypeAlias = Mapping[str, Sequence[str | None]]
+type Columns = Mapping[str, Sequence[str | None]]
 """The cells of some rows by the name of their column. None is null."""
 
 

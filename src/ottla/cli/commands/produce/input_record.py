@@ -58,7 +58,9 @@ class InputRun:
 
     def __iter__(self) -> Iterator[InputRecord]:
         places = map(self.where, range(len(self)))
-        return map(InputRecord, places, self.keys, self.values, self.headers, self.partitions, self.timestamps_ms)
+        return map(
+            InputRecord, places, self.keys, self.values, self.headers, self.partitions, self.timestamps_ms, strict=False
+        )
 
 
 def runs_of(records: Iterable[InputRecord]) -> Iterator[InputRun]:

@@ -1,12 +1,13 @@
 """The options of `ottla produce` for CSV and for schemas. Each group reaches the command as one argument."""
 
+from collections.abc import Callable
 from functools import wraps
 from typing import Any, NamedTuple, cast
 
 import click
 
 from ottla.cli.commands.produce.csv_input import CsvOptions
-from ottla.cli.common.options import F, ProtoOptions, proto_options, registry_option, schema_type_option, with_options
+from ottla.cli.common.options import ProtoOptions, proto_options, registry_option, schema_type_option, with_options
 
 
 class SchemaChoice(NamedTuple):
@@ -27,7 +28,7 @@ class SchemaOptions(NamedTuple):
     proto: ProtoOptions | None = None
 
 
-def csv_options(command: F) -> F:
+def csv_options[F: Callable[..., Any]](command: F) -> F:
     """Add --separator, --skip-lines, --columns and --drop-column, passed as `csv`."""
 
     @wraps(command)
@@ -53,7 +54,7 @@ def csv_options(command: F) -> F:
     return with_options(cast(F, invoke), *options)
 
 
-def schema_options(command: F) -> F:
+def schema_options[F: Callable[..., Any]](command: F) -> F:
     """Add the options that select schemas, passed as `schemas`."""
 
     @wraps(command)

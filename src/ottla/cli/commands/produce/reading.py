@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequenc
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import BinaryIO, Final, TypeVar
+from typing import BinaryIO, Final
 
 from ottla.cli.commands.produce.csv_input import CsvOptions, CsvRows, read_rows
 from ottla.cli.commands.produce.input_record import InputRecord, InputRun, runs_of
@@ -27,8 +27,6 @@ _JSON_BYTES_PER_BYTE: Final = len(r"\u0000")
 _JSON_ENVELOPE_BYTES: Final = 4096
 _STANDARD_INPUT: Final = "standard input"
 _RECORDS_AHEAD: Final = 100
-
-R = TypeVar("R", bound=InputRecord)
 
 
 @dataclass(frozen=True, slots=True)
@@ -250,7 +248,7 @@ async def _replayed(records: Iterable[DecodedRecord], conversion: Conversion) ->
     yield ready
 
 
-def _advising(records: Iterable[R], advice: str | None) -> Iterator[R]:
+def _advising[R: InputRecord](records: Iterable[R], advice: str | None) -> Iterator[R]:
     """Add the advice, if there is one, to a refusal of the first record."""
     iterator = iter(records)
     try:
@@ -262,7 +260,7 @@ def _advising(records: Iterable[R], advice: str | None) -> Iterator[R]:
     yield from iterator
 
 
-def _parse_lazily(
+def _parse_lazily[R: InputRecord](
     parse: Callable[[bytes, str], R | None], lines: list[bytes], source: str, first_number: int
 ) -> Iterator[R]:
     """Parse on demand, so that the lines before an invalid one are sent."""

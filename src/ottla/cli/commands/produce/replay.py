@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from functools import partial
 from http import HTTPStatus
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import click
 
@@ -23,8 +23,6 @@ from ottla.schemas.model import ParsedSchema
 from ottla.schemas.wire import frame, frame_in_header
 
 _CAPACITY: Final = 1000
-
-T = TypeVar("T")
 
 
 class _TargetSchema(NamedTuple):
@@ -101,7 +99,7 @@ async def _choose(registry: RegistryClient, name: str, subject: str, writer: Wri
     return writer.id, named
 
 
-async def _if_usable(request: Awaitable[T]) -> T | None:
+async def _if_usable[T](request: Awaitable[T]) -> T | None:
     """An id from another registry may name a schema that is missing here, forbidden, or invalid for the subject."""
     try:
         return await unless_missing(request)

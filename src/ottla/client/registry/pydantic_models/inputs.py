@@ -31,7 +31,7 @@ class EditedRecord(BranchRecord):
     is_traced = True
 
 
-_Origins = dict[int, tuple[str, BranchRecord]]
+type _Origins = dict[int, tuple[str, BranchRecord]]
 """The record of each key object, by the key's `id`. Holding the key keeps its `id` from being reused."""
 
 _DICTS: Final = (dict, BranchRecord, EditedRecord)

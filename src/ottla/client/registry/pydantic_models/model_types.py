@@ -1,7 +1,7 @@
 """Recognises a Pydantic model, or a union of models, without importing Pydantic."""
 
-from types import NoneType, UnionType
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar, Union, get_args, get_origin
+from types import NoneType
+from typing import TYPE_CHECKING, Annotated, Any, TypeAliasType, Union, get_args, get_origin
 
 from ottla.client.arguments.validation import wrong_type
 
@@ -17,9 +17,9 @@ def _members(annotation: Any) -> list[type]:
     origin = get_origin(annotation)
     if origin is Annotated:
         return _members(get_args(annotation)[0])
-    if origin in (Union, UnionType):
+    if origin is Union:
         return [member for part in get_args(annotation) for member in _members(part)]
-    if type(annotation).__name__ == "TypeAliasType":  # `type Event = Paid | Refunded`
+    if isinstance(annotation, TypeAliasType):  # `type Event = Paid | Refunded`
         return _members(annotation.__value__)
     return [annotation if isinstance(annotation, type) else object]
 
@@ -32,8 +32,8 @@ def _check(name: str, value: object) -> object:
 
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeForm as ModelType
+    from typing import TypeForm as ModelType
 else:
-    ModelType = Annotated[TypeVar("T"), _check]
+    type ModelType[T] = Annotated[T, _check]
 
 __all__ = ["ModelType", "models_of"]

@@ -15,7 +15,7 @@ from pydantic_core import SchemaValidator, core_schema
 
 from ottla.client.registry.pydantic_models.inputs import copied
 
-Part = Mapping[str, Any]
+type Part = Mapping[str, Any]
 """A core schema, or one of those in it."""
 
 _EARLY_VALIDATORS: Final = ("function-before", "function-wrap")

@@ -10,7 +10,7 @@ from typing import Annotated, Final, NamedTuple
 from ottla.client.arguments.forms import subscribed_topics
 from ottla.client.arguments.validation import POSITIVE_INT32, check_settings, wrong_type
 
-ErrorTypes = type[Exception] | tuple[type[Exception], ...]
+type ErrorTypes = type[Exception] | tuple[type[Exception], ...]
 
 
 def _error_types(name: str, value: object) -> ErrorTypes:

@@ -18,7 +18,7 @@ _log = client_logger(__name__)
 
 STOP_SECONDS: Final = 15.0
 """The wait for the last confirmations, which is that of `Consumer.process` for its last commit."""
-OnFailure = Callable[[Collection[RecordLock]], None]
+type OnFailure = Callable[[Collection[RecordLock]], None]
 """Gets the locks whose acknowledgement has failed."""
 
 

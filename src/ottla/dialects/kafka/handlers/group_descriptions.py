@@ -1,7 +1,7 @@
 """Authorization and error rows for the Describe APIs of consumer, share and streams groups."""
 
 from collections.abc import Callable, Iterable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from ottla.acls import Operation, Resource
 from ottla.broker.runtime.time_slices import Steps
@@ -19,10 +19,7 @@ class _Row(Protocol):
     authorized_operations: int
 
 
-RowT = TypeVar("RowT", bound=_Row)
-
-
-def describe_each(
+def describe_each[RowT: _Row](
     request: _Request, context: RequestContext, row_class: Callable[..., RowT], describe: Callable[[str], Steps[RowT]]
 ) -> Steps[list[RowT]]:
     """Return each group's description, or a row with the error that `describe` raised.

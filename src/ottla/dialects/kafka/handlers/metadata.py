@@ -40,7 +40,7 @@ TOPIC_IDS_FROM_VERSION: Final = 12
 NO_CONTROLLER: Final = -1
 OPERATIONS_OMITTED: Final = -(2**31)
 
-Found = TopicImage | MetadataResponseTopic
+type Found = TopicImage | MetadataResponseTopic
 """An existing topic, or the response element that reports an error."""
 
 

@@ -5,7 +5,7 @@ large request is committed in several batches, one per step.
 """
 
 from collections.abc import Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.acls import Operation, Resource
 from ottla.broker.groups.group import MemberClaim
@@ -35,8 +35,6 @@ TOPIC_IDS_FROM_VERSION: Final = 10
 NO_RETENTION: Final = -1
 OFFSETS_PER_STEP: Final = 2000
 """The most offsets in one record batch. Each offset has its own result in any case."""
-
-ResultT = TypeVar("ResultT", OffsetCommitResponsePartition, TxnOffsetCommitResponsePartition)
 
 
 def handle(request: OffsetCommitRequest, context: RequestContext) -> Steps[OffsetCommitResponse]:
@@ -83,7 +81,7 @@ def find_topic(context: RequestContext, name_or_id: str | bytes) -> Topic | Kafk
     return context.broker.find_topic(name) or UnknownTopicOrPartition()
 
 
-def validate_partitions(
+def validate_partitions[ResultT: (OffsetCommitResponsePartition, TxnOffsetCommitResponsePartition)](
     topic: Topic | KafkaError,
     partitions: Sequence[OffsetCommitRequestPartition | TxnOffsetCommitRequestPartition],
     result_type: type[ResultT],

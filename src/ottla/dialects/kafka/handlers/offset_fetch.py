@@ -59,7 +59,7 @@ def handle(request: OffsetFetchRequest, context: RequestContext) -> Steps[Offset
     reader = _OffsetReader(context, require_stable=request.require_stable)
     if context.api_version >= SEVERAL_GROUPS_FROM_VERSION:
         results = yield from map_in_steps(request.groups, lambda one: OffsetFetchResponseGroup(group_id=one.group_id))
-        yield from overlap(map(reader.fill, request.groups, results))
+        yield from overlap(map(reader.fill, request.groups, results, strict=False))
         return OffsetFetchResponse(groups=results)
     requested, result = _only_group(request), OffsetFetchResponseGroup()
     yield from reader.fill(requested, result)

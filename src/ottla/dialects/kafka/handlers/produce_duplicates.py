@@ -11,7 +11,7 @@ from ottla.errors import KafkaError
 from ottla.protocol.messages.produce import PartitionProduceData, TopicProduceData
 from ottla.records.validation import check_request
 
-_TopicKey = tuple[str, bytes]
+type _TopicKey = tuple[str, bytes]
 """Name and id; each API version sets only one."""
 
 

@@ -3,7 +3,7 @@
 The connection handles no other request during verification, which keeps its batches in order.
 """
 
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.broker.runtime.time_slices import Steps
 from ottla.broker.transactions.participant import Verification
@@ -14,8 +14,6 @@ from ottla.model import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, ProducerIdentity, Top
 from ottla.records.batch import RecordBatch
 
 ADDS_PARTITIONS_FROM_VERSION: Final = 12
-
-T = TypeVar("T")
 
 
 class TransactionalBatches:
@@ -41,7 +39,7 @@ class TransactionalBatches:
         self._verification.producer = producer
         self._sequences[partition] = batch.base_sequence
 
-    def verify_then(self, append: Steps[T]) -> Steps[T]:
+    def verify_then[T](self, append: Steps[T]) -> Steps[T]:
         """Verify the partitions, then run the steps that append to them."""
         with self._participant.guarding(self._verification):
             yield from self._participant.verify(self._verification)

@@ -6,7 +6,7 @@ renewal (KIP-1222) and a strict record limit (KIP-1206).
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from ottla.acls import Operation, Resource
 from ottla.broker.partition import Partition
@@ -37,9 +37,8 @@ MAX_MEMBER_ID_LENGTH: Final = 36
 BATCH_MODE: Final = 0
 RECORD_LIMIT_MODE: Final = 1
 
-Request = ShareFetchRequest | ShareAcknowledgeRequest
-Acknowledged = dict[PartitionId, KafkaError | None]
-RowT = TypeVar("RowT")
+type Request = ShareFetchRequest | ShareAcknowledgeRequest
+type Acknowledged = dict[PartitionId, KafkaError | None]
 
 
 def fetch(request: ShareFetchRequest, context: RequestContext) -> Settled:
@@ -229,7 +228,7 @@ def _check_batches(batches: Sequence[Acknowledgement], *, may_renew: bool) -> No
         previous = last
 
 
-def _by_topic(
+def _by_topic[RowT](
     partitions: Iterable[PartitionId], row: Callable[[PartitionId], RowT], context: RequestContext
 ) -> Steps[Mapping[TopicId, list[RowT]]]:
     topics: dict[TopicId, list[RowT]] = {}

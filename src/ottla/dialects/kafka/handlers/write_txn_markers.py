@@ -16,7 +16,7 @@ from ottla.protocol.messages.write_txn_markers import (
     WriteTxnMarkersResponse,
 )
 
-_Outcomes = dict[TopicPartition, KafkaError | None]
+type _Outcomes = dict[TopicPartition, KafkaError | None]
 
 
 def handle(request: WriteTxnMarkersRequest, context: RequestContext) -> Steps[WriteTxnMarkersResponse]:
